@@ -77,3 +77,18 @@ install_debian_now() {
     ((EUID == 0)) && command -v apt-get >/dev/null &&
         { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@"; } >"$kept/apt.log" 2>&1
 }
+
+# Installs packages of conda-forge, such as valkey-server=9.1.0, once for each set of them, and prints
+# the folder that has their bin/.
+install_conda() {
+    local prefix
+    prefix=$target/conda/$(sha256sum <<<"$*" | cut -c1-16)
+    if [[ ! -e $prefix/complete ]]; then
+        command -v micromamba >/dev/null || fail "micromamba is missing: install it to get $* from conda-forge"
+        rm -rf "$prefix"
+        micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@" >&2 ||
+            fail "$* cannot be installed from conda-forge"
+        touch "$prefix/complete"
+    fi
+    echo "$prefix"
+}
