@@ -105,6 +105,7 @@ fn core(view: &Arc<View>) -> Coordinator {
         rebalance_interval_ms: 200,
         sync_interval_ms_max: 1_000,
         patience_ms: 1,
+        promises_kept: 0,
         transfer_rate: 0,
         drop_grace_ms: 1,
         bootstrap_timeout_ms: 1,

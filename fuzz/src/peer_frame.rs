@@ -66,6 +66,7 @@ fn operation(body: &[u8]) {
     assert_eq!(PeerOp::decode(&again), Ok(op));
     match op {
         PeerOp::Prepare(op) => assert!(!op.key.is_empty()),
+        PeerOp::Withdraw { key, .. } => assert!(!key.is_empty()),
         PeerOp::Lease(op) => assert!(!op.key.is_empty()),
         PeerOp::Write(write)
         | PeerOp::Apply(write)

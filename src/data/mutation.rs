@@ -43,6 +43,10 @@ pub enum Mutation {
     NewerIsStored,
     /// An owner promises and forgets it at once.
     ForgetPromises,
+    /// An owner that is short of room forgets promises under which a write may yet come.
+    ForgetUnsettled,
+    /// A ballot that is withdrawn takes the promises before it along.
+    WithdrawEarlier,
     /// Plain writes heed no promise.
     IgnorePromises,
     /// What came as a repair below a promise proves as much as anything.
@@ -92,8 +96,7 @@ impl Mutation {
         Self::TellClearsOnce,
     ];
 
-    /// Those that it finds by chance where keys are changed conditionally. `TrustRepairs`, `CountOvertaken` and
-    /// `IgnoreConfiguration` have not been found so within minutes.
+    /// Those that it finds by chance where keys are changed conditionally.
     pub const OF_CHANGES: [Self; 5] = [
         Self::NewerIsStored,
         Self::ForgetPromises,

@@ -10,6 +10,7 @@ use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::Config;
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{self, Identity, Membership, ProcessId, Seed};
+use crate::cluster::promises::PROMISES_KEPT;
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::runtime::{self, CorePlan};
@@ -167,6 +168,7 @@ fn cluster_config(
         rebalance_interval_ms: ms(settings.rebalance_interval),
         sync_interval_ms_max: ms(settings.tombstone_ttl) / 2,
         patience_ms: ms(settings.peer_timeout),
+        promises_kept: PROMISES_KEPT,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         drop_grace_ms: ms(settings.drop_grace),
         bootstrap_timeout_ms: ms(settings.bootstrap_timeout),

@@ -19,7 +19,7 @@ fn start_from(settings: WorldSettings, seed: u64) -> World {
     world
 }
 
-const SETTINGS: WorldSettings = WorldSettings {
+pub const SETTINGS: WorldSettings = WorldSettings {
     nodes: 5,
     spares: 0,
     dead_grace_ms: NEVER_MS,
@@ -606,16 +606,14 @@ fn evicting_locks_is_found() {
     assert!(left < 3 * LOCKS, "{left}");
 }
 
-/// Others change the key while what the one before has sent is still under way, so some owners take its write and
-/// some refuse it.
+/// With messages of up to 20 ms, a turn that ends too early lets the next node's ballot overtake the write of the last one.
 #[test]
-fn changes_that_take_longer_than_their_turns_mostly_learn_what_came_of_them() {
+fn changes_over_slow_links_learn_their_outcome() {
     let (mut all, mut unknown) = (0, 0);
     for seed in 0..100 {
         let [done, lost, _] = add_to_one_key(6, 20, seed);
         all += done.iter().sum::<usize>();
         unknown += lost.iter().sum::<usize>();
     }
-    // Only one that two others have followed before it could look does not: its trace is gone then.
-    assert!(unknown * 50 <= all, "{unknown} of {all}");
+    assert!(unknown * 1_000 <= all, "{unknown} of {all}");
 }

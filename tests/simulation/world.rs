@@ -21,6 +21,7 @@ use hypercache_data::cluster::membership::{
     self, Action as MemberAction, CoresKnow, Identity, Member, Membership, ProcessId, State,
 };
 use hypercache_data::cluster::message;
+use hypercache_data::cluster::promises::PROMISES_KEPT;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::cluster::snapshot::Saved;
 use hypercache_data::cluster::view::{Placements, Views};
@@ -368,7 +369,44 @@ fn finding(outcome: Outcome<ValueView<'_>>) -> Option<Done> {
     }
 }
 
-fn came(outcome: Outcome<ValueView<'_>>) -> Came {
+pub fn action(ask: &Ask) -> (Action<'static>, Consistency) {
+    let value = |value: &str| ValueIn::Shared(Arc::from(value.as_bytes()));
+    let put = |new: &str| Change::Put {
+        value: value(new),
+        attributes: Some(value(new)),
+        expires_at: None,
+    };
+    match ask {
+        Ask::Read => (Action::Get, Consistency::Linearizable),
+        Ask::Put(new, level) => {
+            let put = Action::Put {
+                value: value(new),
+                attributes: Some(value(new)),
+                expires_at: None,
+            };
+            (put, *level)
+        }
+        Ask::Delete(level) => (Action::Delete, *level),
+        Ask::Create(new) => (
+            Action::Change(Condition::Absent, put(new)),
+            Consistency::Quorum,
+        ),
+        Ask::Replace(version, _, new) => (
+            Action::Change(Condition::Version(*version), put(new)),
+            Consistency::Quorum,
+        ),
+        Ask::Remove(version, _) => (
+            Action::Change(Condition::Version(*version), Change::Delete),
+            Consistency::Quorum,
+        ),
+        Ask::Append(more) => (
+            Action::Change(Condition::Any, Change::Append(value(more))),
+            Consistency::Quorum,
+        ),
+    }
+}
+
+pub fn came(outcome: Outcome<ValueView<'_>>) -> Came {
     match outcome {
         Outcome::Stored(version) | Outcome::Deleted(version) => Came::Done(version),
         Outcome::Counted { version, .. } => Came::Done(version),
@@ -400,7 +438,31 @@ fn hide_zones(message: &mut membership::Message) {
     }
 }
 
-fn shard(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Shard {
+pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Config {
+    Config {
+        core,
+        cores,
+        hints: HintLimits {
+            ttl_ms: settings.hint_ttl_ms,
+            per_node: HINTS_PER_NODE,
+            per_node_bytes: 1 << 20,
+            total: 2 * HINTS_PER_NODE,
+            total_bytes: 2 << 20,
+        },
+        hint_replay_ms: 100,
+        sync_interval_ms: settings.sync_interval_ms,
+        rebalance_interval_ms: 200,
+        sync_interval_ms_max: NEVER_MS,
+        patience_ms: PEER_TIMEOUT_MS,
+        promises_kept: PROMISES_KEPT,
+        transfer_rate: 0,
+        drop_grace_ms: 500,
+        bootstrap_timeout_ms: NEVER_MS,
+        copies_bytes_max: 1 << 20,
+    }
+}
+
+pub fn shard(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Shard {
     Shard::new(ShardConfig {
         cores,
         core,
@@ -525,26 +587,7 @@ impl World {
         let cores = count
             .cores()
             .map(|core| {
-                let config = Config {
-                    core,
-                    cores: count,
-                    hints: HintLimits {
-                        ttl_ms: self.settings.hint_ttl_ms,
-                        per_node: HINTS_PER_NODE,
-                        per_node_bytes: 1 << 20,
-                        total: 2 * HINTS_PER_NODE,
-                        total_bytes: 2 << 20,
-                    },
-                    hint_replay_ms: 100,
-                    sync_interval_ms: self.settings.sync_interval_ms,
-                    rebalance_interval_ms: 200,
-                    sync_interval_ms_max: NEVER_MS,
-                    patience_ms: PEER_TIMEOUT_MS,
-                    transfer_rate: 0,
-                    drop_grace_ms: 500,
-                    bootstrap_timeout_ms: NEVER_MS,
-                    copies_bytes_max: 1 << 20,
-                };
+                let config = core_config(count, core, &self.settings);
                 let shard = shard(count, core, &self.settings);
                 let local = LocalStore::new(shard, Origin::of(&id, life as u8));
                 let seed = self.rng.next_u64();
@@ -1149,40 +1192,7 @@ impl World {
     /// Starts an operation on a key that is changed conditionally.
     pub fn attempt(&mut self, node: usize, key: usize, ask: Ask) -> usize {
         let number = self.attempts.len();
-        let value = |value: &str| ValueIn::Shared(Arc::from(value.as_bytes()));
-        let put = |new: &str| Change::Put {
-            value: value(new),
-            attributes: Some(value(new)),
-            expires_at: None,
-        };
-        let (action, consistency) = match &ask {
-            Ask::Read => (Action::Get, Consistency::Linearizable),
-            Ask::Put(new, level) => {
-                let put = Action::Put {
-                    value: value(new),
-                    attributes: Some(value(new)),
-                    expires_at: None,
-                };
-                (put, *level)
-            }
-            Ask::Delete(level) => (Action::Delete, *level),
-            Ask::Create(new) => (
-                Action::Change(Condition::Absent, put(new)),
-                Consistency::Quorum,
-            ),
-            Ask::Replace(version, _, new) => (
-                Action::Change(Condition::Version(*version), put(new)),
-                Consistency::Quorum,
-            ),
-            Ask::Remove(version, _) => (
-                Action::Change(Condition::Version(*version), Change::Delete),
-                Consistency::Quorum,
-            ),
-            Ask::Append(more) => (
-                Action::Change(Condition::Any, Change::Append(value(more))),
-                Consistency::Quorum,
-            ),
-        };
+        let (action, consistency) = action(&ask);
         self.attempts.push(Attempt {
             node,
             key,

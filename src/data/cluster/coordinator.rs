@@ -82,6 +82,9 @@ const ROSTER_RETRY_MS: u64 = 50;
 /// Hints for one node that one tick drops for their age at most.
 const EXPIRE_STEPS: usize = 256;
 
+/// Promises that one tick looks at, to forget them.
+const FORGET_STEPS: usize = 256;
+
 /// Items that were cleared and that one tick removes at most: few, for a tick is not cut by
 /// the clock. A core that has time goes on between ticks.
 const CLEAR_STEPS: usize = 16;
@@ -108,6 +111,9 @@ pub struct Config {
     pub sync_interval_ms_max: u64,
     /// How long an operation waits for owners that go by another roster than this node.
     pub patience_ms: u64,
+    /// Beyond this many promises, settled ones are forgotten early. Nodes use
+    /// [`PROMISES_KEPT`](super::promises::PROMISES_KEPT); the simulation tries less.
+    pub promises_kept: usize,
     /// Bytes of items that this core hands over and takes over in a second; 0 for no bound.
     pub transfer_rate: u64,
     /// How long a partition is kept that has other owners now.
@@ -951,7 +957,7 @@ impl Coordinator {
             }
         }
         self.sync_tick(now);
-        self.forget_promises(now);
+        self.forget_promises(FORGET_STEPS, now);
         self.local.leases_mut().tick(now);
         self.retry_refused(now);
         self.turns.end_rest();

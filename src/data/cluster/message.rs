@@ -195,6 +195,13 @@ pub enum PeerOp<'a> {
     },
     /// Tell what you hold of a key, and give the lease of it if it is to be computed.
     Lease(LeaseOp<'a>),
+    /// Nothing was written under this ballot, and nothing will be. Answered [`Answer::Stored`].
+    Withdraw {
+        /// The key.
+        key: &'a [u8],
+        /// What the receiver was asked to promise.
+        ballot: (Version, Origin),
+    },
 }
 
 /// In the kind of an operation or an answer: behind it stand the length (1 byte) and the bytes of the
@@ -212,6 +219,7 @@ const OFFER: u8 = 8;
 const PREPARE: u8 = 9;
 const ACCEPT: u8 = 10;
 const LEASE: u8 = 11;
+const WITHDRAW: u8 = 12;
 
 const TOMBSTONE: u8 = 1;
 const EXPIRES: u8 = 2;
@@ -403,6 +411,7 @@ impl<'a> PeerOp<'a> {
             | Self::Read { key, .. }
             | Self::Prepare(PrepareOp { key, .. })
             | Self::Lease(LeaseOp { key, .. })
+            | Self::Withdraw { key, .. }
             | Self::Accept {
                 write: WriteOp { key, .. },
                 ..
@@ -485,6 +494,12 @@ impl<'a> PeerOp<'a> {
                 put_stamp(out, made_from.unwrap_or((Version::ZERO, Origin(0))));
                 let flags = if made_from.is_some() { PROMISED } else { 0 };
                 write.encode_body(flags, out);
+            }
+            Self::Withdraw { key, ballot } => {
+                put_length(out, 1 + STAMP_BYTES + key.len());
+                out.push(WITHDRAW);
+                put_stamp(out, *ballot);
+                out.extend_from_slice(key);
             }
             Self::Lease(LeaseOp { key, value, ask }) => {
                 put_length(out, 11 + key.len());
@@ -578,6 +593,10 @@ impl<'a> PeerOp<'a> {
                     write,
                 })
             }
+            WITHDRAW => Ok(Self::Withdraw {
+                ballot: reader.stamp()?,
+                key: reader.key(reader.0.len())?,
+            }),
             LEASE => {
                 let flags = reader.u8()?;
                 let lease_ms = reader.u32()?;
@@ -1107,7 +1126,11 @@ mod tests {
             },
             expires_at: (expires || value.is_none()).then_some(UnixMs(seed)),
         };
-        match seed % 11 {
+        match seed % 13 {
+            11 => PeerOp::Withdraw {
+                key,
+                ballot: (write.version, write.origin),
+            },
             10 => PeerOp::Lease(LeaseOp {
                 key,
                 value: expires,

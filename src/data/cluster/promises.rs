@@ -18,6 +18,8 @@
 //! 4. Repairs, hints and comparisons heed no promise, so replicas converge as ever. But a copy that came so below a
 //!    promise proves nothing: whoever was promised that may not have seen it, and may yet change what was before. The
 //!    owner says that it is not *sure* of it.
+//! 5. *Withdraw*: a node that writes nothing under its ballot, because the condition failed or it was outbid, says so.
+//!    Rules 3 and 4 then apply as if its Prepare had been lost. A lost Withdraw costs only time and memory.
 //!
 //! **Restarts and changes of owners.** One that restarts has forgotten what it promised and took. That is harmless,
 //! because all that is said in one operation is said under one [`Configuration`], in which each owner is a certain
@@ -26,9 +28,12 @@
 //! by then: taken by an owner from which it was copied, or refused by all. No clock takes part in this argument. (The
 //! first design had every message carry its age, and each node that starts wait for two timeouts.)
 //!
-//! **Memory.** A promise is kept for [`KEPT_MS`], longer where no item has overtaken it ([`UNSETTLED_MS`]). What is forgotten leaves
-//! the greatest ballot behind for all keys together: nothing older is promised, and no plain write believes that it came
-//! before. A full table, of 8 MB, refuses conditional writes. While it is empty nobody looks anything up.
+//! **Memory.** A promise is *settled* once it is withdrawn or the owner has stored a write at least as new. A settled
+//! promise may be forgotten at any time: after [`KEPT_MS`], or sooner when the table has more than [`PROMISES_KEPT`].
+//! So the size of the table does not limit the rate of conditional writes. Only a lost message or a crashed node leaves
+//! a promise unsettled; that one stays for [`UNSETTLED_MS`], and [`PROMISES_MAX`] of them (15 MB) refuse further keys.
+//! The greatest forgotten ballot is the *floor* of all keys: nothing older is promised, and no older plain write counts
+//! itself as overtaken. An empty table costs plain writes no look-up.
 
 use std::collections::VecDeque;
 
@@ -45,17 +50,18 @@ use crate::store::{Attributes, ItemView, Resident};
 
 /// For how long a write under a promised ballot is taken.
 pub const ACCEPTED_MS: u64 = 10_000;
-/// For how long a promise is kept at least; much longer than a write under it is taken, for owners
-/// may have promised it at different times.
+/// How long a settled promise is kept while there is room: it tells a slow writer what became of its write.
 pub const KEPT_MS: u64 = 3 * ACCEPTED_MS;
-/// For how long one is kept that no item has overtaken.
+/// How long an unsettled promise is kept: far longer than any owner takes a write under it.
 pub const UNSETTLED_MS: u64 = 300_000;
-/// How many a core keeps.
+/// How many promises a core keeps before it forgets settled ones early.
+pub const PROMISES_KEPT: usize = 16_384;
+/// How many promises a core keeps at most.
 pub const PROMISES_MAX: usize = 65_536;
-/// For how long others wait for the write that was promised last.
-pub(super) const TURN_MS: u64 = 20;
-/// How many are looked at in one tick, to be forgotten.
-const FORGET_STEPS: usize = 256;
+/// How long others wait for the write that was promised last, unless it arrives or is withdrawn.
+pub(super) const TURN_MS: u64 = 100;
+/// How many old promises are looked at for each new one, to make room.
+const MAKE_ROOM_STEPS: usize = 8;
 
 /// What tells a write from every other one of its key.
 pub(super) type Stamp = (Version, Origin);
@@ -65,11 +71,28 @@ struct Promise {
     hash: KeyHash,
     /// The greatest that was promised.
     ballot: Stamp,
+    /// Whether nothing will be written under `ballot`.
+    is_withdrawn: bool,
+    /// The greatest ballot before it that was not withdrawn; [`NO_BALLOT`] if there is none.
+    earlier: Stamp,
     /// What was held when the first promise was given that no newer item has overtaken.
     told: Option<Stamp>,
     /// The last write that was taken under its ballot, and what that was made from.
     accepted: Option<(Stamp, Stamp)>,
     since: UnixMs,
+}
+
+/// Stands for `None` where that would make each promise 8 bytes larger.
+const NO_BALLOT: Stamp = (Version::ZERO, Origin(0));
+
+impl Promise {
+    /// The greatest ballot under which something may be written.
+    fn binding(&self) -> Option<Stamp> {
+        match self.is_withdrawn {
+            true => Some(self.earlier).filter(|&earlier| earlier != NO_BALLOT),
+            false => Some(self.ballot),
+        }
+    }
 }
 
 /// The promises of one core.
@@ -105,8 +128,7 @@ impl Promises {
     /// What was promised that is newer than this.
     #[inline]
     fn above(&self, hash: KeyHash, stamp: Stamp) -> Option<Stamp> {
-        let promise = self.get(hash)?;
-        (promise.ballot > stamp).then_some(promise.ballot)
+        self.get(hash)?.binding().filter(|&ballot| ballot > stamp)
     }
 
     /// Whether an item was there before all that was promised and may yet come.
@@ -115,7 +137,7 @@ impl Promises {
             return true;
         };
         // What has expired or was evicted leaves nothing that could have come as a repair.
-        item.is_none() || item >= Some(promise.ballot) || item == promise.told
+        item.is_none() || item >= promise.binding() || item == promise.told
     }
 
     /// Notes a promise; false when there is no room.
@@ -125,16 +147,19 @@ impl Promises {
         match self.table.entry(hash.0, same, |promise| promise.hash.0) {
             Entry::Occupied(mut known) => {
                 let known = known.get_mut();
-                if item >= Some(known.ballot) {
+                if item >= known.binding() {
                     known.told = item;
                 }
-                (known.ballot, known.since) = (ballot, now);
+                known.earlier = known.binding().unwrap_or(NO_BALLOT);
+                (known.ballot, known.is_withdrawn, known.since) = (ballot, false, now);
             }
             Entry::Vacant(_) if is_full => return false,
             Entry::Vacant(place) => {
                 place.insert(Promise {
                     hash,
                     ballot,
+                    is_withdrawn: false,
+                    earlier: NO_BALLOT,
                     told: item,
                     accepted: None,
                     since: now,
@@ -143,6 +168,17 @@ impl Promises {
             }
         }
         true
+    }
+
+    /// Notes that nothing will be written under a ballot.
+    pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
+        let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
+        if let Some(promise) = self.table.find_mut(hash.0, same) {
+            promise.is_withdrawn = true;
+            if planted(Mutation::WithdrawEarlier) {
+                promise.earlier = NO_BALLOT;
+            }
+        }
     }
 
     /// Notes what a write was made from that was taken under its ballot.
@@ -159,13 +195,20 @@ impl Promises {
         (Some(write) == item).then_some(made_from)
     }
 
-    /// Forgets what is old enough; `newest` tells the newest item of a key.
-    fn forget(&mut self, now: UnixMs, newest: impl Fn(KeyHash) -> Option<Stamp>) {
-        for _ in 0..FORGET_STEPS {
+    /// Looks at the `steps` oldest promises. Forgets those that are old enough, and settled ones beyond `kept`.
+    /// `newest` tells the newest item of a key.
+    fn forget(
+        &mut self,
+        steps: usize,
+        kept: usize,
+        now: UnixMs,
+        newest: impl Fn(KeyHash) -> Option<Stamp>,
+    ) {
+        for _ in 0..steps.min(self.order.len()) {
             let Some(&(hash, noted)) = self.order.front() else {
                 return;
             };
-            if now.0.saturating_sub(noted.0) < KEPT_MS {
+            if self.len() <= kept && now.0.saturating_sub(noted.0) < KEPT_MS {
                 return;
             }
             self.order.pop_front();
@@ -177,8 +220,17 @@ impl Promises {
             };
             let promise = *found.get();
             let age_ms = now.0.saturating_sub(promise.since.0);
-            let is_settled = newest(hash) >= Some(promise.ballot);
-            if age_ms < if is_settled { KEPT_MS } else { UNSETTLED_MS } {
+            // The item may have expired since it was stored, as the counter of a rate limiter does.
+            let accepted = promise.accepted.map(|(write, _)| write);
+            let is_settled = accepted >= promise.binding()
+                || newest(hash) >= promise.binding()
+                || planted(Mutation::ForgetUnsettled);
+            let stays = match is_settled {
+                // A key in use has a recent ballot. As the floor, that would refuse the ballots of other keys.
+                true => promise.since > noted,
+                false => age_ms < UNSETTLED_MS,
+            };
+            if stays {
                 self.order.push_back((hash, now));
                 continue;
             }
@@ -220,12 +272,13 @@ impl Coordinator {
         &self.promises
     }
 
-    pub(super) fn forget_promises(&mut self, now: UnixMs) {
+    pub(super) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
         let shard = self.local.shard();
-        self.promises.forget(now, |hash| {
-            let items = shard.stored_with_hash(hash).map(|item| item.resident());
-            items.map(|item| (item.version, item.origin)).max()
-        });
+        self.promises
+            .forget(steps, self.config.promises_kept, now, |hash| {
+                let items = shard.stored_with_hash(hash).map(|item| item.resident());
+                items.map(|item| (item.version, item.origin)).max()
+            });
     }
 
     /// Whether this node takes the same processes for the owners.
@@ -272,6 +325,7 @@ impl Coordinator {
             // is forgotten, too.
             return Err(Answer::Refused(Refusal::Skewed));
         }
+        self.forget_promises(MAKE_ROOM_STEPS, now);
         let floor = (self.promises.floor, Origin(u32::MAX));
         let promised = self.promises.get(hash).copied();
         let known = item.max(promised.map(|promise| promise.ballot));
@@ -282,7 +336,8 @@ impl Coordinator {
         let is_own = ballot.1 == self.local.origin();
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
-            item < Some(other.ballot) && other.ballot.1 != ballot.1 && age_ms < TURN_MS
+            let is_open = !other.is_withdrawn && item < Some(other.ballot);
+            is_open && other.ballot.1 != ballot.1 && age_ms < TURN_MS
         });
         if op.queues && (is_taken || !is_own && self.turns.is_taken(hash, now)) {
             if !is_own {
@@ -401,8 +456,9 @@ impl Coordinator {
         }
         match self.take_in(hash, write, now) {
             // What was promised since, and is forgotten, may have been conditional.
-            Answer::Stale { .. } if write.version < self.promises.floor => {
-                self.stale(hash, (self.promises.floor, Origin(u32::MAX)))
+            Answer::Stale { version, .. } if write.version <= self.promises.floor => {
+                let newest = self.promises.floor.max(version.conditional());
+                self.stale(hash, (newest, Origin(u32::MAX)))
             }
             answer => answer,
         }

@@ -121,7 +121,7 @@ impl Coordinator {
             PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_) | PeerOp::CompareMany { .. } => {
                 true
             }
-            PeerOp::Accept { .. } => true,
+            PeerOp::Accept { .. } | PeerOp::Withdraw { .. } => true,
             PeerOp::Read { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 reply.len() < budget.reply_end
             }
@@ -168,6 +168,13 @@ impl Coordinator {
                 let answer = self.accept(configuration, made_from, &write, now);
                 answer.encode(reply);
                 self.turns.wake(KeyHash::of(write.key));
+            }
+            PeerOp::Withdraw { key, ballot } => {
+                let hash = KeyHash::of(key);
+                self.promises.withdraw(hash, ballot);
+                let holding = self.sync.holds(hash.partition());
+                Answer::Stored { holding }.encode(reply);
+                self.turns.wake(hash);
             }
             PeerOp::CompareMany { digests } => self.serve_compare_many(digests, reply),
             PeerOp::Compare { partition, digest } => {

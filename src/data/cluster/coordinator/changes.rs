@@ -24,6 +24,7 @@
 //!   then no quorum ever had it, and nothing has happened. If neither shows, the outcome is unknown.
 //! - Changes of one key wait in a queue of its core for their turn, and the first owner lets nodes change it in turn:
 //!   it refuses others while one is at it, and these ask again. That is for speed: refusing is always safe.
+//! - A ballot under which nothing is written is withdrawn, so the next node need not wait for its turn to end.
 //! - No hints are kept: of a write that nobody acknowledged they could bring back what was refused. An owner that
 //!   did not answer is compared with at once if this node is one too, else when its turn comes.
 
@@ -32,7 +33,7 @@ use std::collections::{HashMap, VecDeque};
 
 use super::reads::{Best, BestBody};
 use super::writes::attributes_of;
-use super::{COLLECTED_BYTES_MAX, Coordinator, Lane, Pending, Takers, Work};
+use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Pending, Takers, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, Refusal, WriteOp};
 use crate::cluster::promises::{Stamp, TURN_MS};
@@ -83,6 +84,8 @@ pub(super) struct ChangeWork {
     absent: u32,
     /// Those that may have done what they were asked to, or not.
     lost: u32,
+    /// Those that may have promised the ballot, until something is written under it or it is withdrawn.
+    promised: u32,
     /// Those that were not asked yet.
     unasked: u32,
     /// Whether anything came from another node in this round.
@@ -346,6 +349,7 @@ impl Coordinator {
             same: 0,
             absent: 0,
             lost: 0,
+            promised: 0,
             unasked: 0,
             heard: false,
             newest: None,
@@ -427,7 +431,11 @@ impl Coordinator {
     fn advance_change(&mut self, slot: usize, now: UnixMs) {
         loop {
             let step = self.with_change(slot, |this, command, work| {
-                this.step_of_change(slot, command, work, now)
+                let step = this.step_of_change(slot, command, work, now);
+                if !matches!(step, Step::Wait) {
+                    this.withdraw(command, work);
+                }
+                step
             });
             match step {
                 None | Some(Step::Wait) => return,
@@ -459,6 +467,27 @@ impl Coordinator {
                 }
                 Some(Step::Found) => return self.finish_with_newest(slot, now),
                 Some(Step::Done(outcome)) => return self.finish_change(slot, outcome),
+            }
+        }
+    }
+
+    /// Tells the owners that may have promised the ballot that nothing will be written under it.
+    fn withdraw(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
+        let promised = std::mem::take(&mut work.promised);
+        let (key, ballot) = (command.key, (work.ballot, self.local.origin()));
+        for (position, &owner) in work.takers.as_slice().iter().enumerate() {
+            if promised & 1 << position == 0 {
+                continue;
+            }
+            if owner == self.view.me() {
+                self.promises.withdraw(command.hash, ballot);
+            } else {
+                self.push(
+                    owner,
+                    Lane::Data,
+                    Call::Repair,
+                    &PeerOp::Withdraw { key, ballot },
+                );
             }
         }
     }
@@ -541,6 +570,9 @@ impl Coordinator {
             queues: ballot.is_some() && work.done | work.lost == 0,
         };
         work.unasked &= !whom;
+        if ballot.is_some() {
+            work.promised |= whom;
+        }
         for (position, &owner) in takers.as_slice().iter().enumerate() {
             let bit = 1 << position;
             if whom & bit == 0 {
@@ -1003,6 +1035,7 @@ impl Coordinator {
                 return;
             }
         }
+        work.promised = 0;
         let op = PeerOp::Accept {
             configuration,
             made_from,
@@ -1073,6 +1106,7 @@ impl Coordinator {
                     work.lost |= bit;
                     work.heard = false;
                 }
+                (Round::Prepare, Answer::Refused(Refusal::Busy)) => work.promised &= !bit,
                 (_, answer) => this.note_accepted(work, bit, &answer, now),
             }
         });

@@ -5,6 +5,7 @@ use crate::clock::{Origin, VERSION_AHEAD_MS_MAX};
 use crate::cluster::membership::State;
 use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
 use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, WriteOp};
+use crate::cluster::promises::PROMISES_KEPT;
 use crate::cluster::replica::REPLY_BYTES_MAX;
 use crate::cluster::view::Node;
 use crate::cluster::zone::Zone;
@@ -50,6 +51,7 @@ fn coordinator_of_size(id: &str, view: &Arc<View>, items_max: usize) -> Coordina
         rebalance_interval_ms: 200,
         sync_interval_ms_max: 10_000,
         patience_ms: PATIENCE_MS,
+        promises_kept: PROMISES_KEPT,
         transfer_rate: 0,
         drop_grace_ms: 1_000,
         bootstrap_timeout_ms: 30_000,

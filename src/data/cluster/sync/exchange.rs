@@ -161,6 +161,7 @@ impl Coordinator {
             | PeerOp::Read { .. }
             | PeerOp::Prepare(_)
             | PeerOp::Lease(_)
+            | PeerOp::Withdraw { .. }
             | PeerOp::Accept { .. } => {}
         }
         self.go_on(node, now);
