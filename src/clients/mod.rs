@@ -29,7 +29,7 @@ pub mod update;
 
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command, Consistency, Fanout, Via};
-use crate::hash::{KeyHash, RoughCores};
+use crate::hash::{CoreId, KeyHash, RoughCores};
 use crate::server::pipeline::{Format, Subject};
 use crate::server::{Context, Pipeline};
 use crate::store::PREFETCHED_MAX;
@@ -82,7 +82,8 @@ pub fn expect_keys<'k>(
 
 /// Carries a command out and writes the response, if this core can do so alone; else both wait for the
 /// core that owns the key, and maybe for other nodes.
-#[inline]
+// Always inlined: most callers know action and format, and keep only their own branch.
+#[inline(always)]
 pub fn execute<F: Format>(
     command: &Command<'_>,
     format: F,
@@ -124,8 +125,22 @@ pub fn execute<F: Format>(
         measured.tally.count(format.operation(), Via::Local);
         return;
     }
-    let may_copy = consistency == Consistency::One || context.view.solo();
-    let wants_copy = command.action.reads() && !is_own && may_copy && cluster.wants_copy(hash);
+    defer(command, owner, format, cluster, pipeline);
+}
+
+/// Queues a command for the core that owns its key, and leaves a place for its response.
+#[inline(never)]
+fn defer<F: Format>(
+    command: &Command<'_>,
+    owner: CoreId,
+    format: F,
+    cluster: &mut Coordinator,
+    pipeline: &mut Pipeline<F>,
+) {
+    let is_own = owner == cluster.config().core;
+    let may_copy = command.consistency == Consistency::One || cluster.view().solo();
+    let wants_copy =
+        command.action.reads() && !is_own && may_copy && cluster.wants_copy(command.hash);
     let command = pipeline.fanout.add_next(owner, command);
     if wants_copy {
         pipeline.fanout.want_copy(command);

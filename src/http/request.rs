@@ -281,17 +281,33 @@ pub fn is_head_request(buf: &[u8]) -> bool {
         .starts_with(b"HEAD ")
 }
 
-/// The values of all fields of this name in a head that was parsed. For fields that few requests have:
+/// The values of the fields with these names in a head that was parsed. For fields that few requests have:
 /// it looks through the lines again.
-pub fn fields<'b>(head: &'b [u8], name: &'static str) -> impl Iterator<Item = &'b [u8]> {
-    let lines = head.split(|&byte| byte == b'\n').skip(1);
-    lines.filter_map(move |line| {
-        let (found, value) = line.split_at_checked(name.len())?;
-        let value = value.strip_prefix(b":")?;
-        found
-            .eq_ignore_ascii_case(name.as_bytes())
-            .then(|| value.trim_ascii())
-    })
+///
+/// # Errors
+///
+/// The name of a field that comes twice.
+#[inline]
+pub fn fields<'b, const N: usize>(
+    head: &'b [u8],
+    names: [&'static str; N],
+) -> Result<[Option<&'b [u8]>; N], &'static str> {
+    let mut values = [None; N];
+    let mut ends = memchr::memchr_iter(b'\n', head);
+    let mut start = ends.next().map_or(0, |end| end + 1);
+    for end in ends {
+        let line = &head[start..end];
+        start = end + 1;
+        for (name, value) in names.iter().zip(&mut values) {
+            if let Some((found, [b':', rest @ ..])) = line.split_at_checked(name.len())
+                && found.eq_ignore_ascii_case(name.as_bytes())
+                && value.replace(rest.trim_ascii()).is_some()
+            {
+                return Err(name);
+            }
+        }
+    }
+    Ok(values)
 }
 
 /// Refuses an incomplete head that is already malformed or over a limit.

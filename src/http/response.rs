@@ -251,38 +251,44 @@ fn write_version(head: &mut [u8], end: usize, version: u64) -> usize {
     at + 2
 }
 
-/// "00" to "99".
-const PAIRS: [[u8; 2]; 100] = {
-    let mut pairs = [[b'0'; 2]; 100];
-    let mut number = 0;
-    while number < 100 {
-        pairs[number] = [b'0' + (number / 10) as u8, b'0' + (number % 10) as u8];
-        number += 1;
-    }
-    pairs
-};
-
 /// No number has more digits.
 const DIGITS_MAX: usize = 20;
 
-/// The digits of a number and how many there are; what follows them is arbitrary. Two digits at a time take
-/// half as long, and each response has two numbers of 16 digits.
-#[inline]
-fn digits_of(mut number: u64) -> ([u8; DIGITS_MAX], usize) {
-    let mut all = [0_u8; 2 * DIGITS_MAX];
-    let mut first = DIGITS_MAX;
-    loop {
-        first -= 2;
-        all[first..first + 2].copy_from_slice(&PAIRS[(number % 100) as usize]);
-        if number < 100 {
-            break;
-        }
-        number /= 100;
-    }
-    first += usize::from(number < 10);
+/// The digits of a number and how many there are; what follows them is arbitrary. Each response has a
+/// version of 16 digits, so they are made eight at a time.
+#[inline(always)]
+fn digits_of(number: u64) -> ([u8; DIGITS_MAX], usize) {
+    const E8: u64 = 10_u64.pow(8);
+    const E16: u64 = E8 * E8;
+    const ASCII: u64 = u64::from_le_bytes([b'0'; 8]);
+    let first = eight_digits(match number {
+        ..E8 => number,
+        E8..E16 => number / E8,
+        E16.. => number / E16,
+    });
+    let leading_zeros = (first.trailing_zeros() as usize / 8).min(7);
     let mut digits = [0_u8; DIGITS_MAX];
-    digits.copy_from_slice(&all[first..first + DIGITS_MAX]);
-    (digits, DIGITS_MAX - first)
+    digits[..8].copy_from_slice(&(first >> (8 * leading_zeros) | ASCII).to_le_bytes());
+    let mut count = 8 - leading_zeros;
+    for (least, group) in [(E16, number / E8), (E8, number)] {
+        if number >= least {
+            let group = eight_digits(group % E8) | ASCII;
+            digits[count..count + 8].copy_from_slice(&group.to_le_bytes());
+            count += 8;
+        }
+    }
+    (digits, count)
+}
+
+/// The digits of a number below 10^8, one in each byte, the first in the lowest. Each step halves all
+/// lanes of the word at once; it divides by multiplying with a reciprocal, which is exact in the range of a lane.
+#[inline(always)]
+fn eight_digits(number: u64) -> u64 {
+    let fours = (number / 10_000) | ((number % 10_000) << 32);
+    let hundreds = ((fours * 10_486) >> 20) & 0x0000_007f_0000_007f;
+    let twos = hundreds | ((fours - 100 * hundreds) << 16);
+    let tens = ((twos * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | ((twos - 10 * tens) << 8)
 }
 
 /// Any other response head.
@@ -343,6 +349,17 @@ fn push_field(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_group_of_four_digits_is_right_in_each_place() {
+        for group in 0..10_000_u64 {
+            for factor in [1, 10_001, 100_000_000, 1_000_100_010_001, 10_u64.pow(16)] {
+                let number = group.saturating_mul(factor);
+                let (digits, count) = digits_of(number);
+                assert_eq!(&digits[..count], number.to_string().as_bytes());
+            }
+        }
+    }
 
     #[test]
     fn a_date_is_as_rfc_9110_writes_it() {

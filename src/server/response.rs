@@ -164,8 +164,19 @@ pub fn to_json(out: &mut Vec<u8>, body: &impl Serialize) -> Result<(), ApiError>
 
 /// Appends any bytes as a JSON string.
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
-    let is_plain = |byte: &u8| matches!(byte, 0x20..=0x7e) & (*byte != b'"') & (*byte != b'\\');
-    if text.iter().fold(true, |plain, byte| plain & is_plain(byte)) {
+    /// The bytes that need no escape. For texts as short as keys a table beats vector instructions.
+    static IS_PLAIN: [bool; 256] = {
+        let (mut table, mut byte) = ([false; 256], b' ');
+        while byte <= b'~' {
+            table[byte as usize] = byte != b'"' && byte != b'\\';
+            byte += 1;
+        }
+        table
+    };
+    if text
+        .iter()
+        .fold(true, |plain, &byte| plain & IS_PLAIN[usize::from(byte)])
+    {
         out.push(b'"');
         out.extend_from_slice(text);
         out.push(b'"');

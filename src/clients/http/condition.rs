@@ -17,18 +17,24 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
     let Some(restriction) = request.head.rare.restriction else {
         return Ok(Condition::Any);
     };
-    let raw = request.raw_head;
-    if fields(raw, "Content-Range").next().is_some() {
+    let names = [
+        "Content-Range",
+        TOKEN,
+        "If-Match",
+        "If-None-Match",
+        "If-Unmodified-Since",
+    ];
+    let [range, token, if_match, if_none_match, if_unmodified] =
+        fields(request.raw_head, names).map_err(given_twice)?;
+    if range.is_some() {
         return Err(checks::unsupported(Restriction::ContentRange));
     }
-    if let Some(token) = only(raw, TOKEN)? {
+    if let Some(token) = token {
         let number = std::str::from_utf8(token)
             .ok()
             .and_then(|text| text.parse().ok());
         let lease = number.and_then(LeaseToken::from_number);
-        let is_alone = ["If-Match", "If-None-Match", "If-Unmodified-Since"]
-            .into_iter()
-            .all(|name| fields(raw, name).next().is_none());
+        let is_alone = if_match.or(if_none_match).or(if_unmodified).is_none();
         return match lease {
             Some(lease) if is_alone => Ok(Condition::Lease(lease)),
             Some(_) => Err(ApiError::bad_request(
@@ -39,7 +45,7 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
             )),
         };
     }
-    let if_match = match only(raw, "If-Match")? {
+    let if_match = match if_match {
         None => None,
         Some(b"*") => Some(Condition::Present),
         Some(tag) => {
@@ -49,7 +55,7 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
             Some(Condition::Version(version))
         }
     };
-    match (if_match, only(raw, "If-None-Match")?) {
+    match (if_match, if_none_match) {
         (None, None) => Err(checks::unsupported(restriction)),
         (Some(condition), None) => Ok(condition),
         (None, Some(b"*")) => Ok(Condition::Absent),
@@ -67,22 +73,13 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
 /// The version that a reader has: it wants the value only if that is another one. Several versions count
 /// as none, since a whole response is never wrong.
 pub fn known_version(request: &Request<'_>) -> Option<Version> {
-    let mut tags = fields(request.raw_head, "If-None-Match");
-    let tag = tags.next().filter(|_| tags.next().is_none())?;
+    let tag = fields(request.raw_head, ["If-None-Match"]).ok()?[0]?;
     version(tag.strip_prefix(b"W/").unwrap_or(tag))
 }
 
-/// The value of a field that may come once.
-pub(super) fn only<'r>(
-    raw_head: &'r [u8],
-    name: &'static str,
-) -> Result<Option<&'r [u8]>, ApiError> {
-    let mut values = fields(raw_head, name);
-    let value = values.next();
-    match values.next() {
-        None => Ok(value),
-        Some(_) => Err(ApiError::bad_request(format!("{name} is given twice"))),
-    }
+/// Refuses a field that may come only once.
+pub(super) fn given_twice(name: &str) -> ApiError {
+    ApiError::bad_request(format!("{name} is given twice"))
 }
 
 /// Reads a version as `ETag` tells it, or as `X-Cache-Version` does.

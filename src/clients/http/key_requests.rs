@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::condition::only;
+use super::condition::given_twice;
 use super::render::Body;
 use super::router::Operation;
 use super::{Request, condition};
@@ -11,7 +11,7 @@ use crate::auth::{Identity, Refusal, Scope};
 use crate::clock::UnixMs;
 use crate::commands::{Action, Addition, Beyond, Change, Consistency};
 use crate::duration::GoDuration;
-use crate::http::{Head, Query, percent_decode, says_type};
+use crate::http::{Head, Query, fields, percent_decode, says_type};
 use crate::namespace::{NAME_BYTES_MAX, Namespace};
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
@@ -116,9 +116,9 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
 ///
 /// 400 if there are any.
 pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
-    match only(raw_head, TAGS_FIELD)? {
-        None => Ok(()),
-        Some(_) => Err(ApiError::bad_request(
+    match fields(raw_head, [TAGS_FIELD]).map_err(given_twice)? {
+        [None] => Ok(()),
+        [Some(_)] => Err(ApiError::bad_request(
             "X-Cache-Tags is for PUT; what is changed in place keeps its tags, and items of a batch have their own",
         )),
     }
@@ -127,17 +127,19 @@ pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
 fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, ApiError> {
     let too_long = |name: &str, error: TooLarge| ApiError::bad_request(format!("{name}: {error}"));
     let mut attributes = NewAttributes::default();
-    if let Some(tags) = only(raw_head, TAGS_FIELD)? {
+    let names = [TAGS_FIELD, "Content-Type", "Content-Encoding"];
+    let [tags, content_type, encoding] = fields(raw_head, names).map_err(given_twice)?;
+    if let Some(tags) = tags {
         let texts = tags.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
         attributes = with_tags(attributes, namespace, texts)?;
     }
-    if let Some(content_type) = only(raw_head, "Content-Type")?
+    if let Some(content_type) = content_type
         && says_type(content_type)
     {
         let with_type = attributes.with_content_type(content_type);
         attributes = with_type.map_err(|error| too_long("Content-Type", error))?;
     }
-    if let Some(encoding) = only(raw_head, "Content-Encoding")?
+    if let Some(encoding) = encoding
         && !encoding.is_empty()
         && !encoding.eq_ignore_ascii_case(b"identity")
     {
@@ -145,6 +147,16 @@ fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, 
         attributes = with_encoding.map_err(|error| too_long("Content-Encoding", error))?;
     }
     Ok(attributes)
+}
+
+/// Whether a request asks for the bare value of a key and nothing else, as most do.
+#[inline]
+pub fn is_plain_get(operation: Operation, head: &Head<'_>) -> bool {
+    operation == Operation::GetKey
+        && head.query.is_none()
+        && head.rare.restriction.is_none()
+        && !head.rare.describes_body()
+        && !head.accept.is_some_and(accepts_json)
 }
 
 /// What a request does with its key, and what its response will hold. A value that is put carries

@@ -42,6 +42,7 @@ use crate::http::{Head, Status};
 use crate::namespace::Namespace;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
 use crate::store::{NAME_BYTES_MAX, Name};
+use render::Body;
 use router::{ENDPOINTS, Operation};
 
 /// The document served at `/v1/openapi.yaml`.
@@ -107,6 +108,7 @@ pub fn handle(
     }
 }
 
+/// The checks that all endpoints share.
 #[inline]
 fn respond(
     request: Request<'_>,
@@ -114,13 +116,11 @@ fn respond(
     pipeline: &mut Pipeline<HttpFormat>,
     context: &Context<'_>,
 ) -> Result<Option<Job>, ApiError> {
-    let (head, form) = (request.head, request.form);
+    let head = request.head;
     let (endpoint, raw_key) = routes::endpoint(&ENDPOINTS, request.route)?;
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
-    let writes = operation.writes();
-    let scope = if writes { Scope::Write } else { Scope::Read };
-    if writes {
+    if operation.writes() {
         if context.draining {
             return Err(ApiError::draining());
         }
@@ -129,79 +129,132 @@ fn respond(
             false => checks::write(head)?,
         }
     }
-    let consistency = || key_requests::consistency(head, writes, context);
     let namespace = match router::in_namespace(head.path) {
         None => &Namespace::DEFAULT,
         Some((name, _)) => &key_requests::namespace(name)?,
     };
-    if !operation.is_on_key() && head.rare.describes_body() {
+    let target = Target {
+        operation,
+        namespace,
+        raw_key,
+    };
+    match operation.is_on_key() {
+        true => respond_on_key(&request, target, cluster, pipeline, context),
+        false => respond_otherwise(request, target, cluster, pipeline, context),
+    }
+}
+
+/// What the method and the path of a request say.
+#[derive(Clone, Copy)]
+struct Target<'r> {
+    operation: Operation,
+    namespace: &'r Namespace,
+    /// Still percent-encoded.
+    raw_key: &'r [u8],
+}
+
+/// Turns a request on one key into a command, and executes it.
+#[inline(always)]
+fn respond_on_key(
+    request: &Request<'_>,
+    Target {
+        operation,
+        namespace,
+        raw_key,
+    }: Target<'_>,
+    cluster: &mut Coordinator,
+    pipeline: &mut Pipeline<HttpFormat>,
+    context: &Context<'_>,
+) -> Result<Option<Job>, ApiError> {
+    let (head, caller, now) = (request.head, context.caller, context.now);
+    let writes = operation.writes();
+    let scope = if writes { Scope::Write } else { Scope::Read };
+    let consistency = key_requests::consistency(head, writes, context)?;
+    let plain_key = key_requests::decode(raw_key)?;
+    key_requests::check_right(caller, scope, namespace, &plain_key)?;
+    let key = &*key_requests::stored(namespace, &plain_key)?;
+    let hash = KeyHash::of(key);
+    let format = HttpFormat {
+        body: Body::Value,
+        form: request.form,
+        is_conditional: false,
+    };
+    if key_requests::is_plain_get(operation, head) {
+        let command = Command {
+            hash,
+            key,
+            action: Action::Get,
+            consistency,
+        };
+        execute(&command, format, cluster, pipeline, context);
+        return Ok(None);
+    }
+
+    let life = key_requests::life(operation, request)?;
+    let mut attributes = None;
+    key_requests::note_attributes(operation, namespace, request, life, now, &mut attributes)?;
+    let (action, mut body) =
+        key_requests::action(operation, request, life, attributes.as_ref(), now)?;
+    let lives = &context.settings.namespace_ttl;
+    if !lives.is_empty() {
+        body = body.with_ttl(|ttl_ms| lives.of(key, ttl_ms));
+    }
+    let mut command = Command {
+        hash,
+        key,
+        action,
+        consistency,
+    };
+    if operation == Operation::GetKey
+        && let Some(asked) = leases::asked(head.query)?
+    {
+        key_requests::check_right(caller, Scope::Write, namespace, &plain_key)?;
+        command.action = Action::Lease(asked.ask);
+        if asked.wait_ms > 0 && !cluster.has_fresh(&command, &asked.ask, now) {
+            let request = leases::Request {
+                key: key.into(),
+                asked,
+                consistency,
+                body,
+            };
+            return Ok(Some(Job::Lease(Box::new(request))));
+        }
+    }
+    let is_conditional = matches!(command.action, Action::Change(..));
+    let format = HttpFormat {
+        body,
+        is_conditional,
+        ..format
+    };
+    execute(&command, format, cluster, pipeline, context);
+    Ok(None)
+}
+
+/// Responds to a request on many keys, or on none.
+#[inline(never)]
+fn respond_otherwise(
+    request: Request<'_>,
+    Target {
+        operation,
+        namespace,
+        raw_key,
+    }: Target<'_>,
+    cluster: &Coordinator,
+    pipeline: &mut Pipeline<HttpFormat>,
+    context: &Context<'_>,
+) -> Result<Option<Job>, ApiError> {
+    let (head, form, caller) = (request.head, request.form, context.caller);
+    if head.rare.describes_body() {
         key_requests::no_tags(request.raw_head)?;
     }
-    let caller = context.caller;
     let batch = |kind, body: Cow<'_, [u8]>| {
-        let request = batch::Request::new(kind, *namespace, body.into_owned(), consistency()?);
+        let consistency = key_requests::consistency(head, operation.writes(), context)?;
+        let request = batch::Request::new(kind, *namespace, body.into_owned(), consistency);
         Ok(Some(Job::Batch(Box::new(request.of(caller)))))
     };
     match operation {
-        _ if operation.is_on_key() => {
-            let consistency = consistency()?;
-            let plain_key = key_requests::decode(raw_key)?;
-            key_requests::check_right(caller, scope, namespace, &plain_key)?;
-            let key = key_requests::stored(namespace, &plain_key)?;
-            let asked = match operation {
-                Operation::GetKey => leases::asked(head.query)?,
-                _ => None,
-            };
-            if asked.is_some() {
-                key_requests::check_right(caller, Scope::Write, namespace, &plain_key)?;
-            }
-            let life = key_requests::life(operation, &request)?;
-            let (now, mut attributes) = (context.now, None);
-            key_requests::note_attributes(
-                operation,
-                namespace,
-                &request,
-                life,
-                now,
-                &mut attributes,
-            )?;
-            let attributes = attributes.as_ref();
-            let (mut action, body) =
-                key_requests::action(operation, &request, life, attributes, context.now)?;
-            if let Some(asked) = asked {
-                action = Action::Lease(asked.ask);
-            }
-            let lives = &context.settings.namespace_ttl;
-            let body = match lives.is_empty() {
-                true => body,
-                false => body.with_ttl(|ttl_ms| lives.of(&key, ttl_ms)),
-            };
-            let command = Command {
-                hash: KeyHash::of(&key),
-                key: &key,
-                action,
-                consistency,
-            };
-            let format = HttpFormat {
-                body,
-                form,
-                is_conditional: matches!(command.action, Action::Change(..)),
-            };
-            if let Some(asked) = asked.filter(|asked| asked.wait_ms > 0)
-                && !cluster.has_fresh(&command, &asked.ask, context.now)
-            {
-                return Ok(Some(Job::Lease(Box::new(leases::Request {
-                    key: command.key.into(),
-                    asked,
-                    consistency,
-                    body,
-                }))));
-            }
-            execute(&command, format, cluster, pipeline, context);
-            Ok(None)
-        }
         Operation::ListKeys => {
-            key_requests::check_right(caller, scope, namespace, b"")?;
+            key_requests::check_right(caller, Scope::Read, namespace, b"")?;
             let request = list::Request::parse(head.query)?.within(*namespace);
             // Before it has found its cluster a node knows neither whom to ask nor whether
             // what it holds is current.

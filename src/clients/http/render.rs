@@ -110,7 +110,8 @@ impl Format for HttpFormat {
         prefetch::first_key(received)
     }
 
-    #[inline]
+    // Always inlined, or each outcome would be copied on its way here.
+    #[inline(always)]
     fn write(
         self,
         key: &[u8],
@@ -119,8 +120,22 @@ impl Format for HttpFormat {
         context: &Context<'_>,
     ) {
         let mut writer = ResponseWriter::new(responses, context, self.form);
+        match (self.body, &outcome) {
+            (Body::Value, Outcome::Found(found)) => value(&mut writer, found, None),
+            _ => self.write_other(key, outcome, writer),
+        }
+    }
+}
+
+impl HttpFormat {
+    /// Writes all but a bare value.
+    fn write_other(
+        self,
+        key: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        mut writer: ResponseWriter<'_>,
+    ) {
         match (self.body, outcome) {
-            (Body::Value, Outcome::Found(found)) => value(&mut writer, &found, None),
             (body, Outcome::Found(found)) => item(body, &mut writer, key, &found, None),
             (_, Outcome::Missing) => writer.error(&ApiError::not_found("key not found")),
             (_, Outcome::Due { lease, found: None }) => due(&mut writer, lease),
@@ -279,6 +294,7 @@ fn not_modified(
     writer.head(Status::NotModified, None, length, None, &extra);
 }
 
+#[inline]
 fn push_member(out: &mut Vec<u8>, name: &[u8], number: u64) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name);

@@ -224,6 +224,9 @@ impl Parser {
                 return Err(Malformed::ArrayLength);
             }
             self.at = at;
+            // As many as can have arrived, not as many as are announced.
+            self.spans
+                .reserve(self.missing.min(bytes.len() / ARGUMENT_BYTES_MIN));
         }
         while self.missing > 0 {
             let least =
@@ -370,22 +373,25 @@ impl Parser {
 
 /// For speed only: what look like the first keys of the requests that `bytes` begin with.
 pub fn keys_ahead(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut at = 0;
+    let (mut at, mut unread) = (0, 0);
     std::iter::from_fn(move || {
         let argument = |at: usize| {
             let (length, start) = number(bytes, at + 1).ok()??;
             let argument = bytes.get(start..start + usize::try_from(length).ok()?)?;
             Some((argument, start + argument.len() + 2))
         };
+        // The rest of a request is skipped only when the next key is wanted: an MGET is long.
+        while unread > 0 {
+            at = argument(at)?.1;
+            unread -= 1;
+        }
         let (arguments, start) = match bytes.get(at)? {
             b'*' => number(bytes, at + 1).ok()??,
             _ => return None,
         };
         let (_, start) = argument(start)?;
         let (key, start) = argument(start)?;
-        let next = (2..arguments).try_fold(start, |start, _| Some(argument(start)?.1));
-        // Behind a request that is not whole there is none.
-        at = next.unwrap_or(bytes.len());
+        (at, unread) = (start, arguments - 2);
         Some(key)
     })
 }
@@ -395,8 +401,20 @@ struct NoNumber;
 
 /// Reads the number and the line end that stand at `start`, and says where the next line begins; nothing while the line
 /// is not whole.
-#[inline]
+#[inline(always)]
 fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
+    // Most numbers are the lengths of names and keys.
+    match *bytes.get(start..).unwrap_or_default() {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), start + 3))),
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((
+            (10 * (tens - b'0') + (ones - b'0')).into(),
+            start + 4,
+        ))),
+        _ => any_number(bytes, start),
+    }
+}
+
+fn any_number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
     let is_negative = bytes.get(start) == Some(&b'-');
     let digits = start + usize::from(is_negative);
     let mut number = 0;
