@@ -203,6 +203,7 @@ impl Load {
             let (mut bytes, left) = (Vec::new(), keys.len());
             let batch = keys.by_ref().take(batch);
             batch.for_each(|key| self.write(key, true, &mut bytes));
+            self.protocol.end_pipeline(&mut bytes);
             pipeline.ask(&bytes, left - keys.len())?;
         }
         Ok(())
@@ -310,6 +311,9 @@ impl Load {
                     self.protocol.write_key(key, self.headers, out);
                 }
                 false => self.write(key, put, &mut connection.bytes),
+            }
+            if (number + 1) % self.pipeline == 0 {
+                self.protocol.end_pipeline(&mut connection.bytes);
             }
             connection.places.push(connection.bytes.len());
             connection.puts.push(put);

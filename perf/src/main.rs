@@ -3,10 +3,13 @@
 
 mod at_rest;
 mod cases;
+mod chart;
 mod cluster;
 mod compare;
+mod conditional;
 mod floor;
 mod hop;
+mod members;
 mod memory;
 mod peers;
 mod profile;
@@ -48,6 +51,8 @@ enum Command {
     Peers(peers::Peers),
     Hop(hop::Hop),
     Quorum(quorum::Quorum),
+    Conditional(conditional::Conditional),
+    Members(members::Members),
     Tls(tls::Tls),
     Stalls(stalls::Stalls),
     Stampede(stampede::Stampede),
@@ -91,6 +96,8 @@ fn run(program: Program) -> io::Result<()> {
         Command::Peers(command) => command.run(),
         Command::Hop(command) => command.run(),
         Command::Quorum(command) => command.run(),
+        Command::Conditional(command) => command.run(),
+        Command::Members(command) => command.run(),
         Command::Tls(command) => command.run(),
         Command::Stalls(command) => command.run(),
         Command::Stampede(command) => command.run(),

@@ -1,48 +1,42 @@
 //! The node beside its peers: the same load on each of them, on one core each.
 
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::process::Command;
 
+use clap::ValueEnum;
 use hypercache_perf::load::Load;
 use hypercache_perf::protocol::Protocol;
 use hypercache_perf::report::{CPU_US, Targets};
-use hypercache_perf::servers::{Server, beside, pin};
+use hypercache_perf::servers::{Cluster, Server, beside, pin};
 
 use crate::cases::{Case, SCENARIOS, Scenario, Timing};
+use crate::chart::Chart;
 use crate::files::Folder;
 
 /// More connections than any scenario opens.
 const CONNECTIONS_MAX: &str = "4096";
 
-/// Measures hypercache beside redis, memcached, nginx and the floor
+/// Measures hypercache beside redis, Valkey, memcached, nginx and the floor
 #[derive(clap::Args)]
 #[command(after_help = SCENARIOS)]
 pub struct Peers {
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Peer::value_variants().to_vec())]
     servers: Vec<Peer>,
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "get,get-p16,get-m100,put,put-p16,mix-zipf,get-16k,get-c1,get-c1000"
+        default_value = "get,mix-zipf,put,get-p16,mix-zipf-p16,put-p16,get-m100,get-16k,get-c1000"
     )]
     scenarios: Vec<Scenario>,
+    /// Also draw the results into this SVG file
+    #[arg(long)]
+    picture: Option<PathBuf>,
     #[command(flatten)]
     timing: Timing,
 }
 
-const ALL: [Peer; 9] = [
-    Peer::Hypercache,
-    Peer::HypercacheRedis,
-    Peer::HypercacheMemcached,
-    Peer::HypercacheEpoll,
-    Peer::Floor,
-    Peer::FloorEpoll,
-    Peer::Redis,
-    Peer::Memcached,
-    Peer::Nginx,
-];
-
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
     Hypercache,
     /// The node, by redis' protocol
@@ -54,9 +48,37 @@ enum Peer {
     Floor,
     FloorEpoll,
     Redis,
+    Valkey,
     Memcached,
     /// A static answer
     Nginx,
+    /// Three nodes that write at QUORUM, by HTTP
+    HypercacheQuorum,
+    /// redis with one replica, and WAIT 1 behind each pipeline
+    RedisWait,
+}
+
+/// The processes of a peer, all on one CPU.
+enum Running {
+    /// The first one serves clients.
+    Servers {
+        servers: Vec<Server>,
+        _files: Option<Folder>,
+    },
+    Cluster(Cluster),
+}
+
+impl Running {
+    /// Where clients connect, and the ids of all processes.
+    fn targets_and_pids(&self) -> (Vec<String>, Vec<u32>) {
+        match self {
+            Self::Servers { servers, .. } => (
+                vec![servers[0].address.clone()],
+                servers.iter().map(Server::pid).collect(),
+            ),
+            Self::Cluster(cluster) => (cluster.targets(), cluster.pids()),
+        }
+    }
 }
 
 /// What hypercache may cost to another server, by scenario.
@@ -78,42 +100,43 @@ const TARGETS: [(&str, Peer, Peer, f64); 12] = [
 impl Peers {
     pub fn run(self) -> io::Result<()> {
         pin(1)?;
-        let mut targets = Vec::new();
+        let (mut targets, mut chart) = (Vec::new(), Chart::default());
         for Scenario { name, load } in &self.scenarios {
             println!("\n**{name}**");
             let (mut servers, mut cases) = (Vec::new(), Vec::new());
             for &peer in &self.servers {
-                let is_static = matches!(peer, Peer::Floor | Peer::FloorEpoll | Peer::Nginx);
-                if is_static && load.put_percent > 0 {
+                if !peer.takes(load) {
                     continue;
                 }
-                let (server, files) = match peer.start(load.value_bytes) {
+                let running = match peer.start(load.value_bytes) {
                     Err(error) if error.kind() == ErrorKind::NotFound => {
                         println!("\n{} is not installed", peer.name());
                         continue;
                     }
                     started => started?,
                 };
+                let (targets, pids) = running.targets_and_pids();
                 let load = Load {
-                    targets: vec![server.address.clone()],
+                    targets,
                     protocol: peer.protocol(),
                     ..load.clone()
                 };
-                if !is_static {
+                if !peer.is_static() {
                     load.store(None)?;
                 }
                 cases.push(Case {
                     name: peer.name(),
                     load,
-                    pids: vec![server.pid()],
+                    pids,
                 });
-                servers.push((server, files));
+                servers.push(running);
             }
             let mut table = self.timing.measure(&cases)?;
             let first = cases.first().map(|case| case.name.clone());
             for Case { name: row, .. } in &cases {
                 let ratio = table.ratio(row, first.as_deref().unwrap_or_default(), CPU_US);
                 table.set(row, "to the first row", ratio);
+                chart.add(row, name, table.get(row, CPU_US).median());
             }
             print!("{table}");
             for (_, one, other, bound) in TARGETS.iter().filter(|target| target.0 == name) {
@@ -121,6 +144,10 @@ impl Peers {
                 let ratio = table.ratio(&one, &other, CPU_US).median();
                 targets.push((format!("{name}, {one} to {other}"), ratio, *bound));
             }
+        }
+        print!("{}", chart.table());
+        if let Some(path) = &self.picture {
+            std::fs::write(path, chart.svg())?;
         }
         let mut judged = Targets::default();
         for (what, ratio, bound) in targets.iter().filter(|target| !target.1.is_nan()) {
@@ -132,20 +159,34 @@ impl Peers {
 
 impl Peer {
     fn name(self) -> String {
-        let value = clap::ValueEnum::to_possible_value(&self);
+        let value = self.to_possible_value();
         value.map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+
+    fn is_static(self) -> bool {
+        matches!(self, Self::Floor | Self::FloorEpoll | Self::Nginx)
+    }
+
+    /// Whether it is measured under this load.
+    fn takes(self, load: &Load) -> bool {
+        match self {
+            _ if load.is_mget => self.protocol() == Protocol::Resp,
+            Self::HypercacheQuorum | Self::RedisWait => load.put_percent == 100,
+            _ => !self.is_static() || load.put_percent == 0,
+        }
     }
 
     fn protocol(self) -> Protocol {
         match self {
-            Self::Redis | Self::HypercacheRedis => Protocol::Resp,
+            Self::Redis | Self::Valkey | Self::HypercacheRedis => Protocol::Resp,
+            Self::RedisWait => Protocol::RespWait,
             Self::Memcached | Self::HypercacheMemcached => Protocol::Memcached,
             _ => Protocol::Http,
         }
     }
 
     /// Starts it, with the files it needs.
-    fn start(self, value_bytes: usize) -> io::Result<(Server, Option<Folder>)> {
+    fn start(self, value_bytes: usize) -> io::Result<Running> {
         let node = |driver| {
             let env = [("HYPERCACHE_IO_DRIVER", driver)];
             Server::node(&beside("hypercache")?, &[0], &env)
@@ -159,9 +200,15 @@ impl Peer {
             Self::FloorEpoll => floor("epoll", value_bytes),
             Self::Redis => redis(),
             Self::Memcached => memcached(),
-            Self::Nginx => return nginx(value_bytes).map(|(server, files)| (server, Some(files))),
+            Self::Valkey => like_redis("valkey-server", &[]),
+            Self::Nginx => return nginx(value_bytes),
+            Self::HypercacheQuorum => return Cluster::start(3, &[0], &[]).map(Running::Cluster),
+            Self::RedisWait => return redis_with_replica(),
         };
-        server.map(|server| (server, None))
+        Ok(Running::Servers {
+            servers: vec![server?],
+            _files: None,
+        })
     }
 }
 
@@ -191,8 +238,27 @@ fn floor(driver: &str, value_bytes: usize) -> io::Result<Server> {
 
 /// redis-server without persistence.
 pub fn redis() -> io::Result<Server> {
+    like_redis("redis-server", &[])
+}
+
+fn redis_with_replica() -> io::Result<Running> {
+    let files = Folder::new();
+    let primary = like_redis("redis-server", &["--repl-diskless-sync-delay", "0"])?;
+    let (host, port) = primary.address.split_once(':').unwrap_or_default();
+    let replica = like_redis(
+        "redis-server",
+        &["--replicaof", host, port, "--dir", &files.path("")],
+    )?;
+    Ok(Running::Servers {
+        servers: vec![primary, replica],
+        _files: Some(files),
+    })
+}
+
+fn like_redis(program: &str, options: &[&str]) -> io::Result<Server> {
     Server::start(&[0], |host, port| {
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
+        command.args(options);
         command.args(["--bind", host, "--port", &port.to_string()]);
         command.args(["--save", "", "--appendonly", "no", "--logfile", "/dev/null"]);
         command
@@ -211,7 +277,7 @@ pub fn memcached() -> io::Result<Server> {
 }
 
 /// nginx with one process that gives the same answer to every GET.
-fn nginx(value_bytes: usize) -> io::Result<(Server, Folder)> {
+fn nginx(value_bytes: usize) -> io::Result<Running> {
     let files = Folder::new();
     let folder = files.path("");
     // A string of the settings may have 4096 bytes.
@@ -242,5 +308,8 @@ fn nginx(value_bytes: usize) -> io::Result<(Server, Folder)> {
         command.args(["-e", "stderr", "-c", &files.file("nginx.conf", &settings)]);
         command
     })?;
-    Ok((server, files))
+    Ok(Running::Servers {
+        servers: vec![server],
+        _files: Some(files),
+    })
 }

@@ -14,7 +14,9 @@ pub enum Protocol {
     Http,
     /// RESP GET or SET, as redis speaks it.
     Resp,
-    /// The text protocol of memcached: `mg` or `set`. It answers each `get` by a system call of
+    /// The same, and each pipeline of SETs ends with `WAIT 1`: they are answered when a replica has them.
+    RespWait,
+    /// The meta commands of memcached: `mg` or `ms`. It answers each `get` by a system call of
     /// its own, but those `mg` together that came together.
     Memcached,
 }
@@ -26,6 +28,10 @@ pub enum Answer {
     Value(usize),
     /// That says a value was stored.
     Stored,
+    /// The same of a primary alone. [`Answers`] holds it back.
+    Unreplicated,
+    /// A replica has all that was stored before.
+    Replicated,
 }
 
 impl Protocol {
@@ -35,7 +41,7 @@ impl Protocol {
             Self::Http => {
                 format!("GET /v1/cache/key{key} HTTP/1.1\r\nHost: perf\r\n{headers}\r\n")
             }
-            Self::Resp => {
+            Self::Resp | Self::RespWait => {
                 let key = format!("key{key}");
                 format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len())
             }
@@ -55,7 +61,7 @@ impl Protocol {
     /// Writes a key of an MGET; a GET of it where there is no MGET.
     pub fn write_key(self, key: usize, headers: &str, out: &mut Vec<u8>) {
         match self {
-            Self::Resp => {
+            Self::Resp | Self::RespWait => {
                 let key = format!("key{key}");
                 out.extend(format!("${}\r\n{key}\r\n", key.len()).into_bytes());
             }
@@ -78,16 +84,23 @@ impl Protocol {
                 let fields = format!("Host: perf\r\n{headers}Content-Length: {bytes}");
                 (format!("PUT {target} HTTP/1.1\r\n{fields}\r\n\r\n"), "")
             }
-            Self::Resp => {
+            Self::Resp | Self::RespWait => {
                 let key = format!("key{key}");
                 let key = format!("${}\r\n{key}\r\n", key.len());
                 (format!("*3\r\n$3\r\nSET\r\n{key}${bytes}\r\n"), "\r\n")
             }
-            Self::Memcached => (format!("set key{key} 0 0 {bytes}\r\n"), "\r\n"),
+            Self::Memcached => (format!("ms key{key} {bytes}\r\n"), "\r\n"),
         };
         out.extend(head.into_bytes());
         out.resize(out.len() + bytes, b'v');
         out.extend(end.as_bytes());
+    }
+
+    /// Writes what follows the last request of a pipeline.
+    pub fn end_pipeline(self, out: &mut Vec<u8>) {
+        if self == Self::RespWait {
+            out.extend(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
+        }
     }
 
     /// The answer whose head these bytes begin with, and how long the head is and what follows
@@ -102,9 +115,11 @@ impl Protocol {
             return Ok(None);
         };
         let value = match (self, bytes[..end].strip_suffix(b"\r")) {
-            (Self::Resp, Some(b"+OK")) | (Self::Memcached, Some(b"STORED")) => {
+            (Self::Resp, Some(b"+OK")) | (Self::Memcached, Some(b"HD")) => {
                 return Ok(Some((Answer::Stored, end + 1, 0)));
             }
+            (Self::RespWait, Some(b"+OK")) => return Ok(Some((Answer::Unreplicated, end + 1, 0))),
+            (Self::RespWait, Some(b":1")) => return Ok(Some((Answer::Replicated, end + 1, 0))),
             (Self::Resp, Some([b'$', length @ ..])) => number(length),
             // The length, then flags.
             (_, Some([b'V', b'A', b' ', fields @ ..])) => {
@@ -123,6 +138,7 @@ impl Protocol {
             Answer::Value(bytes) if !put => bytes == value_bytes,
             Answer::Value(_) => self == Self::Http,
             Answer::Stored => put,
+            Answer::Unreplicated | Answer::Replicated => false,
         }
     }
 }
@@ -136,6 +152,7 @@ pub struct Answers {
     /// The answer whose head was taken, and how much of it is to come.
     pending: Option<Answer>,
     left: usize,
+    unreplicated: usize,
 }
 
 impl Answers {
@@ -145,6 +162,7 @@ impl Answers {
             cut: Vec::new(),
             pending: None,
             left: 0,
+            unreplicated: 0,
         }
     }
 
@@ -167,8 +185,14 @@ impl Answers {
                 return Ok(());
             }
             bytes = &bytes[std::mem::take(&mut self.left)..];
-            if let Some(answer) = self.pending.take() {
-                complete(answer)?;
+            match self.pending.take() {
+                None => {}
+                Some(Answer::Unreplicated) => self.unreplicated += 1,
+                Some(Answer::Replicated) => {
+                    (0..std::mem::take(&mut self.unreplicated))
+                        .try_for_each(|_| complete(Answer::Stored))?;
+                }
+                Some(answer) => complete(answer)?,
             }
             // Before the values that an MGET is answered with stands how many they are.
             if let (Protocol::Resp, b'*', Some(end)) = (
@@ -230,7 +254,12 @@ mod tests {
     use super::Answer::{Stored, Value};
     use super::*;
 
-    const STREAMS: [(Protocol, &[u8], &[Answer]); 3] = [
+    const STREAMS: [(Protocol, &[u8], &[Answer]); 4] = [
+        (
+            Protocol::RespWait,
+            b"+OK\r\n+OK\r\n:1\r\n+OK\r\n:1\r\n",
+            &[Stored; 3],
+        ),
         (
             Protocol::Http,
             b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\nDate: x\r\n\r\nabc\
@@ -245,7 +274,7 @@ mod tests {
         ),
         (
             Protocol::Memcached,
-            b"VA 3\r\nabc\r\nSTORED\r\nVA 0 f1\r\n\r\nVA 4 \r\nVA \n\r\n",
+            b"VA 3\r\nabc\r\nHD\r\nVA 0 f1\r\n\r\nVA 4 \r\nVA \n\r\n",
             &[Value(3), Stored, Value(0), Value(4)],
         ),
     ];
@@ -293,7 +322,8 @@ mod tests {
             (Protocol::Resp, b"$-1\r\n"),
             (Protocol::Resp, b"$3\r\nabcd\r\n"),
             (Protocol::Memcached, b"EN\r\n"),
-            (Protocol::Memcached, b"HD\r\n"),
+            (Protocol::RespWait, b"+OK\r\n:0\r\n"),
+            (Protocol::Memcached, b"NS\r\n"),
             (Protocol::Memcached, b"SERVER_ERROR out of memory\r\n"),
         ] {
             for size in [1, 7, stream.len()] {

@@ -26,15 +26,6 @@ const GROUPED_MIN: f64 = 4.0;
 /// What a read at QUORUM may cost, to one at ONE, without pipelining.
 const QUORUM_READ_MAX: f64 = 3.0;
 
-/// What a linearizable read may cost, to one at QUORUM.
-const LINEARIZABLE_READ_MAX: f64 = 1.3;
-
-/// What a conditional write may cost, to one at QUORUM, while nobody else writes the key.
-const CONDITIONAL_WRITE_MAX: f64 = 2.2;
-
-/// Conditional writes a second of one key that all clients write.
-const CONTENDED_MIN: f64 = 2000.0;
-
 /// What nodes count is published ten times a second.
 const PUBLISHED: Duration = Duration::from_millis(300);
 
@@ -54,12 +45,6 @@ impl Quorum {
             ("GET at ONE", 0, "X-Cache-Consistency: ONE\r\n"),
             ("GET at QUORUM", 0, "X-Cache-Consistency: QUORUM\r\n"),
             ("PUT at QUORUM", 100, "X-Cache-Consistency: QUORUM\r\n"),
-            (
-                "GET at LINEARIZABLE",
-                0,
-                "X-Cache-Consistency: LINEARIZABLE\r\n",
-            ),
-            ("conditional PUT", 100, "If-Match: *\r\n"),
         ] {
             cases.extend([1, 16].map(|pipeline| Case {
                 name: format!("{operation}, pipelining {pipeline}"),
@@ -85,17 +70,6 @@ impl Quorum {
             table.push(&case.name, OPERATIONS, grouped);
             targets.push((format!("{}: {OPERATIONS}", case.name), grouped, GROUPED_MIN));
         }
-        let contended = Load {
-            keys: 0..1,
-            ..cases[8].load.clone()
-        };
-        let outcome = contended.measure(&cases[8].pids)?;
-        table.push_outcome(CONTENDED, &outcome);
-        targets.push((
-            CONTENDED.to_owned(),
-            table.get(CONTENDED, PER_S).median(),
-            CONTENDED_MIN,
-        ));
         print!("{table}");
 
         let plain = cases.iter().filter(|case| case.load.pipeline == 1);
@@ -128,26 +102,12 @@ impl Quorum {
         let (quorum, one) = ("GET at QUORUM, pipelining 1", "GET at ONE, pipelining 1");
         let ratio = table.ratio(quorum, one, CPU_US).median();
         judged.at_most("GET at QUORUM, to GET at ONE", ratio, QUORUM_READ_MAX);
-        for (what, quorum, most) in [
-            (
-                "GET at LINEARIZABLE",
-                "GET at QUORUM",
-                LINEARIZABLE_READ_MAX,
-            ),
-            ("conditional PUT", "PUT at QUORUM", CONDITIONAL_WRITE_MAX),
-        ] {
-            let [what, quorum] = [what, quorum].map(|name| format!("{name}, pipelining 1"));
-            let ratio = table.ratio(&what, &quorum, CPU_US).median();
-            judged.at_most(&format!("{what}, to {quorum}"), ratio, most);
-        }
         for (what, reached, bound) in targets {
             judged.at_least(&what, reached, bound);
         }
         judged.finish()
     }
 }
-
-const CONTENDED: &str = "conditional PUT of one key";
 
 const OPERATIONS: &str = "operations per request between nodes";
 

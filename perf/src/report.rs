@@ -56,7 +56,7 @@ impl fmt::Display for Rounds {
 }
 
 /// A number with as many digits as tell something.
-fn figure(value: f64) -> String {
+pub fn figure(value: f64) -> String {
     let digits = match value.abs() {
         0.0 => 0,
         100.0.. => 0,

@@ -29,11 +29,11 @@ fn each_scenario_has_a_table_of_the_servers_that_are_there() {
             "{said}"
         );
     }
-    // It cannot store anything.
+    // It cannot store anything. One more row is in the summary.
     let rows = said
         .lines()
         .filter(|line| line.starts_with("| floor-epoll |"));
-    assert_eq!(rows.count(), 3, "{said}");
+    assert_eq!(rows.count(), 3 + 1, "{said}");
     assert!(said.contains("| p99 us |"), "{said}");
 }
 
