@@ -1,13 +1,16 @@
-"""Conditional writes on real nodes that crash, hang and restart, checked by porcupine.
+"""Conditional writes on real nodes that crash, hang, restart and are cut off, checked by porcupine.
 
     NODE=… PLANTED=… KEPT=… LASTS=… python3 -m unittest check
 
 PLANTED is a node like NODE, but built with the feature `mutations`. KEPT is the directory of the built clients,
 `linearizable` and `locks`; histories of which something is wrong are written there. Clients work for LASTS seconds.
+It needs a network namespace of its own, in which it sets packet filters.
 """
 
+import contextlib
 import itertools
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -15,13 +18,15 @@ import time
 import unittest
 from pathlib import Path
 
-from nodes import API, GUARD_S, Cluster, dies_with_us
+from nodes import API, GUARD_S, PEERS, REDIS, Cluster, dies_with_us
 
 NODE, KEPT, LASTS = os.environ["NODE"], Path(os.environ["KEPT"]), os.environ["LASTS"]
 # Each key has three owners, so there is always a node that is none.
 NODES = 4
-# For how long nodes hang: for less than it takes the others to find them dead, and for more.
-HANGS_S = itertools.cycle((1, 4))
+# How long nodes hang or are cut off: less than it takes the others to find them dead, and more.
+ABSENCES_S = itertools.cycle((1, 4))
+# Each node runs in a group of its own, by which the packet filter knows what it sends.
+GROUPS = 50_000
 
 
 def crash(cluster, node):
@@ -37,46 +42,115 @@ def restart(cluster, node):
 
 def hang(cluster, node):
     cluster.processes[node].send_signal(signal.SIGSTOP)
-    time.sleep(next(HANGS_S))
+    time.sleep(next(ABSENCES_S))
     cluster.processes[node].send_signal(signal.SIGCONT)
 
 
-FAULTS = (crash, hang, restart)
+@contextlib.contextmanager
+def dropping(*packets):
+    """Drops the packets that match any of these expressions of nftables."""
+    rules = "".join(f"{packet} drop; " for packet in packets)
+    table = f"table ip cut {{ chain output {{ type filter hook output priority 0; {rules} }}; }}"
+    subprocess.run(["nft", table], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["nft", "delete table ip cut"], check=True)
+
+
+def partition(cluster, side):
+    """Cuts these nodes off from the others. Clients reach both sides."""
+    links = [pair for pair in itertools.permutations(cluster.processes, 2) if (pair[0] in side) != (pair[1] in side)]
+    with dropping(*(f"skgid {GROUPS + one} ip daddr {cluster.network}.{other} tcp dport {PEERS}" for one, other in links)):
+        time.sleep(next(ABSENCES_S))
+
+
+def isolate(cluster, node):
+    partition(cluster, {node})
+
+
+def split(cluster, node):
+    partition(cluster, {node, 1 + node % NODES})
+
+
+FAULTS = (crash, hang, isolate, restart, split)
+
+
+def run_clients(name, clients, faults):
+    """Runs clients, and the next fault of an iterator until they end. Returns their exit code and what they said."""
+    with subprocess.Popen(clients, stderr=subprocess.PIPE, text=True, preexec_fn=dies_with_us) as process:
+        count = sum(1 for _ in itertools.takewhile(lambda _: process.poll() is None, faults))
+        said = process.stderr.read()
+    print(f"{name}: {count} faults; {said}", flush=True)
+    return process.returncode, said
+
+
+def one_by_one(cluster, faults):
+    for fault, number in zip(itertools.cycle(faults), itertools.cycle(range(1, NODES + 1))):
+        fault(cluster, number)
+        # One at a time: a majority of the owners keeps its data.
+        cluster.await_ready(number)
+        yield
 
 
 class LinearizableTest(unittest.TestCase):
     def use(self, node, clients, faults=(), **settings):
-        """Has clients use a cluster, with one fault after the other. Returns how they ended, and what they said."""
         settings |= {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
         with (
             tempfile.TemporaryDirectory() as directory,
-            Cluster(node, directory, [1] * NODES, **settings) as cluster,
+            Cluster(node, directory, [1] * NODES, groups=GROUPS, **settings) as cluster,
         ):
             nodes = [cluster.address(number, API) for number in cluster.processes]
-            with subprocess.Popen(
-                [*clients, *nodes], stderr=subprocess.PIPE, text=True, preexec_fn=dies_with_us
-            ) as process:
-                count = 0
-                while faults and process.poll() is None:
-                    number = 1 + count % NODES
-                    faults[count % len(faults)](cluster, number)
-                    # One at a time: a majority of the owners keeps its data.
-                    cluster.await_ready(number)
-                    count += 1
-                said = process.stderr.read()
-            print(f"{self.id()}: {count} faults of nodes; {said}", flush=True)
-            return process.returncode, said
+            return run_clients(self.id(), [*clients, *nodes], one_by_one(cluster, faults))
 
     def test_there_is_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
         self.assertEqual(status, 0, said)
 
     def test_a_lock_has_one_holder_and_growing_tokens(self):
-        status, said = self.use(NODE, [KEPT / "locks", LASTS], FAULTS)
+        status, said = self.use(NODE, [KEPT / "locks", "http", LASTS], FAULTS)
         self.assertEqual(status, 0, said)
 
     def test_a_planted_fault_is_found(self):
         clients = [KEPT / "linearizable", str(GUARD_S), KEPT]
         status, said = self.use(os.environ["PLANTED"], clients, PLANTED_FAULT="ForgetPromises")
         self.assertEqual(status, 1, said)
+        self.assertIn("FAILED:", said)
+
+
+class RedisTest(unittest.TestCase):
+    """The same locks on redis-server with a replica: a comparison, and the proof that the test of locks can fail."""
+
+    def start(self, port, *options):
+        directory = self.enterContext(tempfile.TemporaryDirectory())
+        command = ["redis-server", "--port", str(port), "--dir", directory, "--save", "", "--repl-diskless-sync-delay", "0"]
+        server = subprocess.Popen([*command, *options], stdout=subprocess.DEVNULL, preexec_fn=dies_with_us)
+        self.addCleanup(server.wait)
+        self.addCleanup(server.kill)
+        return server
+
+    def ask(self, port, *command):
+        return subprocess.run(["redis-cli", "-p", str(port), *command], capture_output=True, text=True).stdout
+
+    def fail_overs(self, port, replica_port):
+        """The primary is cut off from its replica for a second, and dies. The replica is promoted, as by Sentinel."""
+        primary = self.start(port)
+        while True:
+            replica = self.start(replica_port, "--replicaof", "127.0.0.1", str(port))
+            deadline = time.monotonic() + GUARD_S
+            while "master_link_status:up" not in self.ask(replica_port, "info", "replication"):
+                self.assertLess(time.monotonic(), deadline, "the replica does not catch up")
+            link = re.search(r" addr=\S+:(\d+)", self.ask(port, "client", "list", "type", "replica"))[1]
+            with dropping(f"tcp dport {link}"):
+                time.sleep(1)
+                primary.kill()
+                primary.wait()
+                self.ask(replica_port, "replicaof", "no", "one")
+            primary, port, replica_port = replica, replica_port, port
+            yield
+
+    def test_a_fail_over_of_redis_loses_locks(self):
+        ports = (REDIS, REDIS + 1)
+        clients = [KEPT / "locks", "redis", "20", *(f"127.0.0.1:{port}" for port in ports)]
+        _, said = run_clients(self.id(), clients, self.fail_overs(*ports))
         self.assertIn("FAILED:", said)

@@ -48,10 +48,10 @@ def claim_network():
 
 
 class Cluster:
-    """Nodes `n1`, `n2`, …, each with as many cores as `cores` says."""
+    """Nodes `n1`, `n2`, …, each with as many cores as `cores` says. With `groups`, node n has the group id groups + n."""
 
-    def __init__(self, binary, work, cores, **settings):
-        self.binary, self.work, self.cores = binary, work, cores
+    def __init__(self, binary, work, cores, groups=None, **settings):
+        self.binary, self.work, self.cores, self.groups = binary, work, cores, groups
         self.settings = settings
         self.network, self.claim = claim_network()
         self.processes = {}
@@ -97,6 +97,7 @@ class Cluster:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                group=self.groups and self.groups + number,
                 preexec_fn=dies_with_us,
             )
 

@@ -1,9 +1,9 @@
 // Takes and releases locks as examples/recipes.py does, through all nodes at once: no lock ever has two
 // holders, and the token of each holder is greater than all before it.
 //
-//	locks SECONDS NODE...
+//	locks http|redis SECONDS NODE...
 //
-// NODE is host:port.
+// NODE is host:port. With redis the nodes are a redis-server and its replica, to compare with.
 package main
 
 import (
@@ -13,6 +13,7 @@ import (
 	"math/rand"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -23,12 +24,22 @@ import (
 const (
 	users = 32
 	names = 64
+	// One lock in so many is held long enough for a node to fail meanwhile.
+	longOnceIn = 300
+	long       = 2 * time.Second
+	patience   = 2 * time.Second
 )
 
 // What a lock protects.
 type guarded struct {
-	holder atomic.Int64
-	token  atomic.Int64
+	holders atomic.Int64
+	token   atomic.Int64
+}
+
+type locker interface {
+	// Returns the token, or 0 if someone else has the lock.
+	claim(name string) int64
+	release(name string, token int64)
 }
 
 type user struct {
@@ -69,7 +80,6 @@ func (u *user) find(name string) int64 {
 	return 0
 }
 
-// Returns the token, or 0 if someone else has the lock.
 func (u *user) claim(name string) int64 {
 	status, token, answer := u.ask("PUT", name, fmt.Sprint(u.number), "If-None-Match", "*")
 	switch status {
@@ -100,42 +110,53 @@ func (u *user) release(name string, token int64) {
 
 func main() {
 	log.SetFlags(0)
-	seconds, err := strconv.Atoi(os.Args[1])
+	protocol, servers := os.Args[1], os.Args[3:]
+	seconds, err := strconv.Atoi(os.Args[2])
 	if err != nil {
 		log.Fatal(err)
 	}
 	began, locks := time.Now(), [names]guarded{}
-	var taken, refused atomic.Int64
+	var taken, refused, shared, backwards atomic.Int64
 	var all sync.WaitGroup
 	for number := range int64(users) {
 		all.Add(1)
 		go func() {
 			defer all.Done()
-			turn := int(number) % len(os.Args[2:])
-			nodes := append(append([]string{}, os.Args[2+turn:]...), os.Args[2:2+turn]...)
-			// 0 is nobody.
-			u := user{number: number + 1, nodes: nodes, http: http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{}}}
+			turn := int(number) % len(servers)
+			nodes := slices.Concat(servers[turn:], servers[:turn])
+			var u locker = &user{number: number, nodes: nodes, http: http.Client{Timeout: patience, Transport: &http.Transport{}}}
+			if protocol == "redis" {
+				u = &redisUser{number: number, nodes: nodes}
+			}
 			for time.Since(began) < time.Duration(seconds)*time.Second {
-				lock := rand.Intn(names)
-				name := fmt.Sprintf("lock-%d", lock)
+				chosen := rand.Intn(names)
+				name, lock := fmt.Sprintf("lock-%d", chosen), &locks[chosen]
 				token := u.claim(name)
 				if token == 0 {
 					refused.Add(1)
 					continue
 				}
-				if !locks[lock].holder.CompareAndSwap(0, u.number) {
-					log.Fatalf("FAILED: %s has two holders, %d and %d", name, locks[lock].holder.Load(), u.number)
+				if lock.holders.Add(1) > 1 {
+					shared.Add(1)
 				}
-				if before := locks[lock].token.Swap(token); before >= token {
-					log.Fatalf("FAILED: %s has the token %d after %d", name, token, before)
+				if lock.token.Swap(token) >= token {
+					backwards.Add(1)
 				}
-				taken.Add(1)
-				locks[lock].holder.Store(0)
+				if taken.Add(1)%longOnceIn == 0 {
+					time.Sleep(long)
+				}
+				lock.holders.Add(-1)
 				u.release(name, token)
 			}
 		}()
 	}
 	all.Wait()
-	rate := float64(taken.Load()) / time.Since(began).Seconds()
-	log.Printf("%d locks taken and released, %.0f/s; %d times someone else had it", taken.Load(), rate, refused.Load())
+	log.Printf("%d locks taken and released, %d refused; %d had a second holder, %d tokens did not grow",
+		taken.Load(), refused.Load(), shared.Load(), backwards.Load())
+	if shared.Load()+backwards.Load() > 0 {
+		log.Fatal("FAILED: the locks did not hold")
+	}
+	if taken.Load() == 0 || refused.Load() == 0 {
+		log.Fatal("No lock was contended.")
+	}
 }
