@@ -103,15 +103,24 @@ fn clients_that_never_read_large_answers_are_cut_and_the_memory_is_bounded() {
 
 #[test]
 fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
-    let node = Node::start(&[("HYPERCACHE_WRITE_TIMEOUT", "2s")]);
+    let node = Node::start(&[
+        ("HYPERCACHE_WRITE_TIMEOUT", "2s"),
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
+    ]);
     node.connect().put("/v1/cache/k", &[b'v'; 10_000]);
     let neighbours = Neighbours::of(&node);
     let before = resident(&node);
     let floods: Vec<_> = (0..50)
-        .map(|_| {
-            let mut stream = connect(&node);
+        .map(|number| {
+            let listener = |name| TcpStream::connect(node.serving[name].as_str().unwrap()).unwrap();
+            let (mut stream, get) = match number % 3 {
+                0 => (connect(&node), request("GET", "/v1/cache/k", "", b"")),
+                1 => (listener("redis"), b"GET k\r\n".to_vec()),
+                _ => (listener("memcached"), b"mg k v\r\n".to_vec()),
+            };
             thread::spawn(move || {
-                let requests = request("GET", "/v1/cache/k", "", b"").repeat(1000);
+                let requests = get.repeat(1000);
                 // Ends when the node, having cut the connection, resets it.
                 while send_what_goes(&mut stream, &requests) {}
             })
