@@ -158,6 +158,10 @@ settings! {
             "copies that must answer a read, unless the request chooses a level";
         pub write_consistency: Consistency = "HYPERCACHE_WRITE_CONSISTENCY", "QUORUM", LEVEL,
             "copies that must acknowledge a write, unless the request chooses a level";
+        pub redis_consistency: Option<Consistency> = "HYPERCACHE_REDIS_CONSISTENCY", "auto", OPTIONAL_LEVEL,
+            "level of reads and writes on the Redis listener; auto takes the two settings above";
+        pub memcached_consistency: Option<Consistency> = "HYPERCACHE_MEMCACHED_CONSISTENCY", "auto", OPTIONAL_LEVEL,
+            "the same for the memcached listener";
     }
 
     "CPUs" {

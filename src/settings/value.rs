@@ -69,6 +69,10 @@ pub(super) const NEVER_OFF: Format<Duration> = Format {
 pub(super) const LEVEL: Format<Consistency> = accepts("ONE, QUORUM, ALL or LINEARIZABLE", |v| {
     Consistency::parse(v.as_bytes())
 });
+pub(super) const OPTIONAL_LEVEL: Format<Option<Consistency>> =
+    accepts("auto, ONE, QUORUM, ALL or LINEARIZABLE", |v| {
+        none_if("auto", v, LEVEL.parse)
+    });
 pub(super) const FILE: Format<PathBuf> = accepts("the path of a file", |v| Some(PathBuf::from(v)));
 pub(super) const CLAIM: Format<String> = accepts("the name of a claim", text);
 pub(super) const TOKEN: Format<Secret> = Format {

@@ -13,7 +13,11 @@ const MEMCACHED: u16 = 11211;
 
 /// Two nodes of one core, each of which has all keys and answers reads alone.
 fn start() -> Cluster {
-    let mut cluster = Cluster::prepare(2, &[("HYPERCACHE_READ_CONSISTENCY", "ONE")]);
+    start_with(&[("HYPERCACHE_READ_CONSISTENCY", "ONE")])
+}
+
+fn start_with(env: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::prepare(2, env);
     for node in 0..2 {
         let redis = cluster.address(node, REDIS);
         let memcached = cluster.address(node, MEMCACHED);
@@ -70,4 +74,22 @@ fn a_read_sees_the_write_that_was_sent_before_it_over_every_protocol() {
         ("1".into(), "2".into())
     );
     assert_eq!((answers[4].status, answers[5].status), (200, 404));
+}
+
+#[test]
+fn each_listener_has_its_own_consistency_level() {
+    let mut cluster = start_with(&[
+        ("HYPERCACHE_READ_CONSISTENCY", "ONE"),
+        ("HYPERCACHE_REDIS_CONSISTENCY", "QUORUM"),
+        ("HYPERCACHE_MEMCACHED_CONSISTENCY", "ONE"),
+    ]);
+    cluster.kill(1);
+    assert_eq!(ask(&cluster, MEMCACHED, b"ms k 1\r\nv\r\n"), "HD ");
+    for read in ["GET k\r\n", "EXISTS k l\r\n"] {
+        let reply = ask(&cluster, REDIS, read.as_bytes());
+        assert!(reply.starts_with("-NOREPLICAS"), "{reply}");
+    }
+    let mut http = cluster.connect(0);
+    assert_eq!(http.get("/v1/cache/k").status, 200);
+    assert_eq!(http.put("/v1/cache/k", b"w").status, 503);
 }

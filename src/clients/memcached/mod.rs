@@ -337,6 +337,7 @@ pub fn run(
                 Action::Get | Action::Lease(_) => (false, settings.read_consistency),
                 _ => (true, settings.write_consistency),
             };
+            let consistency = settings.memcached_consistency.unwrap_or(consistency);
             if writes && context.draining {
                 format.error(&ApiError::draining(), &mut pipeline.responses);
                 return None;

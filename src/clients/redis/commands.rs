@@ -515,11 +515,23 @@ impl Call<'_, '_> {
     /// How many owners must answer a read.
     #[inline]
     pub fn read_level(&self) -> Consistency {
+        let settings = self.context.settings;
         match self.session.watched {
-            None => self.context.settings.read_consistency,
+            None => settings
+                .redis_consistency
+                .unwrap_or(settings.read_consistency),
             // What a transaction is based on must not be older than what it is compared with.
             Some(_) => Consistency::Linearizable,
         }
+    }
+
+    /// How many owners must acknowledge a write.
+    #[inline]
+    pub fn write_level(&self) -> Consistency {
+        let settings = self.context.settings;
+        settings
+            .redis_consistency
+            .unwrap_or(settings.write_consistency)
     }
 
     /// Reads the key, and replies with something about it.
@@ -546,7 +558,7 @@ impl Call<'_, '_> {
             key,
             consistency: match action {
                 Action::Get | Action::Lease(_) => self.read_level(),
-                _ => self.context.settings.write_consistency,
+                _ => self.write_level(),
             },
             action,
         };

@@ -89,7 +89,7 @@ impl service::Job<RedisFormat> for Job {
         match self {
             Self::Change(update) => update.step(pipeline, answer, context),
             Self::Script(work) => work.step(pipeline, context),
-            Self::Several(work) => work.step(pipeline, context),
+            Self::Several(work) => work.step(pipeline),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(database) => keyspace::clear(*database, answer, pipeline),
         }

@@ -18,7 +18,7 @@ use crate::clients::{execute, expect};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::{CoreCount, KeyHash};
 use crate::namespace::Namespace;
-use crate::server::{Context, Pipeline};
+use crate::server::Pipeline;
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::latency::Operation;
 
@@ -127,7 +127,10 @@ fn work(call: Call<'_, '_>, counts: Count) -> Called {
         args: OwnedArgs::new(call.args),
         counts,
         database: call.session.database,
-        read_level: call.read_level(),
+        consistency: match counts {
+            Count::Existing => call.read_level(),
+            Count::Deleted | Count::Stored => call.write_level(),
+        },
         cores: call.cluster.config().cores,
         asked: Vec::new(),
     };
@@ -141,7 +144,7 @@ pub struct Work {
     /// What its reply counts.
     pub counts: Count,
     database: Namespace,
-    read_level: Consistency,
+    consistency: Consistency,
     cores: CoreCount,
     asked: Vec<CommandId>,
 }
@@ -154,10 +157,10 @@ impl Work {
     }
 
     /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>, context: &Context<'_>) -> Step {
+    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Step {
         if self.asked.is_empty() {
             pipeline.fanout.reset();
-            self.ask(pipeline, context);
+            self.ask(pipeline);
             return Step::Commands;
         }
         let mut count = 0;
@@ -179,24 +182,17 @@ impl Work {
         Step::Done
     }
 
-    fn ask(&mut self, pipeline: &mut Pipeline<RedisFormat>, context: &Context<'_>) {
-        let settings = context.settings;
+    fn ask(&mut self, pipeline: &mut Pipeline<RedisFormat>) {
         let args = self.args.get();
         for index in (1..args.len()).step_by(self.counts.step()) {
-            let (action, consistency) = match self.counts {
-                Count::Existing => (Action::Get, self.read_level),
-                Count::Deleted => (
-                    Action::Change(Condition::Present, Change::Delete),
-                    settings.write_consistency,
-                ),
-                Count::Stored => {
-                    let put = Action::Put {
-                        value: value_in(args.get(index + 1)),
-                        attributes: None,
-                        expires_at: None,
-                    };
-                    (put, settings.write_consistency)
-                }
+            let action = match self.counts {
+                Count::Existing => Action::Get,
+                Count::Deleted => Action::Change(Condition::Present, Change::Delete),
+                Count::Stored => Action::Put {
+                    value: value_in(args.get(index + 1)),
+                    attributes: None,
+                    expires_at: None,
+                },
             };
             let key = self.database.stored(args.get(index));
             let hash = KeyHash::of(&key);
@@ -204,7 +200,7 @@ impl Work {
                 hash,
                 key: &key,
                 action,
-                consistency,
+                consistency: self.consistency,
             };
             let core = hash.partition().core(self.cores);
             self.asked.push(pipeline.fanout.add(core, command));
