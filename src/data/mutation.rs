@@ -61,6 +61,8 @@ pub enum Mutation {
     EvictKept,
     /// Owners heed promises and answers of processes that are no more.
     IgnoreConfiguration,
+    /// A plain write counts the answer of an owner that has restarted and caught up since.
+    CountFormerProcess,
     /// What is forgotten by name is told once, and not compared.
     TellClearsOnce,
     /// A node that was away for longer than marks are remembered keeps what it holds.

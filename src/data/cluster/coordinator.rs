@@ -22,6 +22,11 @@
 //! that holds the same version of a smaller origin took nothing: the write is stamped
 //! once more, [`RESTAMPS_MAX`] times in all.
 //!
+//! An owner may take a write, restart empty, and copy from the others before the write has reached them. Its
+//! answer must not make a quorum with theirs. They have heard of its new process by then, so each answer names the
+//! [`Configuration`] that its owner knows, and counts only if this core knew that one before it sent the write.
+//! If too few count, the write is sent again.
+//!
 //! **A read** at ONE is answered from this core when this node owns the partition and
 //! holds its data, else by the first owner that answers (the next is tried when one
 //! fails). At QUORUM and ALL the answers of that many owners are compared, the newest
@@ -58,7 +63,7 @@ use super::placement::OWNERS_MAX;
 use super::promises::Promises;
 use super::rng::Rng;
 use super::sync::SyncState;
-use super::view::{NodeIx, View};
+use super::view::{Configuration, NodeIx, View};
 use crate::clock::{SteadyClock, SteadyMs, UnixMs, Version};
 use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome, ReplyTo};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
@@ -190,6 +195,15 @@ pub(super) enum Call {
     Hint { number: u64 },
     /// Part of the sync session of this number.
     Sync { session: u32 },
+}
+
+/// What the node that answers knows of the cluster.
+#[derive(Clone, Copy, Debug)]
+struct PeerView {
+    /// Whether each of the two nodes writes where the other reads. If not, their quorums may not overlap.
+    agrees: bool,
+    /// Which processes it takes for the owners. Only answers to writes say so, and not those of older releases.
+    configuration: Option<Configuration>,
 }
 
 #[derive(Debug, Default)]
@@ -427,6 +441,7 @@ impl Coordinator {
     }
 
     /// What is fixed while the node runs.
+    #[inline]
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -883,9 +898,12 @@ impl Coordinator {
         let mut bodies = bodies.into_iter().flatten();
         let agrees = theirs.is_some_and(|theirs| self.view.terms().agree(theirs));
         for (call, op) in frame.operations() {
-            let answer = bodies
-                .next()
-                .and_then(|body| Answer::decode(body.ok()?).ok());
+            let body = bodies.next().and_then(Result::ok);
+            let answer = body.and_then(|body| Answer::decode(body).ok());
+            let peer = PeerView {
+                agrees,
+                configuration: body.and_then(Answer::configuration),
+            };
             let may_be_done = |answer: &Answer<'_>| {
                 was_repeated
                     && matches!(op, PeerOp::Accept { .. })
@@ -893,7 +911,7 @@ impl Coordinator {
             };
             match answer {
                 Some(answer) if may_be_done(&answer) => self.call_failed(node, *call, &op, now),
-                Some(answer) => self.call_answered(node, *call, &op, &answer, agrees, now),
+                Some(answer) => self.call_answered(node, *call, &op, &answer, peer, now),
                 None => {
                     self.counters.peer_malformed += 1;
                     self.call_failed(node, *call, &op, now);
@@ -1199,7 +1217,7 @@ impl Coordinator {
         call: Call,
         op: &PeerOp<'_>,
         answer: &Answer<'_>,
-        agrees: bool,
+        peer: PeerView,
         now: UnixMs,
     ) {
         match (op, answer) {
@@ -1220,17 +1238,17 @@ impl Coordinator {
                     PeerOp::Write(write) => {
                         self.keep_hint_of_untaken(node, write, answer);
                         if waits {
-                            self.write_answered(slot, node, write.version, answer, agrees, now);
+                            self.write_answered(slot, node, write.version, answer, peer, now);
                         }
                     }
                     _ if !waits => {}
                     _ if *answer == Answer::Refused(Refusal::Later)
                         && self.push(node, Lane::Data, call, op) => {}
                     PeerOp::Prepare(_) | PeerOp::Accept { .. } => {
-                        self.change_answered(slot, node, answer, agrees, now);
+                        self.change_answered(slot, node, answer, peer.agrees, now);
                     }
                     PeerOp::Lease(_) => self.lease_answered(slot, answer, now),
-                    _ => self.read_answered(slot, node, answer, agrees, now),
+                    _ => self.read_answered(slot, node, answer, peer.agrees, now),
                 }
             }
             Call::Repair => {}

@@ -231,6 +231,7 @@ const ABSENT_HERE: u8 = 32;
 const MADE_FROM: u8 = 64;
 const QUEUES: u8 = 32;
 const OF_MISSING: u8 = 16;
+const WITH_CONFIGURATION: u8 = 16;
 
 /// Why an operation was not carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -799,6 +800,28 @@ impl<'a> Answer<'a> {
                 out.push(COMPARED);
                 out.extend_from_slice(verdicts.bytes());
             }
+        }
+    }
+
+    /// Appends the answer to a [`PeerOp::Write`]. Unless it is a refusal, it ends with the configuration that the
+    /// owner knows, which an older release skips.
+    pub fn encode_with(&self, configuration: Configuration, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.encode(out);
+        if let [length, STORED | STALE, flags, ..] = &mut out[start..] {
+            *length += 8;
+            *flags |= WITH_CONFIGURATION;
+            out.extend_from_slice(&configuration.0.to_le_bytes());
+        }
+    }
+
+    /// The configuration that [`Answer::encode_with`] has put into an answer, which comes without its length.
+    pub fn configuration(body: &[u8]) -> Option<Configuration> {
+        match body {
+            [STORED | STALE, flags, rest @ ..] if flags & WITH_CONFIGURATION != 0 => {
+                Some(Configuration(u64::from_le_bytes(*rest.last_chunk()?)))
+            }
+            _ => None,
         }
     }
 

@@ -148,7 +148,12 @@ impl Coordinator {
             return;
         }
         match *op {
-            PeerOp::Write(write) => self.serve_write(&write, now).encode(reply),
+            PeerOp::Write(write) => {
+                let hash = KeyHash::of(write.key);
+                let configuration = self.view.configuration(hash.partition());
+                self.serve_write(hash, &write, now)
+                    .encode_with(configuration, reply);
+            }
             PeerOp::Apply(write) => {
                 let hash = KeyHash::of(write.key);
                 self.take_in(hash, &write, now).encode(reply);
@@ -218,13 +223,12 @@ impl Coordinator {
         (!is_here || !is_kept).then_some(Refusal::NotOwner)
     }
 
-    fn serve_write(&mut self, write: &WriteOp<'_>, now: UnixMs) -> Answer<'static> {
+    fn serve_write(&mut self, hash: KeyHash, write: &WriteOp<'_>, now: UnixMs) -> Answer<'static> {
         if planted(Mutation::AckBeforeApply)
             || write.value.is_none() && planted(Mutation::DropTombstones)
         {
             return Answer::Stored { holding: true };
         }
-        let hash = KeyHash::of(write.key);
         let known = self.local.resident(hash, write.key);
         if let Some(known) = known
             && known.version == write.version

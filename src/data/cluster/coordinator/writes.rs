@@ -1,11 +1,11 @@
 //! Writes: stamped, applied here if this node is an owner, sent to all other owners at
 //! once, and answered when enough of them have it. See the parent module.
 
-use super::{Call, Coordinator, Pending, Takers, Work};
+use super::{Call, Coordinator, PeerView, Pending, Takers, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
-use crate::cluster::view::NodeIx;
+use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
 use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -25,6 +25,10 @@ pub(super) struct WriteWork {
     restamps: u32,
     /// Until when it may be tried again for owners that go by another roster.
     patience: SteadyMs,
+    /// Which processes this node took for the owners when the write began.
+    configuration: Configuration,
+    /// Other configurations that owners have named since, each with the version that they answered.
+    learned: Vec<(Configuration, Version)>,
 }
 
 /// What became of a write at its owners.
@@ -34,7 +38,7 @@ struct Answers {
     stored: u32,
     /// Those of them that hold the partition.
     held: u32,
-    /// Those that have something newer.
+    /// Those that have to be asked again: they have something newer, or know of a restart.
     stale: u32,
     /// Those of them that hold the partition.
     stale_held: u32,
@@ -45,6 +49,27 @@ struct Answers {
 }
 
 impl WriteWork {
+    /// Notes an owner's configuration. Returns whether it may tell of a restart since this version was sent.
+    fn learn(&mut self, configuration: Configuration) -> bool {
+        if configuration == self.configuration
+            || self.level == Consistency::One
+            || planted(Mutation::CountFormerProcess)
+        {
+            return false;
+        }
+        match self
+            .learned
+            .iter()
+            .find(|(known, _)| *known == configuration)
+        {
+            Some(&(_, version)) => version == self.version,
+            None => {
+                self.learned.push((configuration, self.version));
+                true
+            }
+        }
+    }
+
     fn is_met(&self) -> bool {
         let Answers { stored, held, .. } = self.answers;
         self.takers.suffice(self.level, stored, held)
@@ -159,6 +184,8 @@ impl Coordinator {
             answers,
             restamps: 0,
             patience: self.patience(),
+            configuration: self.view.configuration(partition),
+            learned: Vec::new(),
         };
         if work.is_met() {
             self.abandon_call();
@@ -296,15 +323,14 @@ impl Coordinator {
         }
     }
 
-    /// An owner answered a write; `agrees` says whether each of the two writes where the
-    /// other reads. If not the answer does not count: there may be quorums that do not meet.
+    /// An owner answered a write.
     pub(super) fn write_answered(
         &mut self,
         slot: usize,
         node: NodeIx,
         version: Version,
         answer: &Answer<'_>,
-        agrees: bool,
+        peer: PeerView,
         now: UnixMs,
     ) {
         let own_origin = self.local.origin();
@@ -319,6 +345,7 @@ impl Coordinator {
             return;
         }
         let bit = work.takers.bit(node);
+        let tells_of_restart = peer.configuration.is_some_and(|known| work.learn(known));
         let answers = &mut work.answers;
         answers.open &= !bit;
         let held = |holding: bool| match holding || planted(Mutation::TrustEmptyReplicas) {
@@ -330,7 +357,7 @@ impl Coordinator {
                 // Nothing this node may stamp is newer: not acknowledged.
                 self.counters.versions_refused += 1;
             }
-            Answer::Stored { .. } | Answer::Stale { .. } if !agrees => {
+            Answer::Stored { .. } | Answer::Stale { .. } if !peer.agrees => {
                 answers.refused = true;
             }
             Answer::Stale {
@@ -345,7 +372,7 @@ impl Coordinator {
                 // But a conditional write would have had to see ours.
                 let is_plain = !known.is_conditional() || planted(Mutation::CountOvertaken);
                 let is_newer = (known, origin) > (version, own_origin);
-                let came_before = work.restamps > 0 && is_newer && is_plain;
+                let came_before = work.restamps > 0 && is_newer && is_plain && !tells_of_restart;
                 if came_before || planted(Mutation::AcceptStaleWrites) {
                     answers.stored |= bit;
                     answers.held |= held(holding);
@@ -353,6 +380,10 @@ impl Coordinator {
                     answers.stale |= bit;
                     answers.stale_held |= held(holding);
                 }
+            }
+            Answer::Stored { holding } if tells_of_restart => {
+                answers.stale |= bit;
+                answers.stale_held |= held(holding);
             }
             Answer::Stored { holding } => {
                 answers.stored |= bit;
