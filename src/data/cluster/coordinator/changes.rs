@@ -1050,24 +1050,18 @@ impl Coordinator {
     }
 
     fn note_accepted(&mut self, work: &mut ChangeWork, bit: u32, answer: &Answer<'_>, now: UnixMs) {
-        let proves = match *answer {
-            Answer::Stored { .. } => true,
-            Answer::Stale { version, .. } => {
-                if version.is_credible(now) {
-                    self.local.observe(version);
-                }
-                // Of what a quorum has shown as the newest: what is newer there came later, and no
-                // conditional write was promised that did not see it.
-                work.round == Round::Confirm && !version.is_conditional()
+        match *answer {
+            Answer::Stored { holding } => {
+                work.done |= bit;
+                work.held |= if holding { bit } else { 0 };
+                work.same |= if work.round == Round::Confirm { bit } else { 0 };
             }
-            _ => false,
-        };
-        if let Answer::Stored { holding } | Answer::Stale { holding, .. } = *answer
-            && proves
-        {
-            work.done |= bit;
-            work.held |= if holding { bit } else { 0 };
-            work.same |= if work.round == Round::Confirm { bit } else { 0 };
+            // A newer item confirms nothing. What is handed on may be the first stamp of a plain write that began
+            // after that item was acknowledged, and has not taken effect yet.
+            Answer::Stale { version, .. } if version.is_credible(now) => {
+                self.local.observe(version)
+            }
+            _ => {}
         }
     }
 

@@ -416,3 +416,34 @@ fn a_read_by_a_node_that_has_yet_to_hear_of_a_clear_does_not_write_anew_what_is_
         assert_eq!(node.local().resident(KeyHash::of(b"k"), b"k"), None);
     }
 }
+
+/// A write begins after another was acknowledged, but is stamped older, and reaches only the owner that missed the other.
+#[test]
+fn a_slow_read_does_not_return_a_write_that_has_yet_to_be_stamped_anew() {
+    let mut trio = Nodes::new();
+    let now = trio.now;
+    let read = start_at(
+        &mut trio.nodes[0],
+        Action::Get,
+        Consistency::Linearizable,
+        now,
+    );
+    let (acknowledged, older) = (Version::at(now).later(20), Version::at(now).later(10));
+    for (node, version) in [(0, acknowledged), (2, acknowledged), (1, older)] {
+        let write = WriteOp {
+            key: b"k",
+            version,
+            origin: Origin(9),
+            value: Some(b"v"),
+            attributes: Attributes::NONE,
+            expires_at: None,
+        };
+        trio.nodes[node].take_in(KeyHash::of(b"k"), &write, now);
+    }
+    let (sequence, _) = trio.nodes[0].poll(NodeIx(2), Lane::Data).unwrap();
+    trio.nodes[0].failed(NodeIx(2), Lane::Data, sequence, now);
+    trio.carry();
+    trio.pass(60);
+    let read = outcome_of(&mut trio.nodes[0], read).unwrap();
+    assert!(read.contains(&format!("{acknowledged:?}")), "{read}");
+}
