@@ -13,6 +13,7 @@ mod leases;
 mod marks;
 mod names;
 mod overtaken;
+mod races;
 mod register;
 mod scenarios;
 mod stops;

@@ -1,0 +1,408 @@
+//! Races between a few operations on one key, message by message.
+//!
+//! In a [`World`](crate::world::World) all messages take about equally long, so an order that needs one of them
+//! overtaken by dozens hardly occurs. Here a scheduler picks each step: deliver a frame or its answer, lose it, repair a
+//! replica, let a clock jump, restart an owner. Some frames take a hundred times as long as others, above all
+//! those that write.
+//! Coordinators and stores are real; there is no membership protocol. Each history must be linearizable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
+use hypercache_data::cluster::coordinator::{Config, Lane};
+use hypercache_data::cluster::membership::{PROTOCOL, ProcessId, State};
+use hypercache_data::cluster::message::{FORMAT, Frames, PeerOp, WriteOp};
+use hypercache_data::cluster::promises::PROMISES_KEPT;
+use hypercache_data::cluster::rng::Rng;
+use hypercache_data::cluster::view::Node;
+use hypercache_data::cluster::zone::Zone;
+use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
+use hypercache_data::commands::{Batch, Command, CommandId, Consistency, Fanout, ReplyTo};
+use hypercache_data::hash::{CoreCount, CoreId, KeyHash};
+use hypercache_data::mutation::{Mutation, plant};
+
+use crate::history::Broken;
+use crate::register::{Ask, Attempt, Came, is_linearizable};
+use crate::scenarios::SETTINGS;
+use crate::setting;
+use crate::world::{EPOCH_MS, action, came, core_config, shard};
+
+/// Three own a key, and two do not.
+const NODES: usize = 5;
+/// Histories of one seed, each on a new key.
+const HISTORIES: usize = 100;
+/// Operations of one history, and how many of them are in progress at a time.
+const OPERATIONS: usize = 16;
+const CLIENTS: usize = 4;
+/// One history in so many has a restart, which takes as long as all the others.
+const RESTART_ONCE_IN: usize = 20;
+
+/// The frame that is in flight from one node to another.
+struct Flight {
+    sequence: u64,
+    /// The frame, or its answer once it is served.
+    bytes: Vec<u8>,
+    is_served: bool,
+    /// One in so many chances to move on is taken.
+    slowness: usize,
+}
+
+#[derive(PartialEq)]
+enum Delivery {
+    Arrives,
+    Lost,
+}
+
+struct Race {
+    rng: Rng,
+    nodes: Vec<Coordinator>,
+    /// How often each node has restarted.
+    lives: [u8; NODES],
+    promises_kept: usize,
+    now: UnixMs,
+    /// The clock of the history: it counts steps.
+    step: u64,
+    flights: BTreeMap<(usize, usize), Flight>,
+    key: Vec<u8>,
+    attempts: Vec<Attempt>,
+    /// The attempts that have no outcome yet, by number.
+    open: BTreeMap<usize, (Fanout, CommandId)>,
+}
+
+fn links() -> impl Iterator<Item = (usize, usize)> {
+    let pairs = (0..NODES * NODES).map(|pair| (pair / NODES, pair % NODES));
+    pairs.filter(|(from, to)| from != to)
+}
+
+fn ix(node: usize) -> NodeIx {
+    NodeIx(node as u16)
+}
+
+impl Race {
+    fn new(seed: u64, promises_kept: usize) -> Self {
+        let mut race = Self {
+            rng: Rng::new(seed),
+            nodes: Vec::new(),
+            lives: [0; NODES],
+            promises_kept,
+            now: UnixMs(EPOCH_MS),
+            step: EPOCH_MS,
+            flights: BTreeMap::new(),
+            key: Vec::new(),
+            attempts: Vec::new(),
+            open: BTreeMap::new(),
+        };
+        race.nodes = (0..NODES).map(|node| race.empty_node(node)).collect();
+        race.bootstrap();
+        race
+    }
+
+    fn view(&self, me: usize) -> Arc<View> {
+        let node = |node: usize| Node {
+            hash: NodeHash::of(&format!("n{node}")),
+            id: format!("n{node}").into(),
+            peer_address: "".into(),
+            peer_ip: None,
+            process: ProcessId((node as u64) << 8 | u64::from(self.lives[node])),
+            client_address: "".into(),
+            state: State::Alive,
+            incarnation: 1,
+            placed: true,
+            holding: true,
+            draining: false,
+            protocol: PROTOCOL,
+            zone: Zone::NONE,
+        };
+        let nodes = (0..NODES).map(|index| (ix(index), node(index)));
+        Arc::new(View::settled(ix(me), nodes.collect(), 3, 8))
+    }
+
+    fn empty_node(&self, node: usize) -> Coordinator {
+        let config = Config {
+            patience_ms: 8_000,
+            promises_kept: self.promises_kept,
+            ..core_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)
+        };
+        let origin = Origin::of(&format!("n{node}"), self.lives[node]);
+        let local = LocalStore::new(shard(CoreCount::ONE, CoreId::new(0), &SETTINGS), origin);
+        Coordinator::new(config, local, self.view(node), node as u64, self.now)
+    }
+
+    /// Lets replicas compare until all hold their partitions. The frames of clients' operations stay in flight.
+    fn bootstrap(&mut self) {
+        while self.nodes.iter().any(|node| node.sync().missing() > 0) {
+            self.pass(10);
+            for (from, to) in links() {
+                while let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Bulk) {
+                    let frame = frame.to_vec();
+                    let answer = self.serve(to, &frame);
+                    self.nodes[from].answered(ix(to), Lane::Bulk, sequence, &answer, self.now);
+                }
+            }
+        }
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.now.0 += ms;
+        self.nodes.iter_mut().for_each(|node| node.tick(self.now));
+    }
+
+    fn serve(&mut self, node: usize, frame: &[u8]) -> Vec<u8> {
+        let mut answer = Vec::new();
+        self.nodes[node]
+            .serve(frame, self.now, &mut answer)
+            .unwrap();
+        answer
+    }
+
+    fn some_owner(&mut self) -> usize {
+        let partition = KeyHash::of(&self.key).partition();
+        self.nodes[0].view().owners(partition)[self.rng.below(3)].index()
+    }
+
+    /// Runs operations on a new key until all have an outcome, and checks them.
+    fn history(&mut self, number: usize) -> Result<(), Broken> {
+        self.key = format!("key-{number}").into_bytes();
+        self.attempts.clear();
+        let mut restarts = number.is_multiple_of(RESTART_ONCE_IN);
+        let writes_plainly = self.rng.below(2) == 0;
+        while self.attempts.len() < OPERATIONS || !self.open.is_empty() {
+            self.step += 1;
+            match self.rng.below(200) {
+                0..20 if self.open.len() < CLIENTS && self.attempts.len() < OPERATIONS => {
+                    let ask = self.choose(writes_plainly);
+                    self.begin(ask);
+                }
+                20..34 => self.repair(),
+                34..37 => self.pass(110),
+                37..40 => self.jump_clock(),
+                50..70 if restarts => restarts = !self.restart_lone_holder(),
+                70..73 => self.deliver(Delivery::Lost),
+                _ => self.deliver(Delivery::Arrives),
+            }
+            self.collect();
+        }
+        is_linearizable(&self.attempts.iter().collect::<Vec<_>>())
+    }
+
+    fn choose(&mut self, writes_plainly: bool) -> Ask {
+        let number = self.attempts.len();
+        match self.rng.below(10) {
+            0..3 if writes_plainly => Ask::Put(format!("v{number}."), Consistency::Quorum),
+            // It mostly fails, and withdraws its ballot.
+            3 => Ask::Create(format!("v{number}.")),
+            4..7 => Ask::Append(format!("+{number}.")),
+            _ => Ask::Read,
+        }
+    }
+
+    fn begin(&mut self, ask: Ask) {
+        let (number, node) = (self.attempts.len(), self.rng.below(NODES));
+        let (action, consistency) = action(&ask);
+        let command = Command {
+            hash: KeyHash::of(&self.key),
+            key: &self.key,
+            action,
+            consistency,
+        };
+        let mut fanout = Fanout::new(CoreCount::ONE);
+        let id = fanout.add(CoreId::new(0), command);
+        let batch = fanout.take(0).unwrap();
+        self.open.insert(number, (fanout, id));
+        self.attempts.push(Attempt {
+            node,
+            key: 0,
+            started: self.step,
+            ended: u64::MAX,
+            ask,
+            came: Came::Unknown,
+        });
+        let reply_to = ReplyTo {
+            core: CoreId::new(0),
+            reply: number,
+            served_by: CoreId::new(0),
+        };
+        if let Some(batch) = self.nodes[node].run(batch, reply_to, self.now) {
+            self.end(number, batch);
+        }
+    }
+
+    fn end(&mut self, number: usize, batch: Box<Batch>) {
+        let (mut fanout, id) = self.open.remove(&number).unwrap();
+        fanout.put_back(batch);
+        self.attempts[number].came = came(fanout.outcome(id).unwrap().1);
+        self.attempts[number].ended = self.step;
+    }
+
+    /// Takes the outcomes and the new frames of all nodes.
+    fn collect(&mut self) {
+        let mut finished = Vec::new();
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.take_finished(&mut finished));
+        for (batch, reply_to) in finished {
+            self.end(reply_to.reply, batch);
+        }
+        for (from, to) in links() {
+            if let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Data) {
+                let mut operations = Frames::new(frame)
+                    .unwrap()
+                    .flatten()
+                    .flat_map(PeerOp::decode);
+                let writes =
+                    operations.any(|op| matches!(op, PeerOp::Accept { .. } | PeerOp::Write(_)));
+                let is_slow = self.rng.below(if writes { 2 } else { 20 }) == 0;
+                let flight = Flight {
+                    slowness: if is_slow { 100 } else { 1 },
+                    sequence,
+                    bytes: frame.to_vec(),
+                    is_served: false,
+                };
+                self.flights.insert((from, to), flight);
+            }
+        }
+    }
+
+    /// Moves one frame or answer on, or loses it, unless it is too slow.
+    fn deliver(&mut self, delivery: Delivery) {
+        let chosen = self.rng.below(self.flights.len().max(1));
+        let Some((&(from, to), flight)) = self.flights.iter().nth(chosen) else {
+            return;
+        };
+        if self.rng.below(flight.slowness) > 0 {
+            return;
+        }
+        let mut flight = self.flights.remove(&(from, to)).unwrap();
+        if delivery == Delivery::Lost {
+            self.nodes[from].failed(ix(to), Lane::Data, flight.sequence, self.now);
+        } else if flight.is_served {
+            self.nodes[from].answered(ix(to), Lane::Data, flight.sequence, &flight.bytes, self.now);
+        } else {
+            flight.bytes = self.serve(to, &flight.bytes);
+            (flight.is_served, flight.slowness) = (true, 1);
+            self.flights.insert((from, to), flight);
+        }
+    }
+
+    /// Copies the item of one owner to another, as a read repair or a comparison may at any time.
+    fn repair(&mut self) {
+        let (from, to) = (self.some_owner(), self.some_owner());
+        let shard = self.nodes[from].local().shard();
+        let Some(item) = shard.peek(KeyHash::of(&self.key), &self.key, self.now) else {
+            return;
+        };
+        let write = WriteOp {
+            key: &self.key,
+            version: item.version,
+            origin: item.origin,
+            value: Some(item.value.bytes()),
+            attributes: item.attributes,
+            expires_at: None,
+        };
+        let mut frame = vec![FORMAT];
+        PeerOp::Apply(write).encode(&mut frame);
+        self.serve(to, &frame);
+    }
+
+    /// Has the versions of one node run ahead.
+    fn jump_clock(&mut self) {
+        let local = self.nodes[self.rng.below(NODES)].local_mut();
+        let version = local.stamp(self.now);
+        local.observe(version.later(self.rng.below(200) as u64));
+    }
+
+    /// Restarts an owner at the worst moment: when no other node has its item. Says whether it did.
+    fn restart_lone_holder(&mut self) -> bool {
+        let node = self.some_owner();
+        let version = |node: &Coordinator| {
+            let item = node.local().resident(KeyHash::of(&self.key), &self.key);
+            item.map(|item| item.version)
+        };
+        let own = version(&self.nodes[node]);
+        if self
+            .nodes
+            .iter()
+            .filter(|other| version(other) >= own)
+            .count()
+            > 1
+        {
+            return false;
+        }
+        self.lives[node] += 1;
+        self.nodes[node] = self.empty_node(node);
+        self.open
+            .retain(|&number, _| self.attempts[number].node != node);
+        self.flights.retain(|&(from, _), _| from != node);
+        for other in 0..NODES {
+            let view = self.view(other);
+            self.nodes[other].set_view(view, self.now);
+        }
+        self.bootstrap();
+        true
+    }
+}
+
+fn race(seed: u64) -> Result<(), Broken> {
+    let mut race = Race::new(seed, [0, PROMISES_KEPT][seed as usize % 2]);
+    (0..HISTORIES).try_for_each(|number| race.history(number))
+}
+
+#[test]
+fn every_order_of_messages_is_linearizable() {
+    let first = setting("HC_SIM_FIRST").unwrap_or(0);
+    for seed in (first..).take(setting("HC_SIM_SEEDS").unwrap_or(30) as usize) {
+        if let Err(broken) = race(seed) {
+            panic!(
+                "{broken}\nreplay it: HC_SIM_FIRST={seed} HC_SIM_SEEDS=1 ./perf/simulate every_order"
+            );
+        }
+    }
+}
+
+#[test]
+fn faults_that_need_a_rare_order_are_found() {
+    let mut missed = vec![
+        Mutation::TrustRepairs,
+        Mutation::CountOvertaken,
+        Mutation::IgnoreConfiguration,
+        Mutation::CountFormerProcess,
+        Mutation::ForgetUnsettled,
+        Mutation::WithdrawEarlier,
+    ];
+    missed.retain(|&mutation| {
+        plant(Some(mutation));
+        let found = (0..100).find(|&seed| race(seed).is_err());
+        plant(None);
+        println!("{mutation:?}: seed {found:?}");
+        found.is_none()
+    });
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+/// No time passes here, so no promise is forgotten for its age.
+#[test]
+fn promises_do_not_pile_up_however_many_keys_are_changed() {
+    let kept = 50;
+    let mut race = Race::new(0, kept);
+    for number in 0..40 * kept {
+        race.key = format!("key-{number}").into_bytes();
+        race.begin(match number % 2 {
+            0 => Ask::Create("v".to_owned()),
+            _ => Ask::Remove(Version::ZERO, "missing".to_owned()),
+        });
+        race.collect();
+        while !race.flights.is_empty() {
+            race.deliver(Delivery::Arrives);
+            race.collect();
+        }
+        let came = &race.attempts[number].came;
+        assert!(
+            matches!(came, Came::Done(_) | Came::Unmet(None)),
+            "{came:?}"
+        );
+    }
+    for node in &race.nodes {
+        assert_eq!(node.promises().len(), kept + 1);
+    }
+}
