@@ -18,7 +18,15 @@ const IF_PRESENT: &str = "If-Match: *\r\n";
 
 /// Name, nodes, keys, per cent of PUTs, header, and what it may cost to the same at QUORUM. 100,000 keys are
 /// more than a core keeps promises for.
-const COMPARED: [(&str, usize, usize, usize, &str, f64); 4] = [
+const COMPARED: [(&str, usize, usize, usize, &str, f64); 5] = [
+    (
+        "linearizable GETs and plain PUTs of one key",
+        5,
+        1,
+        50,
+        LINEARIZABLE,
+        f64::INFINITY,
+    ),
     ("linearizable GET", 3, 10_000, 0, LINEARIZABLE, 1.3),
     ("conditional PUT", 3, 10_000, 100, IF_PRESENT, 2.2),
     (
