@@ -1,5 +1,5 @@
 //! What the measuring program shares with the tests of the node: servers and clusters, a client, loads
-//! that are timed or checked, traces of keys. perf/README.md tells what is measured.
+//! that are timed or checked. perf/README.md tells what is measured.
 
 pub mod chance;
 pub mod checked;
@@ -9,4 +9,3 @@ pub mod protocol;
 pub mod report;
 pub mod servers;
 pub mod socket;
-pub mod trace;

@@ -4,10 +4,15 @@
 //! form `oracleGeneral` of libCacheSim, which tells for each request when its key is asked for
 //! next: what Belady's rule has to know.
 
+#![allow(dead_code, reason = "each user takes a part")]
+
+#[path = "../../perf/src/chance.rs"]
+mod chance;
+
 use std::collections::HashMap;
 use std::io::{self, Write};
 
-use crate::chance::{Random, Zipf};
+use chance::{Random, Zipf};
 
 /// One request in so many is of a scan, or of a key that is asked for once.
 const DISTURBED_SHARE: usize = 5;
