@@ -28,11 +28,12 @@ PROGRAM = re.compile(r"(?<![\w/])(?:\./)?((?:perf|fuzz|tests)/[\w./-]*\w)|--(bin
 SHELL = "set -u -o pipefail; shopt -s failglob\n"
 # Has the tests' own build take the place of a release.
 CARGO = """#!/usr/bin/env bash
-for argument; do
-    shift
-    [[ $argument == --release ]] || set -- "$@" "$argument"
-done
-cd {root} && exec {cargo} "$@"
+case "$*" in
+"run --release") exec hypercache ;;
+"run --quiet --release -p hypercache-perf -- "*) exec {perf} --no-build "${{@:7}}" ;;
+esac
+echo "no build stands in for: cargo $*" >&2
+exit 1
 """
 
 
@@ -130,14 +131,13 @@ def prepare(node, scratch):
     # An answer that is an error is one for curl, too.
     (home / ".curlrc").write_text("fail\nsilent\nshow-error\n")
     (programs / "hypercache").symlink_to(node)
-    (programs / "cargo").write_text(CARGO.format(root=ROOT, cargo=os.environ["CARGO"]))
+    (programs / "cargo").write_text(CARGO.format(perf=os.environ["PERF"]))
     # It prints to a file as it does to a terminal.
     (programs / "redis-cli").write_text(f'#!/bin/sh\nexec {shutil.which("redis-cli")} --no-raw "$@"\n')
     for program in ("cargo", "redis-cli"):
         (programs / program).chmod(0o755)
-    kept = {name: os.environ[name] for name in ("CARGO_HOME", "RUSTUP_HOME", "CARGO_TARGET_DIR") if name in os.environ}
     # A machine may be slower than those that nodes are made for: none is taken for dead by its peers.
-    kept["HYPERCACHE_PEER_TIMEOUT"] = "30s"
+    kept = {"HYPERCACHE_PEER_TIMEOUT": "30s"}
     return kept | {"HOME": str(home), "PATH": f"{programs}:{os.environ['PATH']}", "LANG": "C.UTF-8"}
 
 

@@ -18,12 +18,18 @@ target=$(cargo metadata --format-version 1 --no-deps --offline |
 kept=$target/$name
 mkdir -p "$kept"
 
+# Builds the node, the measuring program and the examples. With any other choice of targets cargo
+# would pick other features than for `cargo test --workspace`, and compile most crates again.
+build_programs() {
+    cargo build --quiet --workspace --bins --examples
+}
+
 # Prints where the node is: the binary named, or a debug build of this tree.
 find_node() {
     if [[ -n ${1:-} ]]; then
         realpath "$1"
     else
-        cargo build --quiet --bin hypercache && echo "$target/debug/hypercache"
+        build_programs && echo "$target/debug/hypercache"
     fi
 }
 
