@@ -19,7 +19,8 @@
 //!    promise proves nothing: whoever was promised that may not have seen it, and may yet change what was before. The
 //!    owner says that it is not *sure* of it.
 //! 5. *Withdraw*: a node that writes nothing under its ballot, because the condition failed or it was outbid, says so.
-//!    Rules 3 and 4 then apply as if its Prepare had been lost. A lost Withdraw costs only time and memory.
+//!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost, or arrives after a greater
+//!    ballot, has no effect, which costs only time and memory.
 //!
 //! **Restarts and changes of owners.** One that restarts has forgotten what it promised and took. That is harmless,
 //! because all that is said in one operation is said under one [`Configuration`], in which each owner is a certain
@@ -30,7 +31,7 @@
 //!
 //! **Memory.** A promise is *settled* once it is withdrawn or the owner has stored a write at least as new. A settled
 //! promise may be forgotten at any time: after [`KEPT_MS`], or sooner when the table has more than [`PROMISES_KEPT`].
-//! So the size of the table does not limit the rate of conditional writes. Only a lost message or a crashed node leaves
+//! So the size of the table does not limit the rate of conditional writes. Only a crash, or a lost or overtaken message, leaves
 //! a promise unsettled; that one stays for [`UNSETTLED_MS`], and [`PROMISES_MAX`] of them (15 MB) refuse further keys.
 //! The greatest forgotten ballot is the *floor* of all keys: nothing older is promised, and no older plain write counts
 //! itself as overtaken. An empty table costs plain writes no look-up.
@@ -430,8 +431,11 @@ impl Coordinator {
             // The same frame, come twice.
             _ if known == Some(stamp) => self.take_in(hash, write, now),
             _ if is_promised || planted(Mutation::ForgetPromises) => {
-                self.promises.note_accepted(hash, stamp, made_from);
-                self.take_in(hash, write, now)
+                let answer = self.take_in(hash, write, now);
+                if matches!(answer, Answer::Stored { .. }) {
+                    self.promises.note_accepted(hash, stamp, made_from);
+                }
+                answer
             }
             _ => Answer::Refused(Refusal::Reconfigured),
         }

@@ -25,7 +25,7 @@ pub(super) struct WriteWork {
     restamps: u32,
     /// Until when it may be tried again for owners that go by another roster.
     patience: SteadyMs,
-    /// Which processes this node took for the owners when the write began.
+    /// Which processes this node took for the owners when it sent this version.
     configuration: Configuration,
     /// Other configurations that owners have named since, each with the version that they answered.
     learned: Vec<(Configuration, Version)>,
@@ -475,7 +475,8 @@ impl Coordinator {
             return;
         };
         let command = held.batch.command(index);
-        let takers = Takers::of(&self.view, command.hash.partition());
+        let partition = command.hash.partition();
+        let takers = Takers::of(&self.view, partition);
         self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
         let call = self.call(slot);
         let sent = self.send_write(&command, version, &takers, call, now);
@@ -486,6 +487,7 @@ impl Coordinator {
         }) = &mut self.pending[slot].1
         {
             work.takers = takers;
+            work.configuration = self.view.configuration(partition);
             // It fitted before; if it does not any more, nobody has it under this version.
             work.answers = sent.unwrap_or_default();
         }
