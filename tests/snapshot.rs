@@ -120,7 +120,7 @@ fn of_a_torn_file_what_stands_before_the_tear_is_used() {
     let node = Node::start(&keeping(&folder.path("")));
     let back = items(&node);
     assert!((300..700).contains(&back), "{back}");
-    assert_eq!(node.times_logged("only a part of its items"), 1);
+    assert_eq!(node.times_logged("partially restored"), 1);
 }
 
 #[test]

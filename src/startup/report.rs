@@ -129,7 +129,7 @@ fn warn_of_too_little_memory(settings: &Settings, items: u64, process: u64) {
             requests_bytes = requests,
             hints_bytes = hints,
             process_bytes = process,
-            "items, requests in flight and hints may need more memory than there is"
+            "memory limits for items, requests and hints exceed available memory"
         );
     }
 }

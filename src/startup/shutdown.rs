@@ -70,7 +70,7 @@ pub(super) fn run_until_stopped(
             }
             Ok(Event::Outdated) => {
                 return Err(StartError(
-                    "this node was cut off for longer than the cluster remembers what was invalidated \
+                    "this node was unreachable for too long and may have missed invalidations \
                      (HYPERCACHE_TOMBSTONE_TTL): it ends, to be started again without its old data"
                         .to_owned(),
                 ));
@@ -106,14 +106,14 @@ fn follow_cpus(
     let plan = Arc::new(plan.unpinned(now.mask, ownership));
     for (core, thread) in cores.iter().enumerate() {
         if let Err(error) = runtime::set_affinity(thread, &plan.mask) {
-            tracing::warn!(core, %error, "a core cannot be moved to other CPUs");
+            tracing::warn!(core, %error, "failed to unpin a core");
         }
     }
     sources.set_plan(Arc::clone(&plan));
     tracing::info!(
         cpus = %plan.cpu_list(),
         cores_reason = %plan.reason,
-        "this node's CPUs are shared: its cores run on any of them"
+        "this node's CPUs are shared: cores are not pinned"
     );
 }
 
@@ -134,7 +134,7 @@ fn stop(
             matches!(event, Event::HandedOver)
         })?
     {
-        tracing::warn!("handing over timed out: data that only this node has is lost");
+        tracing::warn!("drain timed out: data that only this node has is lost");
     }
 
     // Tells the other nodes, so that they send nothing more.
@@ -159,7 +159,7 @@ fn stop(
     };
     if !wait_for(inbox, drained_until, is_drained)? {
         let cores = busy.iter().filter(|&&busy| busy).count();
-        tracing::warn!(cores, "shutdown timed out: open connections are closed");
+        tracing::warn!(cores, "shutdown timed out: closing open connections");
         if !keeps_items {
             // Busy threads are not waited for.
             return Ok(ExitCode::SUCCESS);
@@ -178,7 +178,7 @@ fn stop(
         }
         tracing::info!("stopped");
     } else if keeps_items {
-        tracing::warn!("shutdown timed out: the snapshot has only a part of the items");
+        tracing::warn!("shutdown timed out: the snapshot is incomplete");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -221,7 +221,7 @@ fn tell_all(node: &LocalNode, message: impl Fn() -> CoreMessage) {
 
 fn died(thread: Thread, problem: Option<String>) -> ExitCode {
     let problem = problem.unwrap_or_else(|| "it ended by itself".to_owned());
-    tracing::error!(%thread, problem, "a thread ended: this node cannot go on");
+    tracing::error!(%thread, problem, "a thread exited unexpectedly: stopping the node");
     ExitCode::FAILURE
 }
 

@@ -65,7 +65,7 @@ impl Snapshot {
         }
         if let Some((path, problem)) = refused {
             let file = path.display();
-            tracing::warn!(%file, problem, "a snapshot is not used");
+            tracing::warn!(%file, problem, "snapshot ignored");
         }
         // One that belongs to another stop was left by a core that this node did not have at the last.
         let time = |(_, checkpoint): &(_, Checkpoint)| checkpoint.message.time;
@@ -100,12 +100,12 @@ impl Snapshot {
         let outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
         let (items, took_ms) = (outcome.0, self.began.elapsed().as_millis() as u64);
         match &outcome.1 {
-            None => tracing::info!(items, took_ms, "this node has its items back"),
+            None => tracing::info!(items, took_ms, "snapshot restored"),
             Some(problem) => tracing::warn!(
                 items,
                 took_ms,
                 %problem,
-                "this node has only a part of its items back"
+                "snapshot partially restored"
             ),
         }
     }
@@ -128,7 +128,7 @@ pub(super) fn write(node: &LocalNode, core: &Core) {
     });
     if let Err(error) = written {
         let file = path.display();
-        tracing::warn!(%file, %error, "a snapshot is not whole");
+        tracing::warn!(%file, %error, "failed to write a complete snapshot");
     }
 }
 

@@ -135,8 +135,8 @@ fn logged(issuer: &Issuer, text: &str) -> usize {
     logs.lines().filter(of_it).count()
 }
 
-const FAILURE: &str = "the issuer's keys cannot be fetched";
-const RECOVERY: &str = "the issuer's keys can be fetched again";
+const FAILURE: &str = "failed to fetch OIDC keys";
+const RECOVERY: &str = "fetching OIDC keys works again";
 
 #[test]
 fn keys_are_fetched_at_start_and_tokens_of_each_algorithm_accepted() {

@@ -468,7 +468,7 @@ fn a_broken_file_leaves_the_former_policy_in_force_and_is_told() {
     until(|| failing() == 1);
     let mut client = node.connect();
     assert_eq!(get(&mut client, "/v1/me", "read").status, 200);
-    assert!(node.has_logged_soon("cannot be loaded"));
+    assert!(node.has_logged_soon("failed to reload credentials"));
     assert!(!node.has_logged("hidden"));
     folder.remove("policy.yaml");
     until(|| metric(&node, "read", "hypercache_security_reload_failures_total") == 2);

@@ -86,7 +86,7 @@ fn a_node_whose_clock_is_wrong_serves_on_and_says_so() {
         offset_s(0).abs_diff(HOUR_S as u64) <= 1
     });
     assert!(offset_s(1) <= 1);
-    let wrong = "this machine's clock differs from those of most members";
+    let wrong = "clock skew: this machine's clock differs from most members";
     assert!(clocks.cluster.node(0).has_logged_soon(wrong));
     serves(&clocks, "meanwhile", &mut written);
     let shown = |client: &mut Client| {

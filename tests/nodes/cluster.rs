@@ -644,7 +644,7 @@ fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
     let mut leaver = cluster.take(0);
     leaver.signal(libc::SIGTERM);
     assert!(leaver.wait().success());
-    assert!(leaver.has_logged("handing over timed out"));
+    assert!(leaver.has_logged("drain timed out"));
     cluster.node(1).signal(libc::SIGCONT);
 }
 

@@ -248,7 +248,7 @@ fn a_collector_over_https_is_trusted_by_its_authority_only() {
     let path = folder.file("other.pem", &other.pem());
     let distrusting = [NO_TRACES, (certificate, &*path)];
     let node = Node::start(&env(&collector.endpoint(), &distrusting));
-    assert!(node.has_logged_soon("telemetry cannot be exported"));
+    assert!(node.has_logged_soon("telemetry export failed"));
     assert!(node.has_logged("TLS: "), "the log says why");
 }
 
@@ -675,7 +675,7 @@ fn what_a_collector_cannot_take_now_is_sent_again() {
                 && series(&node, "hypercache_spans_exported_total") == 1
         });
         assert_eq!(series(&node, "hypercache_spans_dropped_total"), 0);
-        assert!(node.has_logged_soon("telemetry is exported again"));
+        assert!(node.has_logged_soon("telemetry export recovered"));
     }
 }
 
@@ -741,7 +741,7 @@ fn a_collector_that_never_answers_costs_spans_and_nothing_else() {
     assert_eq!(series(&node, "hypercache_spans_exported_total"), 0);
     node.signal(libc::SIGTERM);
     assert!(node.wait().success());
-    assert!(node.has_logged_soon("the last telemetry could not be exported in time"));
+    assert!(node.has_logged_soon("final telemetry export timed out"));
 }
 
 #[test]
@@ -755,11 +755,11 @@ fn a_failure_is_told_when_it_changes() {
     let received = collector.until("it is taken at last", |received| received.len() >= 5);
     let answers: Vec<u16> = received.iter().map(|one| one.answered).take(5).collect();
     assert_eq!(answers, [503, 503, 503, 500, 200]);
-    assert!(node.has_logged_soon("telemetry is exported again"));
+    assert!(node.has_logged_soon("telemetry export recovered"));
     node.signal(libc::SIGTERM);
     assert!(node.wait().success());
     assert!(node.has_logged_soon("stopped"));
-    assert_eq!(node.times_logged("telemetry cannot be exported"), 2);
+    assert_eq!(node.times_logged("telemetry export failed"), 2);
     assert_eq!(node.times_logged("it answers 503"), 1);
 }
 

@@ -314,7 +314,7 @@ fn a_new_certificate_is_shown_without_a_restart_and_a_broken_one_is_not() {
     let next = setup.authority.server(&["localhost"]);
     setup.folder.file("cert.pem", &next.cert);
     assert!(node.has_logged_soon("HYPERCACHE_API_TLS_KEY"));
-    assert!(node.has_logged_soon("cannot be loaded"));
+    assert!(node.has_logged_soon("failed to reload credentials"));
     assert_eq!(serial(&setup.trusting()), Some(first.clone()));
 
     setup.folder.file("key.pem", &next.key);

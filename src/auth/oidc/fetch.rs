@@ -171,7 +171,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
         self.counters.oidc_fetched_s.set(now_s);
         let issuer = self.source.issuer.as_str();
         if self.logged.take().is_some() {
-            tracing::info!(issuer, "the issuer's keys can be fetched again");
+            tracing::info!(issuer, "fetching OIDC keys works again");
         }
         if self.keys.as_deref() == Some(&keys) {
             return;
@@ -181,15 +181,10 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             tracing::warn!(
                 issuer,
                 skipped,
-                "the issuer has no keys of use: no token is accepted"
+                "the OIDC issuer has no usable keys: rejecting all identity tokens"
             );
         } else {
-            tracing::info!(
-                issuer,
-                keys = count,
-                skipped,
-                "the issuer's keys are in use"
-            );
+            tracing::info!(issuer, keys = count, skipped, "OIDC keys loaded");
         }
         let keys = Arc::new(keys);
         self.keys = Some(Arc::clone(&keys));
@@ -210,7 +205,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             issuer = self.source.issuer.as_str(),
             error = %error,
             keys = self.keys.as_ref().map_or(0, |keys| keys.len()),
-            "the issuer's keys cannot be fetched; those known stay in use"
+            "failed to fetch OIDC keys: cached keys stay in use"
         );
         self.logged = Some(error);
     }

@@ -201,7 +201,7 @@ impl Control {
             membership.clear(boot_ms(), version);
             tracing::warn!(
                 version = version.get(),
-                "asked to clear the cluster: everything written until now is forgotten"
+                "clear requested: flushing all items in the cluster"
             );
         }
         // Does no harm where another node has marked the same later.

@@ -20,7 +20,7 @@ impl Control {
                 met,
                 seeds,
                 failures,
-                "waiting for seeds: this node knows no cluster yet"
+                "waiting for seeds: this node has not joined a cluster yet"
             );
         } else if !self.node.readiness.is_reached() {
             let members = membership.unreached().map(|id| &**id);
@@ -41,9 +41,9 @@ impl Control {
         match (self.wall_is_wrong.replace(is_wrong), is_wrong) {
             (false, true) => tracing::warn!(
                 offset_ms,
-                "this machine's clock differs from those of most members"
+                "clock skew: this machine's clock differs from most members"
             ),
-            (true, false) => tracing::info!(offset_ms, "this machine's clock is right again"),
+            (true, false) => tracing::info!(offset_ms, "this machine's clock is back in sync"),
             _ => {}
         }
     }
@@ -66,26 +66,24 @@ pub(super) fn changes(old: &View, new: &View) {
     let names = |ids: &mut dyn Iterator<Item = &str>| ids.collect::<Vec<_>>().join(",");
     if is == Stage::Joint && was != Stage::Joint {
         let (from, to) = (names(&mut new.roster()), names(&mut new.roster_also()));
-        tracing::info!(epoch = new.epoch(), from, to, "owners begin to change");
+        tracing::info!(epoch = new.epoch(), from, to, "rebalance started");
     }
     if is == Stage::Settled && (new.epoch() != old.epoch() || was != Stage::Settled) {
         let owners = names(&mut new.roster());
-        tracing::info!(epoch = new.epoch(), owners, "owners are settled");
+        tracing::info!(epoch = new.epoch(), owners, "partition ownership settled");
     }
     let members = without_zone(new);
     if !members.is_empty() && members != without_zone(old) {
         tracing::warn!(members, "zones are ignored: these members have none");
     }
     if new.outdated() && !old.outdated() {
-        tracing::warn!(
-            "the snapshot is older than what the cluster remembers of deletes: this node starts empty"
-        );
+        tracing::warn!("snapshot too old for the tombstone TTL: starting empty");
     }
     match (old.fenced(), new.fenced()) {
         (false, true) => tracing::error!(
-            "cut off from most of the cluster for half of the grace: no quorums are served"
+            "fenced: cannot reach a majority of the cluster, refusing quorum requests"
         ),
-        (true, false) => tracing::info!("back in touch: quorums are served again"),
+        (true, false) => tracing::info!("no longer fenced: serving quorum requests again"),
         _ => {}
     }
 }

@@ -271,7 +271,7 @@ impl Control {
 
     fn drain(self: &Rc<Self>) {
         if !self.membership.borrow().draining() {
-            tracing::info!("draining: writes are refused, others take over");
+            tracing::info!("draining: refusing writes and handing off data");
         }
         self.drive(Membership::drain);
         self.handing_over.set(Some(0));
@@ -299,7 +299,7 @@ impl Control {
                 );
             }
             true => tracing::info!("drained: there is no other node, so all items are lost"),
-            false => tracing::info!("drained: others hold all that this node holds"),
+            false => tracing::info!("drained: all data is replicated on other nodes"),
         }
         let _ = self.node.events.send(Event::HandedOver);
     }

@@ -189,7 +189,7 @@ impl Meter {
             duration_us = length.wall.as_micros() as u64,
             cpu_us = length.cpu.as_micros() as u64,
             left_out,
-            "a long piece of work blocked its core"
+            "core stalled by a long task"
         );
     }
 

@@ -318,7 +318,7 @@ impl PeerService {
                 answer.await.map_err(malformed)
             }
             PeerJob::Drain => {
-                tracing::info!("asked to drain");
+                tracing::info!("drain requested");
                 core.node.draining.store(true, Ordering::Relaxed);
                 let _ = core.node.control.send(ControlMessage::Drain).await;
                 Ok(b"draining".to_vec())

@@ -148,7 +148,7 @@ impl Watcher {
         match self.loaded.loader.build(&files, Some(former)) {
             Ok(security) => {
                 let number = security.number;
-                tracing::info!(number, "changed credentials are in use");
+                tracing::info!(number, "credentials reloaded");
                 self.node.security_counters.reloads.count();
                 self.node.security_counters.reload_failing.set(0);
                 let former = std::mem::replace(&mut self.loaded.files, files);
@@ -166,7 +166,7 @@ impl Watcher {
     fn report(&self, error: &str) {
         tracing::error!(
             error,
-            "changed credentials cannot be loaded: the old ones stay in use"
+            "failed to reload credentials: the old ones stay in use"
         );
         self.node.security_counters.reload_failures.count();
         self.node.security_counters.reload_failing.set(1);
@@ -228,7 +228,7 @@ impl Watcher {
         if former.of(ca) != self.loaded.files.of(ca)
             && let Err(error) = self.start_fetcher()
         {
-            tracing::error!(%error, "the issuer's keys are not fetched any more");
+            tracing::error!(%error, "the OIDC key refresh thread has stopped");
         }
     }
 

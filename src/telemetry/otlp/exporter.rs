@@ -82,7 +82,7 @@ impl Exporter {
         tracing::info!(
             metrics = self.metrics.as_ref().map(Client::authority),
             traces = self.spans.as_ref().map(|(client, _)| client.authority()),
-            "telemetry is exported"
+            "telemetry export enabled"
         );
         let resource = resource(&sources.facts.node_id, &self.config.attributes);
         let ended = Arc::new(AtomicBool::new(false));
@@ -116,7 +116,7 @@ impl Exporter {
                 // A library that panics must not take the thread with it: nothing would be
                 // exported any more, and nobody would see it.
                 while catch_unwind(AssertUnwindSafe(|| run(&mut signals, &ended))).is_err() {
-                    tracing::error!("an export of telemetry crashed");
+                    tracing::error!("telemetry export panicked");
                     thread::park_timeout(BACKOFF_MAX);
                 }
                 let _ = done.send(());
@@ -143,7 +143,7 @@ impl Handle {
         self.ended.store(true, Ordering::Release);
         self.thread.unpark();
         if let Err(mpsc::RecvTimeoutError::Timeout) = self.is_done.recv_timeout(FLUSH_MAX) {
-            tracing::warn!("the last telemetry could not be exported in time");
+            tracing::warn!("final telemetry export timed out");
         }
     }
 }
@@ -279,7 +279,7 @@ impl Signal {
     fn accepted(&mut self, spans: u64, rejected: &ExportTracePartialSuccess) {
         self.failures = 0;
         if self.logged.take().is_some() {
-            tracing::info!(what = self.what, "telemetry is exported again");
+            tracing::info!(what = self.what, "telemetry export recovered");
         }
         let count = u64::try_from(rejected.rejected_spans).unwrap_or(0);
         self.counters.exports.count();
@@ -308,7 +308,7 @@ impl Signal {
                 what = self.what,
                 url = self.client.authority(),
                 error = reason,
-                "telemetry cannot be exported"
+                "telemetry export failed"
             );
             self.logged = Some(reason);
         }
@@ -325,7 +325,7 @@ impl Signal {
         while self.export(left()) && waiting(self) > 0 && Instant::now() < until {}
         let lost = waiting(self) + self.unsent.as_ref().map_or(0, |unsent| unsent.spans);
         if lost > 0 {
-            tracing::warn!(spans = lost, "the last spans are lost");
+            tracing::warn!(spans = lost, "spans were dropped at shutdown");
         }
     }
 }
