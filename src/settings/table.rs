@@ -99,20 +99,20 @@ settings! {
     "Addresses" {
         pub node_id: String = "HYPERCACHE_NODE_ID", "",
             accepts("1 to 253 visible characters without , @ and /", node_id),
-            "name of this node in the cluster; the host name when empty";
+            "unique ID of this node in the cluster; defaults to the host name";
         pub api_addr: ListenAddr = "HYPERCACHE_API_ADDR", ":8080", ADDRESS,
-            "address that clients connect to";
+            "listen address for HTTP clients";
         pub api_advertise_addr: Option<ListenAddr> = "HYPERCACHE_API_ADVERTISE_ADDR", "",
             accepts("host:port", |v| none_if("", v, advertised)),
-            "client address to tell clients and other nodes; when empty, the host that other nodes use and the client port";
+            "client address to advertise; defaults to the host of HYPERCACHE_API_ADDR, or else the peer host, with the client port";
         pub redis_addr: Option<ListenAddr> = "HYPERCACHE_REDIS_ADDR", "", OPTIONAL_ADDRESS,
-            "address for Redis clients; none when empty";
+            "listen address for Redis clients; disabled if empty";
         pub memcached_addr: Option<ListenAddr> = "HYPERCACHE_MEMCACHED_ADDR", "", OPTIONAL_ADDRESS,
-            "address for memcached clients; none when empty";
+            "listen address for memcached clients; disabled if empty";
         pub mgmt_addr: ListenAddr = "HYPERCACHE_MGMT_ADDR", ":8081", ADDRESS,
-            "address for management: health, metrics and the dashboard";
+            "listen address for management: health, metrics and the dashboard";
         pub dist_addr: ListenAddr = "HYPERCACHE_DIST_ADDR", ":7946", ADDRESS,
-            "address for other nodes, which is also told to them";
+            "listen address for other nodes, also advertised to them";
         pub seeds: Vec<Seed> = "HYPERCACHE_SEEDS", "",
             accepts("a comma list of host:port or id@host:port", seeds),
             "nodes of the cluster to join";
@@ -121,10 +121,10 @@ settings! {
     "Items" {
         pub replication: u32 = "HYPERCACHE_REPLICATION", "3",
             accepts("a whole number from 1 to 16", |v| number(v, 1..=16)),
-            "copies of each key";
+            "replicas per key";
         pub capacity: usize = "HYPERCACHE_CAPACITY", "0",
             accepts("a whole number, 0 for no limit but memory", |v| number(v, 0..=1 << 40)),
-            "most items on this node";
+            "maximum items on this node";
         pub memory_limit: MemoryLimit = "HYPERCACHE_MEMORY_LIMIT", "auto",
             accepts(
                 "auto, bytes such as 512MiB, a share such as 70%, or 70% of 4Gi; at least 16MiB, 10 to 90%",
@@ -133,31 +133,31 @@ settings! {
             "memory for items, overhead included; auto is 70% of the container's memory";
         pub eviction: EvictionPolicy = "HYPERCACHE_EVICTION", "s3fifo",
             accepts("s3fifo, sieve, lru, lfu or clock", |v| v.parse().ok()),
-            "how to choose the items to evict when memory or capacity runs out";
+            "eviction policy, applied at the memory or item limit";
         pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "4MiB", BODY_SIZE,
-            "largest value";
+            "maximum value size";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
             accepts("the path of a folder", |v| none_if("", v, |v| Some(PathBuf::from(v)))),
-            "folder where this node keeps its items while it is stopped; they are lost when empty";
+            "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
         pub namespace_ttl: Lives = "HYPERCACHE_NAMESPACE_TTL", "",
-            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its greatest", Lives::parse),
-            "TTL of items, by namespace; set the same on every node";
+            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", Lives::parse),
+            "default and maximum TTL per namespace; use the same value on every node";
         pub tombstones: usize = "HYPERCACHE_TOMBSTONES", "100000", COUNT,
-            "most deletes (tombstones) that this node remembers";
+            "maximum tombstones (records of deleted keys) on this node";
         // Zero stands for `auto` until [`Settings::complete`].
         pub tombstone_ttl: Duration = "HYPERCACHE_TOMBSTONE_TTL", "auto",
             accepts(
                 "auto, or a duration such as 5m, from 1ms to 24h, longer than HYPERCACHE_HINT_TTL",
                 |v| none_if("auto", v, interval).map(Option::unwrap_or_default),
             ),
-            "how long to remember a delete; auto is 5m, or twice HYPERCACHE_HINT_TTL if that is longer";
+            "how long to keep a tombstone; auto is 5m, or twice HYPERCACHE_HINT_TTL if that is longer";
         pub marks: usize = "HYPERCACHE_MARKS", "4096",
             accepts("a whole number from 1 to 65536", |v| number(v, 1..=MARKS_MAX as u64)),
-            "most tags, prefixes and namespaces remembered as invalidated, each as long as a delete; takes 100 to 400 bytes for each, on every node";
+            "maximum invalidated tags, prefixes and namespaces to track; each lasts as long as a tombstone and uses 100 to 400 bytes on every node";
         pub read_consistency: Consistency = "HYPERCACHE_READ_CONSISTENCY", "ONE", LEVEL,
-            "copies that must answer a read, unless the request chooses a level";
+            "default consistency level for reads: how many replicas must respond";
         pub write_consistency: Consistency = "HYPERCACHE_WRITE_CONSISTENCY", "QUORUM", LEVEL,
-            "copies that must acknowledge a write, unless the request chooses a level";
+            "default consistency level for writes: how many replicas must acknowledge";
     }
 
     "CPUs" {
@@ -188,23 +188,23 @@ settings! {
 
     "Clients" {
         pub connections: usize = "HYPERCACHE_CONNECTIONS", "20000", COUNT,
-            "most client connections at once";
+            "maximum concurrent client connections";
         pub read_timeout: Duration = "HYPERCACHE_READ_TIMEOUT", "5s", INTERVAL,
-            "time for a client to send a whole request";
+            "timeout for receiving a complete request";
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
-            "time for a client to read its response";
+            "timeout for a client to read its response";
         pub idle_timeout: Duration = "HYPERCACHE_IDLE_TIMEOUT", "60s", INTERVAL,
-            "time after which a connection without requests is closed";
+            "timeout after which an idle connection is closed";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
-            "time to finish requests and hand over data when the node is told to stop";
+            "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
         pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "4MiB", BODY_SIZE,
-            "largest request body";
+            "maximum request body size";
         pub head_limit: ByteSize = "HYPERCACHE_HEAD_LIMIT", "16KiB",
             accepts("bytes from 1KiB to 1MiB", |v| bytes(v, 1 << 10..=1 << 20)),
-            "largest request head; the request target may take half of it";
+            "maximum size of the request line and headers; the URL can use half of it";
         pub batch_limit: usize = "HYPERCACHE_BATCH_LIMIT", "10000",
             accepts("a whole number from 1 to 1048576", |v| number(v, 1..=1 << 20)),
-            "most items in a batch request";
+            "maximum items in a batch request";
         // Zero stands for `auto` until [`Settings::complete`].
         pub buffer_limit: ByteSize = "HYPERCACHE_BUFFER_LIMIT", "auto",
             accepts(
@@ -214,13 +214,13 @@ settings! {
             "memory for requests and responses in flight; auto is 256MiB, or four times HYPERCACHE_BODY_LIMIT if that is more";
         pub pipeline_depth: usize = "HYPERCACHE_PIPELINE_DEPTH", "128",
             accepts("a whole number from 1 to 4096", |v| number(v, 1..=4096)),
-            "most pipelined requests answered in one write";
+            "maximum pipelined requests answered in one write";
         pub mailbox_depth: usize = "HYPERCACHE_MAILBOX_DEPTH", "1024",
             accepts("a whole number from 1 to 65536", |v| number(v, 1..=1 << 16)),
-            "most batches of requests that one core has in flight at another";
+            "maximum request batches in flight from one core to another";
         pub hot_copies: ByteSize = "HYPERCACHE_HOT_COPIES", "8MiB",
             accepts("bytes such as 8MiB; 0 for none", |v| bytes(v, 0..=1 << 30)),
-            "memory of each core for copies of other cores' hot items, at most a sixteenth of its memory";
+            "memory per core for copies of other cores' hot items, capped at 1/16 of its item memory";
     }
 
     "Logs" {
@@ -235,27 +235,27 @@ settings! {
             "lowest severity to log";
         pub slow_request: Duration = "HYPERCACHE_SLOW_REQUEST", "100ms",
             accepts("a duration such as 100ms, at most 24h; 0 for none", |v| duration(v, Duration::ZERO..=DAY)),
-            "requests that take longer are counted as slow, and some are logged";
+            "latency above which a request is counted and logged as slow";
         pub slow_request_logs: u32 = "HYPERCACHE_SLOW_REQUEST_LOGS", "5",
             accepts("a whole number from 0 to 1000", |v| number(v, 0..=1000)),
-            "most slow requests that each core logs per second";
+            "maximum slow request log lines per second per core";
     }
 
     "Cluster" {
         pub zone: Zone = "HYPERCACHE_ZONE", "",
             accepts("up to 63 visible characters", Zone::parse),
-            "zone that this node runs in; once all nodes have one, the copies of a key are in different zones";
+            "availability zone or rack of this node; once all nodes have one, replicas are spread across zones";
         pub heartbeat: Duration = "HYPERCACHE_HEARTBEAT", "1s", NEVER_OFF,
             "how often each node probes another";
         pub indirect_probe_k: usize = "HYPERCACHE_INDIRECT_PROBE_K", "2",
             accepts("a whole number from 0 to 64", |v| number(v, 0..=64)),
-            "nodes asked to probe one that does not answer; 0 for none";
+            "number of nodes that indirectly probe an unresponsive node; 0 disables indirect probes";
         pub gossip_interval: Duration = "HYPERCACHE_GOSSIP_INTERVAL", "1s", NEVER_OFF,
             "how often nodes exchange membership";
         pub peer_timeout: Duration = "HYPERCACHE_PEER_TIMEOUT", "1s", INTERVAL,
-            "time for another node to answer while a client waits; repair has five times as long";
+            "timeout for requests to other nodes; background repair uses five times this value";
         pub join_timeout: Duration = "HYPERCACHE_JOIN_TIMEOUT", "3s", INTERVAL,
-            "how long a starting node looks for its seeds before it founds a cluster";
+            "how long a starting node waits for its seeds before forming a cluster";
         pub bootstrap_timeout: Duration = "HYPERCACHE_BOOTSTRAP_TIMEOUT", "30s", INTERVAL,
             "how long a starting node waits for the data of its partitions";
         pub dead_grace: Duration = "HYPERCACHE_DEAD_GRACE", "60s", INTERVAL,
@@ -264,31 +264,31 @@ settings! {
             "how long a node keeps the data of partitions that have moved to others";
         pub transfer_rate: ByteSize = "HYPERCACHE_TRANSFER_RATE", "256MiB",
             accepts("bytes such as 256MiB, at most 1TiB; 0 for no limit", |v| bytes(v, 0..=1 << 40)),
-            "most bytes per second that this node sends and receives when partitions move";
+            "maximum bytes per second that this node sends and receives for rebalancing";
         pub hint_ttl: Duration = "HYPERCACHE_HINT_TTL", "30s", NEVER_OFF,
-            "how long to keep a hint: a write for a node that is away";
+            "how long to keep a hint: a write queued for an unreachable node";
         pub hint_replay: Duration = "HYPERCACHE_HINT_REPLAY", "200ms", NEVER_OFF,
-            "how often to replay hints to nodes that are back";
+            "how often to replay hints to nodes that are reachable again";
         pub hint_bytes: ByteSize = "HYPERCACHE_HINT_BYTES", "128MiB",
             accepts("bytes such as 128MiB, at most 1TiB", |v| bytes(v, 1..=1 << 40)),
-            "memory for hints, at most half of it for one node";
+            "memory for hints; one target node can use half of it";
         pub sync_interval: Duration = "HYPERCACHE_SYNC_INTERVAL", "10s", INTERVAL,
-            "how often to compare replicas; up to eight times as long while nothing differs";
+            "anti-entropy interval; backs off up to eightfold while replicas match";
         pub rebalance_interval: Duration = "HYPERCACHE_REBALANCE_INTERVAL", "250ms", NEVER_OFF,
-            "how often to compare replicas while this node lacks data of its partitions";
+            "anti-entropy interval while this node is still copying its partitions";
     }
 
     "Tokens and policy" {
         let auth_token: Secret = "HYPERCACHE_AUTH_TOKEN", "", TOKEN,
             "bearer token for clients, management and other nodes; it has every scope";
         let auth_token_file: PathBuf = "HYPERCACHE_AUTH_TOKEN_FILE", "", FILE,
-            "file of such tokens, one per line: all are accepted, and nodes use the first with each other";
+            "file of bearer tokens, one per line; all are accepted, and the first is sent to other nodes";
         let auth_config: PathBuf = "HYPERCACHE_AUTH_CONFIG", "", FILE,
             "YAML policy for clients and management";
         let peer_token: Secret = "HYPERCACHE_PEER_TOKEN", "", TOKEN,
             "token that nodes use with each other; HYPERCACHE_AUTH_TOKEN when empty";
         let peer_token_file: PathBuf = "HYPERCACHE_PEER_TOKEN_FILE", "", FILE,
-            "file of such tokens, one per line: all are accepted, and nodes use the first";
+            "file of peer tokens, one per line; all are accepted, and the first is sent";
         let reload_interval: Duration = "HYPERCACHE_RELOAD_INTERVAL", "1s", INTERVAL,
             "how often to check token, policy and certificate files for changes";
     }
@@ -301,7 +301,7 @@ settings! {
         let api_tls_client_ca: PathBuf = "HYPERCACHE_API_TLS_CLIENT_CA", "", FILE,
             "PEM certificates of the CAs that sign client certificates";
         let api_tls_client_auth: ClientAuth = "HYPERCACHE_API_TLS_CLIENT_AUTH", "require", CLIENT_AUTH,
-            "whether clients must show a certificate, or may show one";
+            "whether a client certificate is mandatory (require) or optional (request)";
         let mgmt_tls_cert: PathBuf = "HYPERCACHE_MGMT_TLS_CERT", "", FILE,
             "PEM certificate chain for management; turns on TLS";
         let mgmt_tls_key: PathBuf = "HYPERCACHE_MGMT_TLS_KEY", "", FILE,
@@ -309,7 +309,7 @@ settings! {
         let mgmt_tls_client_ca: PathBuf = "HYPERCACHE_MGMT_TLS_CLIENT_CA", "", FILE,
             "PEM certificates of the CAs that sign certificates of management clients";
         let mgmt_tls_client_auth: ClientAuth = "HYPERCACHE_MGMT_TLS_CLIENT_AUTH", "request", CLIENT_AUTH,
-            "whether management clients must show a certificate, or may show one; kubelets have none";
+            "whether a management client certificate is mandatory or optional; kubelet probes have none";
         let peer_tls_cert: PathBuf = "HYPERCACHE_PEER_TLS_CERT", "", FILE,
             "PEM certificate chain of this node; turns on mutual TLS between nodes";
         let peer_tls_key: PathBuf = "HYPERCACHE_PEER_TLS_KEY", "", FILE,
@@ -322,10 +322,10 @@ settings! {
                 ("prefer", PeerMode::Prefer),
                 ("accept", PeerMode::Accept),
             ])),
-            "how to turn on TLS in a running cluster, in three steps: accept serves it too, prefer also connects with it, require refuses connections without it";
+            "step of a peer TLS rollout: accept allows inbound TLS, prefer also connects with TLS, require rejects plaintext";
         let peer_tls_server_name: Option<ServerName<'static>> = "HYPERCACHE_PEER_TLS_SERVER_NAME", "",
             accepts("a DNS name", |v| none_if("", v, |v| ServerName::try_from(v.to_owned()).ok())),
-            "name that every node's certificate has; when empty, the host in the node's address";
+            "name expected in every peer certificate; defaults to the host in the peer's address";
     }
 
     "OpenID Connect" {
@@ -339,14 +339,14 @@ settings! {
             accepts("true or false", boolean),
             "accept an issuer without TLS: anybody on the network path can then forge tokens";
         let oidc_audience: String = "HYPERCACHE_OIDC_AUDIENCE", "", accepts("a name", text),
-            "audience that tokens must be for";
+            "required audience (aud) of tokens";
         let oidc_identity_claim: String = "HYPERCACHE_OIDC_IDENTITY_CLAIM", "sub", CLAIM,
             "claim that names the caller";
         let oidc_scope_claim: String = "HYPERCACHE_OIDC_SCOPE_CLAIM", "scope", CLAIM,
             "claim that lists the scopes";
         let oidc_leeway: Duration = "HYPERCACHE_OIDC_LEEWAY", "30s",
             accepts("a duration such as 30s, at most 10m", |v| duration(v, Duration::ZERO..=10 * MINUTE)),
-            "how far the issuer's clock may be off";
+            "allowed clock skew when validating tokens";
         let oidc_refresh: Duration = "HYPERCACHE_OIDC_REFRESH", "5m", INTERVAL,
             "how often to fetch the issuer's keys; also done when a token has an unknown key";
         let oidc_ca: PathBuf = "HYPERCACHE_OIDC_CA", "", FILE,

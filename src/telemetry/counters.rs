@@ -114,8 +114,8 @@ counters! {
     connections_refused: Counter "Client connections refused because the node had reached its limit";
     connections_open: Gauge "Client connections open";
     connections_expired: Counter "Client connections closed because they timed out";
-    connections_expired_idle: Counter "Client connections closed because no next request came in time";
-    connections_expired_request: Counter "Client connections closed because a request did not arrive whole in time";
+    connections_expired_idle: Counter "Client connections closed by the idle timeout";
+    connections_expired_request: Counter "Client connections closed by the read timeout during an incomplete request";
     connections_expired_write: Counter "Client connections closed because the client did not read its responses in time";
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
     requests_crowded: Counter "Client requests refused because requests in flight were over the memory budget";
@@ -129,25 +129,25 @@ counters! {
     items: Gauge "Items stored";
     bytes = "store": Gauge "Memory used by the store, overhead included" in BYTES;
     tombstones: Gauge "Tombstones stored";
-    kept = "kept_items": Gauge "Items kept from eviction";
-    unkept = "unkept_items": Counter "Items that were to be kept from eviction and are not, because too many are";
+    kept = "kept_items": Gauge "Items protected from eviction";
+    unkept = "unkept_items": Counter "Items stored without the requested eviction protection because its limit was reached";
     copies = "hot_copies": Gauge "Copies held of other cores' hot items";
     copy_bytes = "hot_copies.size": Gauge "Memory used by copies of other cores' hot items, their table included" in BYTES;
     copy_hits = "hot_copy_hits": Counter "Reads of other cores' keys answered from copies";
     copies_taken = "hot_copies_taken": Counter "Copies made of other cores' hot items";
     leases = "hot_leases": Gauge "Items that other cores may read copies of";
     leases_revoked = "hot_leases_revoked": Counter "Items that changed or went away while other cores had copies of them";
-    gets: Counter "Reads of keys, from copies too";
+    gets: Counter "Key reads, including those served from hot copies";
     hits: Counter "Reads of keys that found a value";
-    stale_answers: Counter "Reads that were told that their value was no longer fresh";
+    stale_answers: Counter "Reads that returned a value flagged as stale";
     sets: Counter "Values written";
     removes: Counter "Deletes";
     evicted = "evicted_items": Counter "Items evicted to make room";
     expired = "expired_items": Counter "Items removed because their TTL had passed";
     too_large = "values_too_large": Counter "Writes refused because the value was too large";
     cpu_us = "core_cpu": Counter "CPU time of the core's thread" in US;
-    stall_us = "stall": Counter "How late the core's housekeeping ran, in total" in US;
-    stall_us_max = "stall_max": Gauge "How late the core's housekeeping ran at worst within the last minute" in US;
+    stall_us = "stall": Counter "Total event loop lag of the core" in US;
+    stall_us_max = "stall_max": Gauge "Worst event loop lag of the core in the last minute" in US;
     slow_requests: Counter "Client requests that took longer than HYPERCACHE_SLOW_REQUEST";
     {
         /// How long requests took.
@@ -165,7 +165,7 @@ counters! {
     SecurityCounters of SharedCounter, Node(|node| node.sources.security):
     passwords_verified: Counter "Passwords compared with a bcrypt hash";
     tokens_verified: Counter "Identity tokens whose signature was verified";
-    verifications_failed: Counter "Passwords and identity tokens that were verified and found wrong";
+    verifications_failed: Counter "Passwords and identity tokens that failed verification";
     reloads = "security_reloads": Counter "Times that changed credentials, policies or certificates were loaded";
     reload_failures = "security_reload_failures": Counter "Times that changed credentials, policies or certificates could not be loaded";
     reload_failing = "security_reload_failing": Gauge "1 while the node uses old credentials because the changed files cannot be loaded";
