@@ -1,8 +1,7 @@
 //! The dashboard: one HTML file without a build step, which gets all its data from this node.
 //!
-//! The page holds no data and is served to anyone. Its policy lets it run its own script,
-//! apply its own style and speak to its own origin, and nothing else. Script and style are
-//! named by their hashes, which are taken from the page itself.
+//! The page contains no data and needs no credentials. Its Content Security Policy allows only
+//! same-origin requests and its own script and style, identified by hashes computed from the page.
 
 use std::sync::LazyLock;
 

@@ -1,10 +1,10 @@
 //! The management listener: health, metrics and the state of the cluster, for kubelets
 //! and monitoring.
 //!
-//! Runs on the control thread with the connection code of the other listeners. It reads what the cores
-//! count, and waits for them only where they have to do something ([`requests`]). When all connections
-//! are taken, the one that has been idle for longest is closed for a new one, so that a kubelet always
-//! gets in ([`server::make_room`]).
+//! Runs on the control thread and uses the same connection loop as the other listeners. It reads
+//! counters directly, and waits for the cores only in [`requests`]. At the connection limit, a new
+//! connection replaces the longest-idle one, so kubelet probes always get through
+//! ([`server::make_room`]).
 
 mod cluster;
 mod dashboard;

@@ -1,4 +1,4 @@
-//! What the management listener serves: [`ENDPOINTS`] is the one list of it.
+//! The management listener's route table, [`ENDPOINTS`].
 
 use crate::auth::Scope;
 use crate::http::Method;

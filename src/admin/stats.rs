@@ -1,4 +1,4 @@
-//! What this node has done and how it is set up, as monitors and the dashboard read it:
+//! Statistics and configuration for monitors and the dashboard:
 //! `/stats`, `/stats/cores`, `/config`, `/cluster/partitions`.
 
 use std::sync::Arc;

@@ -10,9 +10,9 @@
 //!            the shell carries the Check out, notes its Outcome, and asks again
 //! ```
 //!
-//! A connection's [`Caller`] remembers its last credentials with their identity, so a request usually costs
-//! one comparison. Each core also remembers the outcomes of checks, because connections come and go. Both
-//! are forgotten when the policy changes.
+//! Each connection's [`Caller`] caches its last credentials and their identity, so a request
+//! usually costs one comparison. Each core also caches verification results across connections. A
+//! policy change invalidates both caches.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::HashMap;

@@ -6,25 +6,22 @@
 //!                          Policy   +---------- Outcome <- off the cores <- Check
 //! ```
 //!
-//! [`Policy`] lists the callers that a node knows; it is immutable and replaced whole when a file or
-//! an issuer's keys change. Each core has an [`Authenticator`]. It finds the identity behind
-//! a request by the contract's order (bearer token, HTTP Basic, client certificate,
-//! identity token; the first that matches wins) and remembers it per connection.
+//! [`Policy`] lists the known callers. It is immutable, and is replaced when a file or the OIDC
+//! keys change. Each core's [`Authenticator`] tries a request's credentials in order (bearer token,
+//! HTTP Basic, client certificate, identity token) and caches the first match per connection.
 //!
-//! Everything here is pure: time is an argument, and what takes long (a bcrypt hash, a
-//! signature) is handed out as a [`Check`], carried out elsewhere, and comes back as an
-//! [`Outcome`].
+//! This logic does no I/O and takes the time as an argument. Slow work (bcrypt, signatures) is
+//! returned as a [`Check`], runs on another thread, and comes back as an [`Outcome`].
 //!
 //! **Secrets.** Tokens are stored and looked up as keyed hashes. Only this process knows the key, so neither
 //! its memory nor the time of a lookup reveals a token. No secret appears in a log, an error or a `Debug`
 //! text.
 //!
-//! **Full.** An authenticator remembers a limited number of credentials and checks the others again. When
-//! too many checks are waiting, the request gets 503; it is never let in.
+//! **Overload.** The credential cache is bounded, and a miss is verified again. If too many checks
+//! are queued, the request fails closed with 503.
 //!
-//! **Change.** Each policy has a number, and what was remembered under another number is ignored. So a
-//! credential that was removed stops working with the next request, also on connections that are already
-//! open.
+//! **Reloads.** Cache entries are valid for one policy number. A removed credential therefore stops
+//! working on the next request, even on open connections.
 
 pub mod authenticator;
 pub mod credentials;

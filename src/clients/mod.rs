@@ -1,24 +1,26 @@
-//! Client protocols: how clients ask for [`commands`](crate::commands), and are answered.
+//! Client protocols: they translate requests to [`commands`](crate::commands), and outcomes to
+//! responses.
 //!
-//! Each protocol is a folder. HTTP is the first. To add another one:
+//! Each protocol has a folder. To add one:
 //!
-//! 1. **Parser.** Implement [`KeyProtocol`](requests::KeyProtocol): it finds requests in what a
-//!    connection has received. It is pure, never panics, and has a limit for everything that a client
-//!    can make long. Write a fuzz target for it (`fuzz/`). For HTTP that is [`crate::server::http`], since
-//!    all listeners speak it.
-//! 2. **Table.** Turn each request into a [`Command`], in one `match` or table. What the protocol has and
-//!    the node has not is an error that names it, never silence. The key of a command is the
-//!    [stored](crate::namespace::Namespace::stored) one. Here: [`http::router`] and [`http::key_requests`].
-//! 3. **Renderer.** Implement [`Format`]: it says how the [`Outcome`](crate::commands::Outcome) of a command
-//!    is written. It is kept while a command waits for another core, so it is small. Here: [`http::render`].
-//! 4. **Run it.** Call [`execute`] with command and format. It responds at once, or has the core that owns the
-//!    key carry the command out; the responses keep the order of the requests.
-//! 5. **Listen.** Add it to [`ClientProtocol`]: the compiler then shows the few places that must know it (its setting,
-//!    its sockets, `node::core::accept`). Limits, timeouts, memory budgets, TLS, authentication and draining come
-//!    with the listener, through [`service`].
+//! 1. **Parser.** Implement [`KeyProtocol`](requests::KeyProtocol) to parse requests from received
+//!    bytes. It must do no I/O, never panic, and limit every length that a client controls. Add a
+//!    fuzz target in `fuzz/`. The HTTP parser is in [`crate::server::http`], because other
+//!    listeners use it too.
+//! 2. **Table.** Map each request to a [`Command`] in one `match` or table, using the
+//!    [stored](crate::namespace::Namespace::stored) form of the key. Reject unsupported features by
+//!    name instead of ignoring them. See [`http::router`] and [`http::key_requests`].
+//! 3. **Renderer.** Implement [`Format`] to serialize a command's
+//!    [`Outcome`](crate::commands::Outcome). Keep it small: it is stored while the command waits
+//!    for another core. See [`http::render`].
+//! 4. **Execute.** Call [`execute`] with the command and the format. It responds immediately or
+//!    forwards the command to the key's core, and keeps responses in request order.
+//! 5. **Listen.** Add a variant to [`ClientProtocol`], and fix the compile errors in its setting,
+//!    its sockets and `node::core::accept`. [`service`] provides limits, timeouts, memory budgets,
+//!    TLS, authentication and draining.
 //!
-//! There is no second way to the data: whatever a protocol cannot say with a [`Command`] becomes a new
-//! [`Action`], for all protocols.
+//! Commands are the only way to access data. If a protocol needs something that no [`Command`]
+//! expresses, add an [`Action`] that all protocols can use.
 
 pub mod http;
 pub mod memcached;

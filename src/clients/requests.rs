@@ -8,8 +8,8 @@
 //!     └────────────────┴─► Not: what has to happen first, or the end
 //! ```
 //!
-//! A request that is refused before it has arrived is passed over: its handler says how long it is, and what is still to come
-//! of it is thrown away.
+//! If an incomplete request is rejected, its handler reports its length and the remaining bytes are
+//! discarded.
 
 use std::rc::Rc;
 

@@ -1,8 +1,9 @@
-//! What a data core does for client protocols other than HTTP, and their work of several steps.
+//! The interface between a data core and the non-HTTP client protocols.
 //!
-//! A protocol finds a request ([`requests`](super::requests)), asks [`KeyService::admit`], and
-//! [`handles`](KeyService::with_cluster) it: most requests are one command, which [`execute`](super::execute) carries out. What needs the outcome of several commands for one reply, or
-//! reads a value to change it, is a [`Job`]:
+//! A protocol parses a request ([`requests`](super::requests)), authorizes it with
+//! [`KeyService::admit`], and [handles](KeyService::with_cluster) it. Most requests are one
+//! command, run by [`execute`](super::execute). A request that combines several outcomes, or does a
+//! read-modify-write, is a [`Job`]:
 //!
 //! ```text
 //!  step ─► Commands: the core carries out what the fanout holds ─┐

@@ -1,8 +1,9 @@
-//! Changes of a key that no other [`Change`] describes, or whose reply tells what the key has held.
+//! General read-modify-write, for updates that no other [`Change`] expresses or that return the old
+//! value.
 //!
-//! What the protocol decides goes to the core that has the key, and is asked there what the key becomes. So it is one
-//! conditional write like any other: nothing comes between, also while nodes fail, and clients that change the same key
-//! wait for their turn.
+//! The protocol's update logic is sent to the key's core and computes the new value there. It runs
+//! as an ordinary conditional write: atomic even during node failures, and queued behind other
+//! updates to the same key.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

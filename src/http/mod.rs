@@ -1,8 +1,7 @@
 //! HTTP/1.1, bytes in and bytes out: request heads, body framing, response heads.
 //!
-//! Pure: no sockets, no async, and no idea what is served. What can be read in two
-//! ways is refused, because a proxy in front of us may read it the other way
-//! (RFC 9112 section 11.2); a refused request closes its connection.
+//! This module does no I/O and knows nothing about routes. It rejects ambiguous requests to prevent
+//! request smuggling (RFC 9112 section 11.2), and a rejected request closes its connection.
 
 mod body;
 mod header_cache;

@@ -1,5 +1,4 @@
-//! Access control of one thread: who may do what, by the policy in force and by credentials that were
-//! verified before.
+//! Per-thread access control, based on the current policy and cached verification results.
 //!
 //! A client certificate is verified when the connection is made, and again with the first request after
 //! the CA has changed. When it has expired or is not trusted any more, the connection is closed.

@@ -1,4 +1,4 @@
-//! What the threads of a node tell each other.
+//! Messages between a node's threads.
 //!
 //! ```text
 //!  main thread ◄─ Event ── data cores, control thread, signals

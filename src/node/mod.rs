@@ -4,12 +4,12 @@
 //! |---|---|
 //! | [`core`] | data cores: each a thread with a shard, its listeners and a mailbox |
 //! | [`control`] | the control thread: membership, and views of the cluster for the cores |
-//! | [`messages`] | what threads tell each other |
-//! | [`access`] | who may do what |
-//! | [`security`] | loads policies, certificates and tokens, and again when their files change |
+//! | [`messages`] | messages between threads |
+//! | [`access`] | access control |
+//! | [`security`] | loads and reloads policies, certificates and tokens |
 //! | [`verifying`] | threads that check passwords and identity tokens |
-//! | [`readiness`] | whether the node has its data and is reached |
-//! | [`limits`] | what connections are allowed |
+//! | [`readiness`] | whether the node has its data and is reachable |
+//! | [`limits`] | connection limits and timeouts |
 //! | [`newest`] | hands the newest view, or policy, to every thread |
 
 pub mod access;

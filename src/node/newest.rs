@@ -1,8 +1,8 @@
-//! Gives every thread the newest version of something immutable: the view of the cluster, or what decides
-//! who is let in.
+//! Broadcasts the latest immutable value, such as the cluster view or the security configuration,
+//! to every thread.
 //!
-//! A busy thread is told later, and then only of the newest. Its mailbox has room for few such messages:
-//! each carries a reference, so that their number is known.
+//! A busy thread skips intermediate values. Its mailbox reserves only a few slots for these
+//! messages, so each carries a reference that counts how many are queued.
 
 use std::sync::Arc;
 

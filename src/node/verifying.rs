@@ -5,15 +5,14 @@
 //! that a storm of logins delays no token. They have a lower priority than the cores, which
 //! share their CPUs.
 //!
-//! **Full.** A bounded number of credentials waits for each thread. User names are spread over
-//! [`LANES`] by a keyed hash, whether they exist or not, and each core has at most
-//! [`PER_LANE_MAX`] passwords of a lane verified at once. So guessing one user's passwords
-//! keeps few other users from logging in, and does not tell which names exist. Credentials that find
-//! no room are refused as busy. Connections with the same credentials wait for one verification.
+//! **Overload.** Each thread has a bounded queue, and rejects the excess as busy. A keyed hash
+//! spreads all user names, real or not, over [`LANES`], and each core allows [`PER_LANE_MAX`]
+//! concurrent checks per lane. A brute-force attack on one user therefore blocks few others and
+//! does not reveal which names exist. Connections with the same credentials share one check.
 //!
-//! Right passwords are remembered under a keyed hash, by each core and by the thread, for
-//! as long as the node runs: they stay right for the hash they were compared with. So known
-//! users do not wait behind others, not even after a reload.
+//! Each core and the thread cache correct passwords under a keyed hash. Entries do not expire,
+//! because a password stays valid for the bcrypt hash it matched. Known users therefore skip the
+//! queue, even after a reload.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};

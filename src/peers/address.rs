@@ -1,8 +1,7 @@
 //! The addresses of a peer. Pure.
 //!
-//! A peer advertises an address, mostly with a host name. What that resolves to may be out of date, or
-//! nothing. Other nodes also observe the IP address that it speaks from, which may be a router's. So there
-//! are two addresses, and if one fails the other is tried.
+//! A peer's advertised address is usually a host name, whose DNS record may be stale or missing.
+//! Its observed source IP may belong to a router. Nodes keep both, and try the other if one fails.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

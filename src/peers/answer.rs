@@ -1,7 +1,7 @@
-//! Reads the heads of other nodes' answers. Pure.
+//! Parses the response headers from peers, without I/O.
 //!
-//! Only an answer with status 200 and one plain length is accepted. Peers of other releases send nothing
-//! else. Whatever leaves open where an answer ends is refused, and the caller closes the connection.
+//! Only status 200 with a single plain length is accepted, which is what every release sends.
+//! Ambiguous framing is rejected, and the caller closes the connection.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! A node's keys, as it lists them for another node.
+//! The wire format of a key listing between nodes.
 //!
-//! One byte that is 1 when some were left out, then each key behind its length (two
-//! bytes, little endian), in order.
+//! The first byte is 1 if the list is truncated. The keys follow in order, each prefixed with its
+//! length as two little-endian bytes.
 
 /// Appends a listing of at most about `bytes_max`.
 pub fn encode<'a>(

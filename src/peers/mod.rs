@@ -4,9 +4,9 @@
 //! * [`client`]: one keep-alive connection to one peer, one request at a time.
 //! * [`answer`]: the heads of the answers it gets.
 //!
-//! What is said stands in [`cluster::message`](crate::cluster::message) and
-//! [`cluster::membership`](crate::cluster::membership); this module only carries it. What
-//! the peer listener answers stands in `node::core::peer_service`.
+//! This module is only the transport. [`cluster::message`](crate::cluster::message) and
+//! [`cluster::membership`](crate::cluster::membership) define the messages, and
+//! `node::core::peer_service` handles them.
 //!
 //! | request | body | answer |
 //! |---|---|---|

@@ -1,8 +1,8 @@
 //! The limits a container runtime sets through cgroups, version 1 and 2.
 //!
-//! Promises: a process's own cgroup and all its ancestors that are visible are asked,
-//! and the tightest limit wins. Never fails: a file that is absent, unreadable or
-//! strange is no limit. All reading goes through [`Files`], so that tests bring theirs.
+//! The lowest limit of the process's cgroup and its visible ancestors applies. A missing,
+//! unreadable or malformed file means no limit. All reads go through [`Files`], so that tests can
+//! substitute them.
 
 use std::path::{Path, PathBuf};
 

@@ -12,12 +12,10 @@
 //! next deadline, and an alarm wakes it when a sooner one is set. During a pause each new
 //! deadline reads the clock, because the time of the last sweep is too old.
 //!
-//! A stop works the same way: connections that wait for a next request are shut
-//! down for reading at once; whatever had already arrived is still read and
-//! answered. Handshakes are cut: nothing was asked yet.
+//! Shutdown uses the same mechanism. Idle connections are immediately shut down for reading, and
+//! requests that have already arrived are still answered. TLS handshakes are aborted.
 //!
-//! And so does making room where there are as many connections as there may be
-//! ([`Deadlines::make_room`]): the one that has been idle longest is cut.
+//! At a connection limit, [`Deadlines::make_room`] closes the longest-idle connection the same way.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,24 +1,21 @@
 //! How many cores to run, on which CPUs, and whether to pin them.
 //!
-//! Reading the machine ([`read_facts`]) is apart from deciding ([`plan`]), which is pure.
-//! The rule: a core is pinned where the CPUs in the affinity mask are ours alone; on shared ones it
-//! goes where the kernel finds room. To be wrongly pinned costs much, not to be pinned little, so it
-//! takes evidence.
+//! [`read_facts`] inspects the machine, and the pure function [`plan`] decides. Cores are pinned
+//! only if the CPUs in the affinity mask are exclusive. Pinning to a shared CPU hurts much more
+//! than not pinning, so exclusivity needs evidence.
 //!
-//! With a limit, a kubelet with the static CPU manager policy gives a Guaranteed container
-//! exactly as many CPUs, and it always keeps some of the machine for others. But it writes the
-//! CPUs of its shared pool into a container's cpuset in the same way, a container sees no cgroup
-//! but its own, and the pool may happen to be as large as the limit. The quota tells them apart:
-//! since 1.33 a kubelet enforces it in the pool only.
+//! With the static CPU manager policy, the kubelet gives a Guaranteed container exactly as many
+//! CPUs as its limit, and always reserves some others. From inside a container, a shared pool of
+//! the same size looks identical. The quota distinguishes them: since 1.33 the kubelet enforces it
+//! only in the shared pool.
 //!
-//! Without a limit the mask is taken for ours, as on bare metal, and where a kubelet enforces no
-//! quota at all a pool of the same size passes for ours. Shared CPUs give themselves away later:
-//! a pool grows and shrinks as other containers come and go, or others are seen to run there
-//! ([`super::Neighbours`]). So the main thread looks now and then, and unpins the cores
-//! ([`CorePlan::unpinned`]).
+//! Without a limit the mask is assumed to be exclusive, as on bare metal. A shared pool of the
+//! right size also passes if the kubelet enforces no quotas. Sharing shows up later, when the pool
+//! changes size or other processes use it ([`super::Neighbours`]). The main thread checks
+//! periodically and then unpins the cores ([`CorePlan::unpinned`]).
 //!
-//! Never: more than [`CORES_MAX`] cores, or none. What cannot be read counts as absent,
-//! except the affinity mask, without which nothing can be decided.
+//! A plan has 1 to [`CORES_MAX`] cores. The affinity mask must be readable; any other unreadable
+//! input is treated as absent.
 
 use std::fmt;
 use std::io;

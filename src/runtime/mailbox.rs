@@ -1,18 +1,18 @@
 //! Mailboxes: bounded queues into one core, from any thread.
 //!
-//! Promises: messages of one sender arrive in the order sent; a message that was
-//! accepted is delivered as long as the receiver lives; no wake-up is lost; the receiver
-//! is woken at most once per turn, and only while it waits, since waking a parked core is
-//! nearly the whole price of a hop. A receiver that always finds messages still lets its
-//! core do I/O between batches.
+//! Guarantees:
 //!
-//! Never: a lock, a message dropped because of pressure, growth beyond the capacity.
+//! - Each sender's messages arrive in order, and an accepted message is delivered while the
+//!   receiver exists.
+//! - No wake-up is lost. The receiver is woken at most once per turn and only while it waits,
+//!   because waking a parked core is most of the cost of a hop.
+//! - A busy receiver still yields to I/O between batches.
+//! - The queue takes no locks, never exceeds its capacity and drops nothing under pressure.
 //!
-//! Full: `try_send` hands the message back, `send` tries again until there is room;
-//! the sender then stops reading its own input, which is the backpressure.
-//! Slow: the same. Gone: when the receiver is dropped, messages are handed back as
-//! [`TrySendError::Disconnected`] and what was queued is dropped; when all senders are gone,
-//! the receiver gets what is queued and then zero.
+//! When the mailbox is full, `try_send` returns the message and `send` retries. The sender stops
+//! reading its own input meanwhile, which provides backpressure. Dropping the receiver discards the
+//! queue, and later sends fail with [`TrySendError::Disconnected`]. After all senders are dropped,
+//! the receiver drains the queue and then gets zero.
 
 use std::future::poll_fn;
 use std::sync::Arc;

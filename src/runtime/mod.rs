@@ -1,19 +1,14 @@
 //! One thin module over the async runtime: cores, drivers, sockets, timers, mailboxes.
 //!
-//! Everything above is written against this module and runs unchanged on monoio
-//! (io_uring, or epoll where it is refused) and on glommio; the same tests hold both to
-//! it. It knows nothing of caches.
+//! Code written against this module runs unchanged on monoio (io_uring, falling back to epoll) and
+//! glommio. The same tests cover both. Nothing here is specific to caching.
 //!
-//! Promises: [`run_core`] gives a thread its own driver, tasks, timers and sockets, and
-//! shares none of them; the driver it got and the reason are reported. Only mailboxes
-//! cross threads.
-//!
-//! Never: a lock on the way of a message or a byte; a pending I/O future dropped (see
-//! [`dropped_pending_io`]).
-//!
-//! When something is full, a mailbox makes its senders wait ([`mailbox()`]); a slow peer
-//! makes its writer wait; writing to a peer or a receiver that is gone fails. A task that
-//! computes for long calls [`yield_to_io`], or the whole core stalls with it.
+//! - [`run_core`] gives a thread its own driver, tasks, timers and sockets, and reports which
+//!   driver it chose and why. Only mailboxes cross threads.
+//! - There are no locks on the data path.
+//! - A pending I/O future must never be dropped (see [`dropped_pending_io`]).
+//! - A full [`mailbox()`] or a slow peer makes the sender wait. Sending to a closed one fails.
+//! - A long computation must call [`yield_to_io`], or it stalls the whole core.
 
 #[cfg(not(any(feature = "monoio", feature = "glommio")))]
 compile_error!("enable one of the features `monoio` and `glommio`");

@@ -1,8 +1,8 @@
-//! Whether others run on the CPUs that a container takes for its own.
+//! Detects other processes on CPUs that the node assumed were exclusive.
 //!
-//! A container sees no cgroup but its own, but `/proc/stat` tells it how busy each CPU of the machine
-//! is. What this process did not do there itself, others did. Where that cannot be read, or is
-//! made up for the container (lxcfs), nobody else is seen.
+//! A container cannot see other cgroups, but `/proc/stat` shows each CPU's busy time. Any time
+//! beyond this process's own belongs to other processes. Nothing is detected if the file is
+//! unreadable or virtualized (lxcfs).
 
 use std::path::Path;
 

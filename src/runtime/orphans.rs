@@ -1,8 +1,8 @@
 //! Reaps orphans, as process 1 of a PID namespace must: a process whose parent has ended becomes its child,
 //! and stays in the process table, as a zombie, until process 1 waits for it.
 //!
-//! In an image of one file the node is process 1, and what an operator or a probe runs beside it may leave
-//! children behind. Elsewhere the node waits for nobody: it starts no children itself.
+//! The node is PID 1 in its container image, where probes and operators' commands can leave
+//! orphans. It starts no children itself, so it reaps only as PID 1.
 
 use rustix::io::Errno;
 use rustix::process::{WaitOptions, getpid, wait};

@@ -1,6 +1,4 @@
-//! What this process takes of the machine, as the kernel accounts for it.
-//!
-//! Reading `/proc` can fail in strange sandboxes; what cannot be read is 0.
+//! The resource usage of this process, from `/proc`. Values that a sandbox hides are reported as 0.
 
 use std::path::Path;
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! Names to addresses, off the cores.
+//! DNS resolution on background threads.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

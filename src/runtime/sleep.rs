@@ -1,9 +1,8 @@
 //! Sleeping on monoio.
 //!
-//! With monoio's timers each wait of a core for I/O has an end, for which the kernel starts a
-//! timer when the core begins to wait and stops it when something has come: thousands of times
-//! between two ticks. So there is one timer of the kernel per core, a descriptor (timerfd) that
-//! the core waits for as for any I/O. It is set only when another task is the first to be woken.
+//! monoio's timers put a timeout on every I/O wait, so the kernel arms and cancels a timer
+//! thousands of times per tick. This module instead uses one timerfd per core, polled like any
+//! other I/O. It is rearmed only when the earliest deadline changes.
 //!
 //! Time is in whole milliseconds since the core began, so that tasks due at about the same time
 //! are woken together.

@@ -1,13 +1,11 @@
-//! TCP sockets of one core: listeners, streams, and the handles that end their waiting.
+//! A core's TCP listeners and streams, and handles to abort their pending operations.
 //!
-//! Promises: a read appends to the buffer it is given and never grows it; a write
-//! either sends everything or fails; buffers always come back. Bytes the kernel has
-//! delivered are never lost.
+//! A read appends to its buffer without growing it. A write sends everything or fails. Buffers are
+//! always returned, and received bytes are never lost.
 //!
-//! Never: cancels or drops a pending operation. To end one early (a timeout, a drain)
-//! shut the socket down through its [`Aborter`] and await the operation: a read then
-//! ends with what was still queued and at last with 0, a write and an accept end with an
-//! error. That costs nothing per read and is the same on every driver.
+//! Never cancel or drop a pending operation. To end one early, shut the socket down through its
+//! [`Aborter`] and await it. Reads then return the queued bytes followed by 0, and writes and
+//! accepts fail. This adds no cost per read and works on every driver.
 //!
 //! When the peer is slow, a write waits and takes no further memory; when it is gone,
 //! reads end with 0 or an error and writes with an error. When file descriptors run out,

@@ -1,4 +1,4 @@
-//! What a connection is spoken over: a socket, or TLS on a socket.
+//! A connection's byte stream: plain TCP or TLS.
 
 use std::future::Future;
 use std::io;

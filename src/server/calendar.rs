@@ -1,4 +1,4 @@
-//! Time for people: what the wall clock of this node reads.
+//! Converts cluster time to this node's wall clock time for display.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};

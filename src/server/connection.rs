@@ -10,19 +10,18 @@
 //!   └─ end of file, or idle for too long: close
 //! ```
 //!
-//! The loop knows neither what is spoken nor what is served: a [`Protocol`] finds requests in the
-//! [`Input`], a [`Service`] is what a listener does with them. To serve another protocol, see
-//! [`crate::clients`].
+//! The loop is generic over the wire format and the handler: a [`Protocol`] parses requests from
+//! the [`Input`], and a [`Service`] handles them. To add a protocol, see [`crate::clients`].
 //!
-//! A connection owns its [`Input`], and a [`Pipeline`] from the moment something has arrived until
-//! it is answered; connections that wait share the pipelines of their listener. At most
-//! [`Limits::pipeline_depth`] requests are handled before their responses are written, so a client that
-//! does not read stops being read. [`Watch`] cuts slow clients.
+//! A connection owns its [`Input`]. It borrows a [`Pipeline`] from its listener's pool only while
+//! it has requests to answer. Responses are flushed after at most [`Limits::pipeline_depth`]
+//! requests, which applies backpressure to a client that does not read. [`Watch`] times out slow
+//! and idle clients.
 //!
-//! **Memory.** All that a connection holds while it waits is in its [`ConnectionBudget`], but for
-//! the few KiB that an idle one has. Together they are bounded by the node's
-//! [`Budget`](crate::budget::Budget), and one alone by [`Limits::connection_bytes_max`]. A request that
-//! needs more gets 503 and, unless it has arrived whole, the connection is closed.
+//! **Memory.** Everything beyond the few KiB of an idle connection is charged to its
+//! [`ConnectionBudget`]. [`Limits::connection_bytes_max`] limits one connection, and the node's
+//! [`Budget`](crate::budget::Budget) limits the total. A request over budget gets 503, and its
+//! connection is closed if the request is incomplete.
 //!
 //! No read or write is ever dropped while it is pending: io_uring may have completed it already.
 

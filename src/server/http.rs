@@ -1,12 +1,12 @@
-//! HTTP/1.1 on a [`connection`](super::connection): finds requests, has them admitted, hands them to
-//! a [`HttpService`].
+//! HTTP/1.1 on a [`connection`](super::connection): parses requests, authorizes them and passes
+//! them to an [`HttpService`].
 //!
 //! ```text
 //!  parse the head ─► route ─► admit ─► wait for the body ─► handle
 //! ```
 //!
-//! A request is admitted by its head, before its body is waited for: who may not write cannot make a
-//! node receive what it would write.
+//! A request is authorized from its headers, so an unauthorized client cannot make the node buffer
+//! a body.
 
 use std::borrow::Cow;
 use std::rc::Rc;

@@ -1,17 +1,17 @@
-//! Connections: one loop for every listener, whatever is served there.
+//! The connection loop that all listeners share.
 //!
 //! | file | what it does |
 //! |---|---|
 //! | [`connection`] | the loop: read, respond, wait for other cores, write once. Begin here |
-//! | [`http`] | finds HTTP requests in what was received, has them admitted and handled |
+//! | [`http`] | parses, authorizes and dispatches HTTP requests |
 //! | [`pipeline`] | keeps responses in the order of their requests |
 //! | [`response`] | writes HTTP responses |
 //! | [`errors`] | the errors clients see |
-//! | [`checks`] | refuses what a request says and nobody would heed |
+//! | [`checks`] | rejects unsupported parameters and headers |
 //! | [`routes`] | tables of endpoints, for listeners with fixed paths |
 //! | [`accept`](accept()) | accepts connections |
 //! | [`input`] | the receive buffer |
-//! | [`calendar`] | time as people are shown it |
+//! | [`calendar`] | wall clock timestamps for responses |
 //!
 //! A listener is a [`Service`](connection::Service): the client API, the peer listener and the
 //! management listener.

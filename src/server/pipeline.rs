@@ -1,9 +1,9 @@
 //! Responses to pipelined requests, in the order of the requests.
 //!
 //! A connection reads, handles every request that is complete, and writes all responses at once.
-//! Responses that this core can give go straight into [`Responses`]. A command for another core goes
-//! into the [`Fanout`], and the response to it is left out; when all outcomes are there,
-//! [`Pipeline::complete`] puts everything in order. If no response was left out, nothing is moved.
+//! Local responses go directly into [`Responses`]. A command for another core goes into the
+//! [`Fanout`], and its response is deferred. Once all outcomes have arrived, [`Pipeline::complete`]
+//! merges the responses in order. If none was deferred, no bytes are moved.
 //!
 //! Small bodies are copied into the response bytes; large ones (those the store
 //! keeps by reference) are only referenced, and written from where they are.

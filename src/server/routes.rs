@@ -1,7 +1,7 @@
-//! Tables of endpoints, and which of them a request leads to.
+//! Route tables and request matching.
 //!
-//! A listener has one table of what it serves. Scope checks, the query parameters that are taken, and `Allow`
-//! come from it. Paths are matched raw, before percent-decoding.
+//! Each listener has one table, which defines the required scopes, the accepted query parameters
+//! and the `Allow` header. Paths are matched before percent-decoding.
 
 use super::{ApiError, checks};
 use crate::auth::Scope;

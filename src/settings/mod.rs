@@ -5,10 +5,9 @@
 //! from the default. An empty value counts as not given, words may be in any case, and spaces
 //! around a value are ignored.
 //!
-//! Nothing is guessed. A value that does not parse or is out of range, and a flag or a
-//! `HYPERCACHE_` variable that does not exist, stop the start with one line that names the
-//! setting, the value and what was expected. Errors never repeat secrets. [`otlp::Config`] reads
-//! the standard `OTEL_` variables, from the environment only.
+//! An invalid value, an unknown flag or an unknown `HYPERCACHE_` variable fails startup with a
+//! one-line error that names the setting, the value and the expected format. Errors never include
+//! secrets. [`otlp::Config`] reads the standard `OTEL_` variables, from the environment only.
 //!
 //! [`otlp::Config`]: crate::telemetry::otlp::Config
 

@@ -1,4 +1,4 @@
-//! What settings accept: in words, and as a parser from text to the value.
+//! Value formats for settings, each with a description and a parser.
 
 use std::fmt;
 use std::ops::RangeInclusive;

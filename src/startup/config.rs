@@ -1,5 +1,5 @@
-//! What follows from the settings for the parts of a node: sizes, shares of a core, what others are
-//! told.
+//! Derives each component's configuration from the settings: sizes, per-core limits and advertised
+//! addresses.
 
 use std::sync::Arc;
 use std::time::Duration;

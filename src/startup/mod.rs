@@ -1,17 +1,16 @@
-//! From settings to a serving node, and from a signal to a clean end.
+//! Startup and graceful shutdown.
 //!
 //! | file | |
 //! |---|---|
-//! | this one | the steps of a start, in their order |
-//! | [`config`] | what follows from the settings for the parts of a node |
+//! | this one | the startup sequence |
+//! | [`config`] | derives each component's configuration from the settings |
 //! | [`sockets`] | binds the listeners |
 //! | [`threads`] | starts the threads, and turns signals into events |
-//! | [`snapshot`] | files in which items are kept while the node is stopped |
-//! | [`report`] | what the log says of a node that has started |
-//! | [`shutdown`] | watches over a serving node, and stops it |
+//! | [`snapshot`] | snapshot files for warm restarts |
+//! | [`report`] | startup logs and metrics |
+//! | [`shutdown`] | supervises the running node and stops it |
 //!
-//! The calling thread, the main thread, only waits for events, so it is never in the way of a data
-//! core.
+//! After startup the main thread only waits for events, so it does not compete with the data cores.
 
 mod config;
 mod report;

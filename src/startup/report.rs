@@ -1,4 +1,4 @@
-//! What monitors and the log are told of a node that has started.
+//! Startup log messages and metric sources.
 
 use std::sync::{Arc, Mutex};
 

@@ -1,4 +1,4 @@
-//! Watches over a serving node, and stops it.
+//! Supervises the running node and stops it.
 //!
 //! ```text
 //! first SIGTERM or SIGINT: writes are refused -> HandedOver, or most of the deadline
@@ -6,9 +6,9 @@
 //!     -> Exit to all cores, which write their items to files if they are to be kept -> all Ended -> exit code 0
 //! ```
 //!
-//! A second signal ends the process at once with 128 + its number. A core, or the control thread,
-//! that ends by itself ends the process with a failure, and so does another process under this node's
-//! id: the two would take each other's place for ever.
+//! A second signal exits immediately with 128 plus the signal number. The process exits with an
+//! error if a core or the control thread stops unexpectedly. It also does so if another process has
+//! its node ID, because the two would keep replacing each other.
 
 use std::process::ExitCode;
 use std::sync::Arc;

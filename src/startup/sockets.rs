@@ -1,4 +1,4 @@
-//! Binds the listeners of a node, and asks for as many descriptors as it may need.
+//! Binds the listeners and raises the open file limit.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};

@@ -1,7 +1,7 @@
 //! Starts the threads of a node.
 //!
-//! Each tells the main thread when it has ended, however it has: a node without one of its shards, or
-//! with a view that never changes again, must not go on as if nothing had happened.
+//! Each thread notifies the main thread when it exits for any reason. A node must not keep running
+//! with a missing shard or a frozen cluster view.
 
 use std::io;
 use std::net::TcpListener;

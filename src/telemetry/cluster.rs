@@ -1,4 +1,4 @@
-//! What the cores count about other nodes.
+//! Per-core replication counters.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,7 +1,7 @@
-//! The duration of client requests, by operation and by how far they have to go.
+//! Client request latency, by operation and by path: local, another core or other nodes.
 //!
-//! Requests that arrive together are handled together and their answers leave together: a
-//! [`Tally`] counts them by kind, and all of a kind are recorded at the cost of one.
+//! Pipelined requests share one duration, so a [`Tally`] counts them by kind and records each kind
+//! in one update.
 
 use super::histogram::{Counts, Histogram};
 pub use crate::commands::Via;

@@ -4,13 +4,12 @@
 //! event's own fields beside them. Data cores log rarely (accept failures, slow requests,
 //! broken invariants), never per request.
 //!
-//! A thread of its own writes the lines, so that nobody waits for a slow reader of standard
-//! error. When [`LINES_WAITING_MAX`] lines wait, further ones are lost and counted. A standard
-//! error that is closed loses all of them and nothing else. Before the process ends it waits
-//! for what was logged ([`flush`]), but not for long.
+//! A dedicated thread writes the lines, so a slow reader of stderr blocks no other thread. Once
+//! [`LINES_WAITING_MAX`] lines are queued, new ones are dropped and counted. If stderr is closed,
+//! the node keeps running without logs. At exit, [`flush`] waits briefly for the queue.
 //!
-//! `tracing-appender` does the same but for that end: when its queue is full then, it says so
-//! on standard output, and waits forever where the same slow reader has that too.
+//! `tracing-appender` is not used because it can hang at exit: if its queue is full it prints to
+//! stdout, which blocks when both streams have the same slow reader.
 
 use std::io::{self, Write};
 use std::sync::OnceLock;

@@ -1,4 +1,4 @@
-//! What a metric is: its name, its meaning, and where its numbers are.
+//! A metric's definition: its name, help text and data source.
 //!
 //! A metric has one name, in the style of OpenTelemetry (`dist.members.alive`). Its names in
 //! Prometheus and OTLP follow from that, its kind and its unit. The list of all metrics is

@@ -1,8 +1,7 @@
-//! What a node tells operators: metrics, traces and logs.
+//! Metrics, traces and logs.
 //!
-//! Cores count in [`counters`] and leave structures in [`cluster`]; [`snapshot`] puts them
-//! together, [`table`] lists what each number is called and means. [`prometheus`] and [`otlp`]
-//! write what the table finds in a snapshot.
+//! Cores update [`counters`] and publish [`cluster`] statistics, and [`snapshot`] collects both.
+//! [`table`] defines the metrics, which [`prometheus`] and [`otlp`] export from a snapshot.
 
 /// Declares an enum with, for each variant, its name in metrics and logs.
 macro_rules! named_enum {

@@ -1,8 +1,7 @@
-//! All that a node has counted, at one moment.
+//! A point-in-time reading of all counters.
 //!
-//! Exporters take it on threads of their own, from what the cores and the control thread leave
-//! in [`Sources`]. No core waits for it: cells are read relaxed, and a core that publishes
-//! whole structures skips a time rather than wait.
+//! Exporters take snapshots from [`Sources`] on their own threads. This never blocks a core:
+//! counters use relaxed loads, and a core skips publishing a struct if it is being read.
 
 use std::cell::OnceCell;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! All metrics. Each is declared once: here, or together with its counter ([`counters`](super::counters)).
 //!
-//! `/metrics`, OTLP and `/dist/metrics` are made from it. Tests look up in it the names that
-//! the docs, the dashboard and the alert rules use.
+//! `/metrics`, OTLP and `/dist/metrics` are generated from this table. Tests check the metric names
+//! in the docs, the dashboard and the alert rules against it.
 
 use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
 use super::latency::Operation;

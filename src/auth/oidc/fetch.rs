@@ -1,11 +1,10 @@
 //! The thread that keeps an issuer's keys fresh.
 //!
-//! When [`Refresh`] says so, it fetches the discovery document, then the key set that this
-//! names, and publishes each set that differs from the last. It blocks, so it has a thread of
-//! its own. [`Handle::ask`] only sets a flag and never waits.
+//! On the [`Refresh`] schedule, it fetches the discovery document and then the key set, and
+//! publishes the set if it changed. [`Handle::ask`] only sets a flag and never blocks.
 //!
-//! The issuer may be slow, gone or hostile. Each document has a timeout and a size limit. After a failure
-//! the known keys stay in use. Failures are counted, and logged when they are of another kind than the last.
+//! The issuer may be slow, down or hostile, so each fetch has a timeout and a size limit. Cached
+//! keys stay in use after a failure. Failures are counted, and logged when their kind changes.
 
 use std::io;
 use std::mem;

@@ -1,14 +1,12 @@
 //! Identity tokens of an OpenID Connect issuer.
 //!
-//! A node trusts one issuer. It learns the issuer's public keys over https
-//! ([`discovery`], [`keys`]) on a thread of its own ([`fetch`], when: [`refresh`]) and
-//! checks with them, without asking anyone, the tokens that callers show ([`token`]).
+//! A node trusts one issuer. A background thread ([`fetch`], scheduled by [`refresh`]) downloads
+//! its public keys ([`discovery`], [`keys`]), and tokens are verified locally ([`token`]).
 //!
-//! What holds:
-//! - A token is accepted only if a key of the issuer signed it, with the one algorithm of that key. Of what
-//!   a token says about keys, only the name of its key is used.
-//! - Keys are dropped only when the issuer no longer lists them: while it is unreachable, slow or answers
-//!   nonsense, the known ones stay in use.
+//! Invariants:
+//! - A token must be signed by one of the issuer's keys, with that key's algorithm. The key ID is
+//!   the only key information taken from the token.
+//! - A key is dropped only when the issuer stops listing it, never because a fetch failed.
 //! - Until the first keys are fetched, no token is accepted.
 //! - Clients cannot make a node flood the issuer with requests.
 

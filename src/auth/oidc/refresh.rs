@@ -1,11 +1,10 @@
-//! When the issuer's keys are fetched.
+//! The schedule for fetching the issuer's keys.
 //!
-//! At the start, then at every interval; sooner when a token names an unknown key, because the issuer
-//! may have begun to sign with a new one. Anyone can send such a token, so these fetches have a budget:
-//! a burst, then one per period. Over the budget a fetch waits, however many tokens ask for it. After a
-//! failure the next fetch waits for a pause that doubles up to a limit, whatever is asked.
+//! Keys are fetched at startup, periodically, and when a token names an unknown key, which may
+//! indicate a rotation. Anyone can send such a token, so those fetches are rate-limited to a burst
+//! and then one per period. After a failure, all fetches use capped exponential backoff.
 //!
-//! Time and chance are arguments.
+//! Time and randomness are passed in.
 
 use crate::clock::SteadyMs;
 

@@ -1,5 +1,5 @@
-//! Conditions of requests on one key (RFC 9110 section 13.1). An entity tag is the version of an item,
-//! as `ETag` and `X-Cache-Version` tell it; it stands for the bare value, not for its envelope.
+//! Preconditions on single-key requests (RFC 9110 section 13.1). The entity tag is the item's
+//! version, as in `ETag` and `X-Cache-Version`. It identifies the raw value, not the JSON envelope.
 
 use super::Request;
 use super::leases::TOKEN;

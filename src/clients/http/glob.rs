@@ -1,13 +1,13 @@
-//! Which keys a listing is about: a prefix, or a pattern as Go's `path.Match` has it.
+//! Key filters for listings: a prefix, or a glob with the syntax of Go's `path.Match`.
 //!
 //! `*` matches any run of characters but `/`, `?` one character but `/`, `[…]` one
 //! of a class (`^` negates, `a-z` is a range, `\` escapes). A pattern is checked
 //! whole before it is used. Matching goes back only to the last star, so its time
 //! is bounded by the product of the lengths.
 //!
-//! Characters are those of UTF-8; bytes that are none count as one character each.
+//! Keys are matched as UTF-8, and each invalid byte counts as one character.
 //!
-//! Clients of Redis know another kind of pattern: it is about bytes, `/` is one like any other, and nothing is malformed.
+//! Redis patterns differ: they match bytes, `/` is not special, and every pattern is valid.
 
 /// Which keys to list.
 #[derive(Clone, Debug, PartialEq, Eq)]

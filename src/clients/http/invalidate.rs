@@ -1,5 +1,4 @@
-//! `POST /v1/invalidate`: has the cluster forget all that was written with a tag, below a prefix, or to a namespace; or make it
-//! stale.
+//! `POST /v1/invalidate`: removes items by tag, prefix or namespace, or marks them stale.
 
 use serde::Deserialize;
 

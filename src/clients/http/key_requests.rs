@@ -1,4 +1,4 @@
-//! The table from requests on one key to commands: all on `/v1/cache/{key}`.
+//! Translates requests on `/v1/cache/{key}` to commands, and parses their TTLs.
 
 use std::borrow::Cow;
 use std::sync::Arc;

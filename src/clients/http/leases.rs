@@ -1,4 +1,4 @@
-//! Leases over HTTP: what a GET asks for besides the value, and what its response tells.
+//! Leases over HTTP: the query parameters of a GET, and its response headers.
 
 use super::key_requests::duration_ms;
 use super::render::Body;

@@ -1,4 +1,4 @@
-//! `GET /v1/cache/keys`: which keys there are, a page at a time.
+//! `GET /v1/cache/keys`: paginated key listings.
 //!
 //! Each core scans its own partitions in short steps ([`KeyScan`]), so that a listing does not block it,
 //! and keeps only the smallest `max` matching keys. The core that was asked merges and sorts them and
@@ -6,8 +6,8 @@
 //! A cursor is an offset into the sorted keys of a fresh scan: keys that come and
 //! go between two pages can be seen twice or not at all.
 //!
-//! Other protocols ask for the keys of some partitions after the other ([`Request::of_partitions`]): so every key that
-//! stays is seen.
+//! Other protocols scan by partition range ([`Request::of_partitions`]), which returns every key
+//! that exists throughout the scan.
 
 use std::borrow::Cow;
 use std::collections::BinaryHeap;

@@ -1,18 +1,18 @@
 //! The client API over HTTP.
 //!
-//! [`handle`] takes a request from its route to its response, or to a [`Job`] that takes more than
-//! one step. Pure: it knows no sockets and never waits.
+//! [`handle`] turns a routed request into a response, or into a multi-step [`Job`]. It does no I/O
+//! and never waits.
 //!
 //! | file | |
 //! |---|---|
 //! | [`router`] | the endpoints |
-//! | [`key_requests`], [`condition`] | requests on one key, as commands |
-//! | [`render`] | outcomes of commands, as responses |
+//! | [`key_requests`], [`condition`] | single-key requests to commands; TTL parsing |
+//! | [`render`] | command outcomes to responses |
 //! | [`batch`] | many keys in one request |
-//! | [`invalidate`] | forgetting by tag, prefix and namespace |
-//! | [`leases`] | who computes a value that is missing or stale |
-//! | [`list`] | which keys there are |
-//! | [`owners`], [`identity`] | who owns a key, who is in the cluster, who the caller is |
+//! | [`invalidate`] | invalidation by tag, prefix and namespace |
+//! | [`leases`] | stampede protection |
+//! | [`list`] | key listings |
+//! | [`owners`], [`identity`] | key owners, cluster members, the caller's identity |
 //! | [`prefetch`] | for speed only |
 
 pub mod batch;

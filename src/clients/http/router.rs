@@ -1,10 +1,10 @@
-//! What the client listener serves.
+//! The client listener's route table.
 //!
-//! [`ENDPOINTS`] is the one list of it; tests check the OpenAPI document against it. `%2F` inside a key is
-//! part of the key, and `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists keys.
+//! Tests check the OpenAPI document against [`ENDPOINTS`]. Paths are matched before decoding: `%2F`
+//! is part of a key, and `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists
+//! keys.
 //!
-//! All that is served below `/v1/cache/` is served below `/v1/ns/{namespace}/cache/`, too, for the keys of that
-//! namespace. These paths lead to the same endpoints.
+//! `/v1/ns/{namespace}/cache/` maps to the same endpoints as `/v1/cache/`.
 
 use crate::auth::Scope;
 use crate::http::Method;

@@ -1,4 +1,4 @@
-//! The flags of meta commands: which each command takes, what they say, and which go together.
+//! Parses and validates the flags of meta commands.
 
 use super::parse::{signed, unsigned};
 use super::request::{KeyRequest, Verb};

@@ -1,4 +1,4 @@
-//! The protocol of memcached: its text commands and its meta commands.
+//! The memcached text and meta protocols.
 //!
 //! ```text
 //!  line ─► admit ─► value ─┬─► command ─► response
@@ -7,19 +7,20 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`parse`], [`flags`] | finds requests |
-//! | [`request`] | what they are |
-//! | [`table`] | what a request takes: a command, or a job |
+//! | [`parse`], [`flags`] | request parsing |
+//! | [`request`] | parsed requests |
+//! | [`table`] | maps a request to a command or a job |
 //! | [`render`], [`style`] | outcomes of commands, as responses |
-//! | [`revise`] | changes whose reply tells of the item |
-//! | [`stats`] | what the node has counted |
+//! | [`revise`] | updates that return item data |
+//! | [`stats`] | the `stats` command |
 //! | [`prefetch`] | for speed only |
 //!
-//! Each key of a `get` is a command of its own. A long one is answered in parts, as pipelined requests are, so what it
-//! takes in memory does not grow with the number of keys.
+//! Each key of a `get` is a separate command. A long `get` is answered in parts, like a pipeline,
+//! so its memory use does not grow with the number of keys.
 //!
-//! What is refused whole leaves the connection in step: its value is read and thrown away. Where the next request begins
-//! behind something malformed is never guessed: a value must not be taken for commands. Then the connection is closed.
+//! When a well-formed request is rejected, its value is read and discarded, and the connection
+//! stays usable. If a malformed request leaves the framing ambiguous, the connection is closed, so
+//! that a value is never parsed as commands.
 
 pub mod flags;
 pub mod parse;

@@ -1,10 +1,10 @@
-//! Finds requests in what a connection has received: the text protocol with its meta commands, as `protocol.txt` of
-//! memcached 1.6 describes both.
+//! Parses text and meta commands, as specified in `protocol.txt` of memcached 1.6.
 //!
-//! Text commands are read as the meta commands that mean the same, so that all behind this file knows one set of
-//! [`Verb`]s. Nothing is copied, and each byte of a line is looked at once.
+//! Text commands are translated to their meta equivalents, so later stages see one set of
+//! [`Verb`]s. Parsing is zero-copy and single-pass.
 //!
-//! Limits: a line of [`LINE_BYTES_MAX`], but for one that only names keys, and a key of [`KEY_BYTES_MAX`].
+//! Keys are limited to [`KEY_BYTES_MAX`]. Lines are limited to [`LINE_BYTES_MAX`], unless they only
+//! list keys.
 
 use super::flags::MetaFlags;
 use super::request::{KeyRequest, Other, Parsed, Request, Verb};

@@ -1,4 +1,4 @@
-//! Writes the outcomes of commands as memcached does: in the words of its text commands or of its meta commands.
+//! Writes command outcomes as memcached text or meta responses.
 
 use super::prefetch;
 use super::request::Verb;

@@ -1,4 +1,4 @@
-//! What clients ask for, as the [parser](super::parse) has understood it.
+//! Requests, as produced by the [parser](super::parse).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! Changes whose reply tells of the item: `gat` and `gats`, `mg` with a new time, `ma` that tells or sets it.
+//! Updates that return item data: `gat`, `gats`, `mg` with a new TTL, and `ma` that returns or sets
+//! the TTL.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `stats`: what the whole node has counted, by the names that memcached's monitors know.
+//! `stats`: node-wide counters under memcached's names.
 
 use std::sync::Arc;
 use std::time::Duration;

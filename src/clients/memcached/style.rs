@@ -1,4 +1,4 @@
-//! In which words to reply: those of the text commands, or those of the meta commands.
+//! The response style of a request: text or meta.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

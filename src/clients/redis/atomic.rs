@@ -1,8 +1,8 @@
-//! Requests that change a key in one step, though they look at it first: commands such as GETDEL, scripts, and
-//! transactions on a key that is watched.
+//! Atomic read-modify-write on one key: commands such as GETDEL, scripts, and transactions on a
+//! watched key.
 //!
-//! A [`Plan`] decides what the key becomes ([`update`]) on a [`Draft`], request by request. So several of them are one
-//! change. How much they may do together is limited, since nothing else of its core goes on meanwhile.
+//! A [`Plan`] applies its requests to a [`Draft`], and the result is committed as one [`update`].
+//! The total work is limited, because it blocks the key's core.
 
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
-//! Requests that need to see what a key holds to change it, or tell what it has held: each as a plain function that decides
-//! what the key becomes, and writes the reply.
-//!
-//! [`atomic`](super::atomic) sees to it that nothing comes between.
+//! Read-modify-write commands. Each is a plain function that computes the new value and writes the
+//! reply; [`atomic`](super::atomic) runs it atomically.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! The table of commands: what clients may ask for, and where it is answered.
+//! The table of supported commands and their handlers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Requests on the connection and the server: greetings, transactions, what there is to know.
+//! Connection and server commands: handshakes, transaction control and introspection.
 
 use super::commands::{self, COMMANDS, Call, Called};
 use super::connection::Session;

@@ -6,10 +6,12 @@
 //!    └──────────── EXEC: what was queued ◄──────┘
 //! ```
 //!
-//! A request is admitted as soon as its command is known: who may not write cannot make a node receive what it would write.
-//! What is refused before it has arrived is passed over, and the connection goes on behind it.
+//! A request is authorized as soon as its command name is known, so an unauthorized client cannot
+//! make the node buffer a value. The rest of a rejected request is discarded, and the connection
+//! stays open.
 //!
-//! What was queued is handled as if it had just arrived ([`transactions`](super::transactions)).
+//! EXEC replays the queued requests as if they had just arrived
+//! ([`transactions`](super::transactions)).
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! Decimal numbers, exact to 17 places behind the point, as INCRBYFLOAT writes them.
+//! Fixed-point numbers with 17 decimal places, for INCRBYFLOAT.
 
 use std::fmt;
 

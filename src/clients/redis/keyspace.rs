@@ -1,8 +1,8 @@
 //! Requests on all keys of a database: KEYS, SCAN, DBSIZE and RANDOMKEY; FLUSHDB, and FLUSHALL for all databases.
 //!
-//! Each but the last two asks all nodes for the keys of some partitions, and goes on with the next ones until it has
-//! enough. A cursor of SCAN is the number of a partition: a key never leaves its partition, so a scan sees each key that
-//! stays. How many partitions are looked at together is guessed by how many keys this core has.
+//! The first four query all nodes for a range of partitions at a time, until they have enough keys.
+//! The range is sized from this core's key count. A SCAN cursor is a partition number. Keys never
+//! change partition, so a scan returns every key that exists throughout it.
 
 use super::Job;
 use super::commands::{Call, Called};

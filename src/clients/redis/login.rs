@@ -1,7 +1,7 @@
-//! Who a client says it is: AUTH, and the same within HELLO.
+//! Authentication with AUTH and HELLO.
 //!
-//! Names and passwords are those of HTTP's `Basic`, and a password without a name is a `Bearer` token. So
-//! sessions and policies know one form of credentials.
+//! A name and password become HTTP `Basic` credentials, and a password alone becomes a `Bearer`
+//! token, so sessions and policies handle only one format.
 
 use super::parser::Args;
 use super::reply::{Error, Resp};

@@ -1,19 +1,19 @@
-//! The Redis protocol: a cache of strings, as clients and frameworks use Redis.
+//! The Redis protocol: the string commands that caching clients and frameworks use.
 //!
 //! | file | |
 //! |---|---|
 //! | [`parser`] | bytes to requests |
 //! | [`connection`] | the requests of one connection, also between MULTI and EXEC |
 //! | [`commands`] | the table of commands |
-//! | [`one_key`], [`render`] | what requests do with one key, and their replies |
-//! | [`change`] | those that look at the value first |
-//! | [`atomic`] | makes one change of these, of [`scripts`] (in [`lua`]), and of [`transactions`] on a watched key |
+//! | [`one_key`], [`render`] | single-key commands and their replies |
+//! | [`change`] | read-modify-write commands |
+//! | [`atomic`] | atomic execution of those commands, of [`scripts`] (in [`lua`]) and of [`transactions`] on a watched key |
 //! | [`hash`] | entries of .NET's cache |
 //! | [`several`] | requests on several keys |
-//! | [`keyspace`] | which keys there are |
-//! | [`connected`], [`login`] | greetings, credentials, what there is to know |
+//! | [`keyspace`] | key listings and flushes |
+//! | [`connected`], [`login`] | handshakes, authentication, introspection |
 //!
-//! Most requests are one command of the node, and are carried out at once. All others are a [`Job`].
+//! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
 mod atomic;
 mod change;

@@ -1,6 +1,6 @@
-//! What requests do with one key: by the action that does it for every protocol, if there is one.
+//! Translates single-key commands, to a protocol-independent action where one exists.
 //!
-//! The request itself carries it out, or [`atomic`](super::atomic) as a part of something larger.
+//! The result runs directly, or as part of a script or transaction in [`atomic`](super::atomic).
 
 use super::change::{self, Decide, Moment};
 use super::commands::{Call, Called};

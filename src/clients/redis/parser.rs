@@ -1,15 +1,15 @@
-//! Finds requests in bytes.
+//! The RESP request parser.
 //!
 //! ```text
 //!  *2 CRLF  $3 CRLF GET CRLF  $1 CRLF k CRLF     as clients write them: an array of bulk strings
 //!  GET k CRLF                                    as people type them: inline
 //! ```
 //!
-//! Nothing is copied: an argument is a [`Span`] of the bytes that were received. A request that arrives in many
-//! pieces is read on where the last piece ended, so no byte is looked at again and again.
+//! Parsing is zero-copy: each argument is a [`Span`] of the received bytes. It is also incremental:
+//! a partial request resumes where the last read ended.
 //!
-//! Limits: [`ARGUMENTS_MAX`], [`NAME_BYTES_MAX`], [`INLINE_BYTES_MAX`], and the bytes of a whole request. One that is longer
-//! can be [passed over](Parser::pass_over), since each argument says how long it is.
+//! Limits: [`ARGUMENTS_MAX`], [`NAME_BYTES_MAX`], [`INLINE_BYTES_MAX`] and the total request size.
+//! An oversized request can be [skipped](Parser::pass_over), because arguments are length-prefixed.
 
 use std::fmt;
 

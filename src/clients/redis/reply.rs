@@ -1,4 +1,4 @@
-//! Writes replies, as RESP 2 or RESP 3 has them.
+//! Encodes replies in RESP2 or RESP3.
 
 use std::borrow::Cow;
 

@@ -1,10 +1,10 @@
-//! EVAL, EVALSHA and SCRIPT: scripts that look at one key and change it, as libraries for locks and counters do.
+//! EVAL, EVALSHA and SCRIPT, for the single-key scripts that lock and counter libraries use.
 //!
-//! They are run for what they do ([`lua`](super::lua)), on a [`Draft`] of their key: so all they do is one change of
-//! it, whichever node is asked.
+//! [`lua`](super::lua) interprets a script against a [`Draft`] of its key, so its effects are
+//! atomic on any node.
 //!
-//! A script is an item of the cache, under the SHA-1 of its text. So what was loaded through one connection is known to
-//! all, on every node; it is evicted when nobody uses it, and clients load it again then.
+//! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. An
+//! unused script is evicted, and clients then load it again.
 //!
 //! ```text
 //!  EVAL:    run it, and look it up beside ─► keep its text, unless it is known

@@ -1,8 +1,8 @@
-//! Requests on several keys.
+//! Multi-key commands.
 //!
-//! MGET is an array of replies, so it is one command after the other. What adds up to one reply is [`Work`]: all
-//! commands are carried out side by side, and their outcomes counted. Nothing holds them together: of a request that
-//! fails some keys may be changed.
+//! MGET returns an array, so it runs as a sequence of commands. A command with one combined reply
+//! is [`Work`]: its keys are processed concurrently and the outcomes counted. This is not atomic,
+//! so a failed request may have changed some keys.
 
 use std::borrow::Cow;
 

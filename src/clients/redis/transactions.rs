@@ -1,8 +1,8 @@
-//! MULTI and EXEC: requests that are queued, and carried out in order as if they had just arrived. That is a batch:
-//! requests of other clients may come in between.
+//! MULTI and EXEC. Queued requests run in order but without isolation: other clients' requests can
+//! interleave.
 //!
-//! Once a key is watched it is more: all requests must be about this key, and [`atomic`](super::atomic) makes them one
-//! change of what it held when WATCH looked at it, or none.
+//! After WATCH, all requests must use the watched key. [`atomic`](super::atomic) applies them
+//! together, and only if the key is unchanged.
 
 use std::sync::Arc;
 

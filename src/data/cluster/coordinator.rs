@@ -1,45 +1,46 @@
-//! One core's part of the cluster: it coordinates every operation on the partitions
-//! of its core, answers the same cores of other nodes, and keeps replicas in step.
+//! One core's part of the cluster. It coordinates operations on the core's partitions, serves the
+//! matching core of each peer, and keeps replicas in sync.
 //!
-//! **A write** is stamped here, applied here if this node is an owner, and sent to
-//! all other owners at once.
+//! **A write** is stamped with a version, applied locally if this node is an owner, and sent to the
+//! other owners in parallel.
 //!
 //! ```text
-//!            enough owners took it ──────────────► Stored / Deleted
-//!  started ─┤ an owner holds something newer ────► stamped anew, sent again (once)
-//!            too few can still take it ──────────► Unreached: it may survive or not
+//!            enough owners stored it ────────────► Stored / Deleted
+//!  started ─┤ an owner has a newer version ──────► restamped and resent (once)
+//!            a quorum is no longer possible ─────► TooFewOwners: may or may not survive
 //! ```
 //!
-//! Only real owners that applied it count, and only those that hold the partition's
-//! data: one that came back empty stores the write but cannot know whether it is newer
-//! than what was acknowledged before. One that did not take it (down, slow,
-//! its outbox full) gets a hint instead. A write whose stamp is behind what an owner
-//! holds, because that was stamped by a clock that runs ahead, is stamped anew:
-//! what is acknowledged is newer than what was acknowledged before it. That is
-//! done when as many owners as are needed have answered, so that the new stamp is above
-//! all that was acknowledged before the write began. An owner that then holds something
-//! newer still counts: it was written at the same time, and ours came before it. One
-//! that holds the same version of a smaller origin took nothing: the write is stamped
-//! once more, [`RESTAMPS_MAX`] times in all.
+//! An acknowledgement counts only if the owner applied the write and holds the partition. An owner
+//! that restarted empty stores the write, but cannot tell whether it is newer than earlier
+//! acknowledged writes. If an owner is down or slow, or its outbox is full, the write is queued as
+//! a hint.
 //!
-//! **A read** at ONE is answered from this core when this node owns the partition and
-//! holds its data, else by the first owner that answers (the next is tried when one
-//! fails). At QUORUM and ALL the answers of that many owners are compared, the newest
-//! is returned, and those that had something older are repaired. An owner that came
-//! back empty and has not caught up yet says so, and its answer does not count.
+//! An owner may have a newer version from a clock that runs ahead. The write is then restamped once
+//! enough owners have responded, which puts it above everything acknowledged before it started. An
+//! owner that has an even newer version after that still counts: the two writes were concurrent,
+//! and ours is ordered first. An owner that has the same version from a lower origin stores
+//! nothing, so the write is restamped again, up to [`RESTAMPS_MAX`] times.
 //!
-//! Invariants: every operation that was started gets exactly one outcome; a batch
-//! goes home when its last operation has one; memory is bounded by what connections
-//! have in progress, by the outboxes and by the hints: values that wait for the answers of
-//! other owners take [`COLLECTED_BYTES_MAX`] at most, what is beyond is fetched when it is
-//! needed. Nothing here waits: calls to a node that does not answer are failed by the transport within
-//! its deadline. `now` is cluster time ([`crate::clock`]), by which items expire and versions are
-//! stamped; what takes time is measured by a [`SteadyClock`].
+//! **A read** at ONE is served locally if this node owns and holds the partition. Otherwise the
+//! owners are tried in turn. At QUORUM and ALL, the coordinator compares that many responses,
+//! returns the newest and repairs outdated owners. Responses from owners that are still catching up
+//! do not count.
 //!
-//! **Conditional writes** and reads at LINEARIZABLE: see the module `changes`. Reads that ask for a lease: `leases`.
+//! See `changes` for **conditional writes** and LINEARIZABLE reads, and `leases` for reads that
+//! request a lease.
 //!
-//! A version that no cluster can have come to ([`Version::is_credible`]) is neither taken in
-//! nor believed: it does not move the clock, and a read passes over it.
+//! Invariants:
+//!
+//! - Every operation gets exactly one outcome, and a batch is returned when all its operations have
+//!   one.
+//! - Memory is bounded by the requests in flight, the outboxes and the hints. Values buffered while
+//!   waiting for other owners use at most [`COLLECTED_BYTES_MAX`]; the rest are fetched when
+//!   needed.
+//! - Nothing here blocks. The transport fails calls to unresponsive nodes at their deadline.
+//! - `now` is cluster time ([`crate::clock`]), used for expiry and versions. Durations use a
+//!   [`SteadyClock`].
+//! - An impossible version ([`Version::is_credible`]) is not stored, does not advance the clock and
+//!   is ignored by reads.
 
 mod changes;
 mod leases;

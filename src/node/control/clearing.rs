@@ -1,15 +1,16 @@
-//! Has the cluster clear everything, or mark some names, when a client or an operator asks for it.
+//! Runs a cluster-wide clear or invalidation.
 //!
 //! ```text
-//!  asked ─► every core forgets, up to a version ─► the newest is told to all nodes ─► this node's cores know ─┐
-//!                                                                answered ◄─ the cores of the others know ◄───┘
+//!  request ─► each core clears up to a version ─► the highest is sent to all nodes ─┐
+//!        response ◄─ the other nodes' cores apply it ◄─ this node's cores apply it ◄┘
 //! ```
 //!
-//! A core forgets in the turn in which it stamps the version: else a change between the two would see what is forgotten, and survive it.
+//! A core picks the version and applies it without yielding. Otherwise a conditional write could
+//! read a cleared value in between and outlive the clear.
 //!
-//! One round at a time: whoever asks meanwhile is served by the next, all together, so that however many ask each node gets one
-//! message for each round trip. A node that is told of marks replies when its own
-//! cores know, so that nobody reads any more what was forgotten once the request is answered.
+//! One round runs at a time. Requests that arrive meanwhile are batched into the next, so each node
+//! gets one message per round trip. A node acknowledges marks only after its cores have applied
+//! them, so it serves no invalidated item after the response.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What the control thread logs of the cluster, for operators.
+//! Logs cluster events on the control thread.
 
 use super::Control;
 use crate::cluster::View;

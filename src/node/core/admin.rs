@@ -1,4 +1,4 @@
-//! Carries out what the management listener asks of a core.
+//! Runs management requests on a core.
 //!
 //! An [`AdminRequest`] comes through the mailbox and is carried out in short steps between other work.
 //! The answer goes back through its [`oneshot::Sender`]. A core has at most [`ADMIN_REQUESTS_MAX`] at

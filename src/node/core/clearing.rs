@@ -1,4 +1,4 @@
-//! Clears for clients, and removes what was cleared.
+//! Handles clients' clear requests, and reclaims the memory of cleared items.
 
 use std::time::Duration;
 

@@ -1,12 +1,13 @@
 //! Measures one core: how long requests take, which are slow, how late its ticks are, and which
 //! pieces of work block it ([`super::stalls`]).
 //!
-//! The clock is not read for each request but for each pipeline: when its first request is handled,
-//! when those are answered that this core could answer alone, and when the others are. Cluster time
-//! follows from the same reading, by an offset that is renewed with each tick.
+//! The clock is read per pipeline, not per request: at the first request, after the local
+//! responses, and after the remaining ones. Cluster time is derived from the same reading, with an
+//! offset that each tick refreshes.
 //!
-//! Slow requests are counted, and some are logged: at most `HYPERCACHE_SLOW_REQUEST_LOGS` lines a second
-//! on each core, because logging would make a slow node slower. A line says how many it stands for.
+//! All slow requests are counted. Logging is limited to `HYPERCACHE_SLOW_REQUEST_LOGS` lines per
+//! second per core, because it would make a slow node slower. Each line reports how many were
+//! suppressed.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

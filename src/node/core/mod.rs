@@ -18,9 +18,9 @@
 //! All tasks of a core run on its one thread, so the shard needs no lock; no borrow of it is held across
 //! an await.
 //!
-//! **No deadlocks.** A batch of a client may wait for other nodes, at most until the timeout of peers. A
-//! frame of a peer is carried out at once and waits for nobody. Frames and listings have credits of
-//! their own: if they shared those of clients' batches, two nodes could wait for each other.
+//! **No deadlocks.** A client batch may wait for other nodes, up to the peer timeout. A peer frame
+//! runs immediately and never waits. Frames and listings have separate credits; if they shared
+//! credits with client batches, two nodes could deadlock.
 //!
 //! **Stop.** On [`CoreMessage::Stop`] the listeners close, and connections after their next response.
 //! When the last is gone the core reports [`Event::Drained`], and goes on serving the other cores until

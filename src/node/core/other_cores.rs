@@ -1,4 +1,5 @@
-//! How a connection reaches keys of other cores: sends these cores tasks, and carries out theirs.
+//! Cross-core requests: sends tasks to the cores that own the keys, and runs tasks from other
+//! cores.
 //!
 //! A connection sends a [`Task`] to each core that it needs and waits for all of them. A task carries the
 //! number of its connection among the core's [`Connections`], and returns there.

@@ -1,9 +1,9 @@
-//! What a core answers on the peer listener.
+//! Handles requests on the peer listener.
 //!
-//! A frame that comes from the same core of a node with as many cores is this core's alone and is
-//! carried out at once: connections are steered to the core of their sender ([`runtime::steer`]).
-//! Any other frame is split and goes through mailboxes. Membership messages go to the control
-//! thread; the connection waits for its reply.
+//! Connections are steered to the core with the sender's core number ([`runtime::steer`]). If both
+//! nodes have the same core count, the whole frame belongs to this core and runs immediately. Other
+//! frames are split and forwarded through mailboxes. Membership messages go to the control thread,
+//! and the connection waits for its reply.
 
 use std::net::IpAddr;
 use std::rc::Rc;

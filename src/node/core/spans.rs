@@ -1,8 +1,7 @@
-//! Spans for tracing: of clients' requests, of calls to other nodes and theirs to this one, and of what a
-//! core does by itself.
+//! Trace spans for client requests, peer calls and background work.
 //!
-//! Whether to trace something is decided when it begins. All else here runs for traced requests only,
-//! which are few. A span contains no key and no value.
+//! Sampling is decided at the start of an operation, and the rest of this module runs only for
+//! sampled ones. Spans never contain keys or values.
 
 use std::sync::Arc;
 use std::time::Duration;

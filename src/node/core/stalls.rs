@@ -1,22 +1,20 @@
-//! Which pieces of work block a core, and for how long.
+//! Measures which work stalls a core, and for how long.
 //!
-//! While one task of a core works, no other does, no response is read and no timer fires. So each kind
-//! of work that may take long is measured as a *piece*: from one point at which other tasks could run
-//! to the next. The time that passed is told apart from the CPU time: the difference went to other
-//! processes, or to the hypervisor, and is not the fault of our code.
+//! A running task blocks its core's other tasks, I/O and timers. Work that may be slow is therefore
+//! timed as a *piece*, from one yield point to the next. Both wall time and CPU time are recorded;
+//! the difference went to other processes or the hypervisor.
 //!
-//! **Cost.** Where the clock is read anyway (a pipeline of requests, a batch that returns) a piece costs
-//! one comparison: with the longest of its kind so far, or with [`SUSPICIOUS`] if that is less. Only
-//! longer ones are looked at. The thread's CPU clock is a system call. It is read at the end of
-//! suspicious pieces, and at the beginning of those that are rare.
+//! **Cost.** Where the clock is read anyway (a pipeline, a returning batch), a piece costs one
+//! comparison against the lower of [`SUSPICIOUS`] and the longest piece of its kind. Only longer
+//! pieces are examined. Reading the thread's CPU clock is a system call, so it happens only at the
+//! end of suspicious pieces and the start of rare ones.
 //!
-//! **Precision.** With a reading at the beginning, the CPU time of a piece is exact. Without one it is
-//! the time that passed less what the thread has waited for a CPU since that was last read, at most a
-//! tick of the cluster (20 ms) ago. On a busy machine that may be too little.
+//! **Precision.** CPU time is exact if the CPU clock was read at the start. Otherwise it is the
+//! wall time minus the thread's run queue wait since the last reading, at most one cluster tick (20
+//! ms) ago. On a busy machine this can underestimate.
 //!
-//! A piece within another counts in both. Handshakes, accepting, and the kernel's part of reads and
-//! writes are in no piece; if they make a core late, `stall_max` shows it, which is measured by the
-//! core's timers.
+//! A nested piece counts towards both. Handshakes, accepts and kernel I/O are not attributed; their
+//! delays appear in `stall_max`, which measures timer lag.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

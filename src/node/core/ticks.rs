@@ -1,8 +1,7 @@
-//! What a core does periodically: the date, timeouts, expiry, its part of the cluster, and the counters
-//! that others read.
+//! A core's periodic work: the date, timeouts, expiry, cluster maintenance and publishing counters.
 //!
-//! An idle core does not tick ([`super::idle`]). Everything that comes in ends that
-//! ([`Core::note_activity`]), except for membership messages, which only pass through.
+//! An idle core does not tick ([`super::idle`]). Any input wakes it ([`Core::note_activity`]),
+//! except membership messages, which it only forwards.
 
 use std::cell::Cell;
 use std::rc::Rc;

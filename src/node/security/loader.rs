@@ -1,4 +1,4 @@
-//! Makes a [`Security`] of settings and the files that they name.
+//! Builds a [`Security`] from the settings and their files.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,4 +1,4 @@
-//! What decides who is let in: loaded at the start, and again whenever a file changes.
+//! The security configuration: loaded at startup and reloaded when a file changes.
 //!
 //! ```text
 //! files ── read ──► as before ──► nothing to do
@@ -7,10 +7,9 @@
 //!                                    counted, and read again
 //! ```
 //!
-//! A [`Security`] is immutable and replaced whole; its number tells one from another.
-//! [`Loader`] makes it of settings and files, [`Watcher`] replaces it. Keys of the issuer of identity
-//! tokens come from a thread of their own ([`crate::auth::oidc`]) and make another [`Security`] in
-//! the same way.
+//! A [`Security`] is immutable and numbered. [`Loader`] builds it from settings and files, and
+//! [`Watcher`] replaces it. New keys from the OIDC thread ([`crate::auth::oidc`]) also produce a
+//! new [`Security`].
 
 mod loader;
 mod watcher;

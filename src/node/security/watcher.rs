@@ -1,11 +1,10 @@
-//! Replaces the [`Security`] in force when files change, or the issuer's keys.
+//! Replaces the current [`Security`] when its files or the OIDC keys change.
 //!
-//! It compares contents, not times: it sees what kubelets do (another file behind the same name)
-//! and editors do (other bytes in the same file) alike. SIGHUP has it read at once.
+//! It compares contents instead of timestamps, so it detects both a kubelet's file swap and an
+//! in-place edit. SIGHUP triggers an immediate check.
 //!
-//! Files may be read while they are being replaced, half of one, or one old and its key new. So a
-//! change counts when it was read twice in a row; the second time follows the first after
-//! [`READ_AGAIN`].
+//! A read during an update may see a partial file, or an old certificate with a new key. A change
+//! therefore takes effect only after two identical reads, [`READ_AGAIN`] apart.
 
 use std::io;
 use std::panic::AssertUnwindSafe;

@@ -1,9 +1,8 @@
-//! What the standard `OTEL_` variables ask for.
+//! Configuration from the standard `OTEL_` environment variables, listed in [`VARIABLES`].
 //!
-//! They are read from the environment only, as in every program with OpenTelemetry. [`VARIABLES`] lists
-//! them. A node does not start with a wrong value; after `OTEL_SDK_DISABLED=true` all others are ignored.
-//! Variables for what we do not offer (client certificates, other aggregations) are in the list too, so that
-//! they are refused and not silently ignored.
+//! An invalid value fails startup, unless `OTEL_SDK_DISABLED=true`. The list includes unsupported
+//! options (client certificates, other aggregations), so that they are rejected instead of silently
+//! ignored.
 
 use std::collections::HashMap;
 use std::ffi::OsString;

@@ -10,10 +10,9 @@
 //!             not taken ───────► the same again, after a back-off, TRIES times in all
 //! ```
 //!
-//! It blocks, so it is a thread of its own. Its memory is bounded: by the queue of spans,
-//! which drops what is too much, by one batch that waits to be sent again, and by one
-//! message. A failure is logged when its reason is another than before. When the node
-//! stops it sends what there is, once and for [`FLUSH_MAX`] at most.
+//! It uses blocking I/O. Memory is bounded by the span queue, one batch awaiting retry and one
+//! encoded message. A failure is logged when its reason changes. At shutdown it makes one attempt
+//! to flush, for up to [`FLUSH_MAX`].
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

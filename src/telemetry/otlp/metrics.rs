@@ -1,5 +1,5 @@
-//! The metrics of a node as OTLP has them: every [`METRICS`] entry under its
-//! OpenTelemetry name and unit, counted since the process started.
+//! Encodes every [`METRICS`] entry for OTLP with its OpenTelemetry name and unit, cumulative since
+//! startup.
 
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::common::v1::KeyValue;

@@ -1,4 +1,4 @@
-//! Spans as OTLP has them. What they say is a fixed list; see [`Subject`].
+//! Encodes spans for OTLP. [`Subject`] defines their attributes.
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::KeyValue;
