@@ -51,7 +51,7 @@ tests:
           - exp_labels: {severity: critical, job: hypercache}
             exp_annotations:
               summary: "The nodes of hypercache do not agree on who is alive"
-              description: "A network partition has cut the cluster; the smaller side refuses quorums."
+              description: "A network partition has split the cluster; the minority side refuses quorum requests."
               runbook: docs/operations.md#split-brain
       - eval_time: 4m
         alertname: HypercacheQuorumsAtRisk
@@ -59,7 +59,7 @@ tests:
           - exp_labels: {severity: critical, job: hypercache}
             exp_annotations:
               summary: "2 members of hypercache are dead or suspect at once"
-              description: "With three copies, some keys have lost most of their owners."
+              description: "With three replicas, some keys have lost their quorum."
               runbook: docs/operations.md#replica-loss
 
   - name: split brain, only a fenced node can be scraped
@@ -75,7 +75,7 @@ tests:
           - exp_labels: {severity: critical, job: hypercache}
             exp_annotations:
               summary: "The nodes of hypercache do not agree on who is alive"
-              description: "A network partition has cut the cluster; the smaller side refuses quorums."
+              description: "A network partition has split the cluster; the minority side refuses quorum requests."
               runbook: docs/operations.md#split-brain
 
   - name: replica loss, but not for a restart
@@ -91,7 +91,7 @@ tests:
           - exp_labels: {severity: warning, job: hypercache}
             exp_annotations:
               summary: "1 members of hypercache are dead"
-              description: "Their keys have a copy less. Restart them before the grace is over."
+              description: "Their keys have lost a replica. Restart the nodes before the grace period ends."
               runbook: docs/operations.md#replica-loss
 
   - name: quorums that fail
@@ -106,8 +106,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: hypercache}
             exp_annotations:
-              summary: "hypercache refuses 1 requests a second for want of owners"
-              description: "Clients get 503. Owners are away, slow, or this side is cut off."
+              summary: "hypercache refuses 1 requests per second because it has no quorum"
+              description: "Clients get 503. Replicas are down or slow, or the network is partitioned."
               runbook: docs/operations.md#replica-loss
 
   - name: hints overflow, and the alert ends by itself
@@ -122,8 +122,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hypercache, instance: a}
             exp_annotations:
-              summary: "a gives up hints: 24 in five minutes"
-              description: "A node is away for longer than hints for it can be kept; it will be compared instead."
+              summary: "a is dropping hints: 24 in five minutes"
+              description: "The hint queue for an unreachable node has overflowed; anti-entropy will repair that node instead."
               runbook: docs/operations.md#hint-queue-overflow
       - {eval_time: 12m, alertname: HypercacheHintOverflow}
 
@@ -141,8 +141,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hypercache, instance: stuck}
             exp_annotations:
-              summary: "stuck has been changing owners for long and gets no further"
-              description: "A member is dead within its grace, does not follow, or cannot be copied from."
+              summary: "stuck is stuck in a rebalance"
+              description: "A member is dead but within its grace period, is not advancing, or cannot be copied from."
               runbook: docs/operations.md#rebalance-under-load
 
   - name: a bootstrap that gets nothing
@@ -156,8 +156,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hypercache, instance: a}
             exp_annotations:
-              summary: "a started long ago and has not got its data"
-              description: "Its co-owners are away or refuse its token, or it has no cluster."
+              summary: "a is stuck bootstrapping"
+              description: "Its peers are down or reject its token, or it has not found its cluster."
               runbook: docs/operations.md#bootstrap-stuck
 
   - name: a certificate that ends in ten days
@@ -171,7 +171,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hypercache, instance: a}
             exp_annotations:
-              summary: "A certificate of a ends within two weeks"
+              summary: "A certificate of a expires within two weeks"
               description: "Replace certificate and key in place; nothing needs a restart."
               runbook: docs/operations.md#nobody-gets-in
 
@@ -191,7 +191,7 @@ tests:
           - exp_labels: {severity: warning, job: hypercache, instance: a}
             exp_annotations:
               summary: "One request in a hundred at a takes over 90.1ms"
-              description: "Look at which operation and which way: local, remote or forwarded."
+              description: "Break the latency down by the operation and via labels."
               runbook: docs/operations.md#slow-requests
 
   - name: the other alerts of a node

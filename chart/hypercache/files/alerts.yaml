@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
-          description: "It is down, cut off from the scraper, or refuses its credentials."
+          description: "The node is down, unreachable, or rejects the scraper's credentials."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheSplitBrain
@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The nodes of {{ $labels.job }} do not agree on who is alive"
-          description: "A network partition has cut the cluster; the smaller side refuses quorums."
+          description: "A network partition has split the cluster; the minority side refuses quorum requests."
           runbook: docs/operations.md#split-brain
 
       - alert: HypercacheReplicaLoss
@@ -31,7 +31,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} are dead"
-          description: "Their keys have a copy less. Restart them before the grace is over."
+          description: "Their keys have lost a replica. Restart the nodes before the grace period ends."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheQuorumsAtRisk
@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} are dead or suspect at once"
-          description: "With three copies, some keys have lost most of their owners."
+          description: "With three replicas, some keys have lost their quorum."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheQuorumFailures
@@ -50,8 +50,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }} refuses {{ $value | humanize }} requests a second for want of owners"
-          description: "Clients get 503. Owners are away, slow, or this side is cut off."
+          summary: "{{ $labels.job }} refuses {{ $value | humanize }} requests per second because it has no quorum"
+          description: "Clients get 503. Replicas are down or slow, or the network is partitioned."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheHintOverflow
@@ -60,8 +60,8 @@ groups:
             + increase(hypercache_dist_hinted_global_dropped_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} gives up hints: {{ $value | humanize }} in five minutes"
-          description: "A node is away for longer than hints for it can be kept; it will be compared instead."
+          summary: "{{ $labels.instance }} is dropping hints: {{ $value | humanize }} in five minutes"
+          description: "The hint queue for an unreachable node has overflowed; anti-entropy will repair that node instead."
           runbook: docs/operations.md#hint-queue-overflow
 
       - alert: HypercacheRebalanceStuck
@@ -71,8 +71,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has been changing owners for long and gets no further"
-          description: "A member is dead within its grace, does not follow, or cannot be copied from."
+          summary: "{{ $labels.instance }} is stuck in a rebalance"
+          description: "A member is dead but within its grace period, is not advancing, or cannot be copied from."
           runbook: docs/operations.md#rebalance-under-load
 
       - alert: HypercacheBootstrapStuck
@@ -82,8 +82,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} started long ago and has not got its data"
-          description: "Its co-owners are away or refuse its token, or it has no cluster."
+          summary: "{{ $labels.instance }} is stuck bootstrapping"
+          description: "Its peers are down or reject its token, or it has not found its cluster."
           runbook: docs/operations.md#bootstrap-stuck
 
       - alert: HypercacheDrainStuck
@@ -92,7 +92,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has been draining for ten minutes"
-          description: "It waits for others to hold its data, or was drained and never stopped."
+          description: "It is waiting for other nodes to copy its data, or was drained and never stopped."
           runbook: docs/operations.md#drain-not-draining
 
       - alert: HypercacheClockSkew
@@ -101,7 +101,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value | humanizeDuration }} off"
-          description: "Most other members have another time. It shows people wrong times, and may refuse good certificates and identity tokens."
+          description: "Its clock differs from most members. It displays wrong timestamps, and may reject valid certificates and identity tokens."
           runbook: docs/operations.md#clocks-apart
 
   - name: hypercache-node
@@ -114,7 +114,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One request in a hundred at {{ $labels.instance }} takes over {{ $value | humanizeDuration }}"
-          description: "Look at which operation and which way: local, remote or forwarded."
+          description: "Break the latency down by the operation and via labels."
           runbook: docs/operations.md#slow-requests
 
       - alert: HypercacheCoreStalled
@@ -122,8 +122,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Core {{ $labels.core }} of {{ $labels.instance }} is held up for {{ $value | humanizeDuration }}"
-          description: "Something keeps it busy at a stretch, or it does not get its CPU."
+          summary: "Core {{ $labels.core }} of {{ $labels.instance }} stalled for {{ $value | humanizeDuration }}"
+          description: "A long task is blocking the core, or the core is starved of CPU."
           runbook: docs/operations.md#slow-requests
 
       - alert: HypercacheThrottled
@@ -131,7 +131,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is stopped by its CPU quota"
+          summary: "{{ $labels.instance }} is throttled by its CPU quota"
           description: "Give it whole cores with requests equal to limits under the static CPU manager."
           runbook: docs/operations.md#slow-requests
 
@@ -142,16 +142,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} takes {{ $value | humanizePercentage }} of the memory it may"
-          description: "The kernel ends it at the limit. Lower HYPERCACHE_MEMORY_LIMIT or raise the container's."
+          summary: "{{ $labels.instance }} takes {{ $value | humanizePercentage }} of its memory limit"
+          description: "It will be OOM-killed at the limit. Lower HYPERCACHE_MEMORY_LIMIT or raise the container's."
           runbook: docs/operations.md#memory
 
       - alert: HypercacheLocksMayBeLost
         expr: sum by (job, instance) (increase(hypercache_unkept_items_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no room to keep locks from eviction"
-          description: "More than a tenth of its items or bytes are to be kept. What goes beyond is evicted like any other item."
+          summary: "{{ $labels.instance }} cannot protect all locks from eviction"
+          description: "Protected items exceed a tenth of its item or memory limit. The excess can be evicted."
           runbook: docs/operations.md#memory
 
       - alert: HypercacheCrowded
@@ -161,7 +161,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} turns clients away for want of room"
+          summary: "{{ $labels.instance }} is overloaded and rejecting clients"
           description: "Too many connections, or too many bytes in flight."
           runbook: docs/operations.md#hostile-and-broken-clients
 
@@ -171,7 +171,7 @@ groups:
             and hypercache_certificate_expires_timestamp_seconds - time() < 14 * 24 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "A certificate of {{ $labels.instance }} ends within two weeks"
+          summary: "A certificate of {{ $labels.instance }} expires within two weeks"
           description: "Replace certificate and key in place; nothing needs a restart."
           runbook: docs/operations.md#nobody-gets-in
 
@@ -180,6 +180,6 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot take over changed credentials"
-          description: "The former ones stay in force; the log names the setting and the file."
+          summary: "{{ $labels.instance }} failed to reload its credentials"
+          description: "The old credentials stay in use; the log names the setting and the file."
           runbook: docs/operations.md#nobody-gets-in
