@@ -12,33 +12,19 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use hypercache::budget::{Budget, CoreBudget};
 use hypercache::commands::Fanout;
 use hypercache::hash::CoreCount;
 use hypercache::http::{self, Head, Method};
-use hypercache::runtime::{Aborter, Deadlines, Timeouts};
-use hypercache::server::connection::{Limits, Service, Shared, serve};
+use hypercache::server::connection::{Limits, Service};
 use hypercache::server::http::{self as server, Admission, Form, Http, HttpService};
 use hypercache::server::pipeline::NoFormat;
 use hypercache::server::{ApiError, Pipeline};
 
 use super::cuts::Cuts;
-use super::wire::Wire;
+use super::wire::{Wire, run_connection, small_limits};
 
-const LIMITS: Limits = Limits {
-    request: http::Limits {
-        head_bytes_max: 600,
-        target_bytes_max: 200,
-        headers_max: 8,
-        body_bytes_max: 2000,
-    },
-    pipeline_depth: 3,
-    copied_bytes_max: 0,
-    idle_seconds: 60,
-};
+const LIMITS: Limits = small_limits(2000);
 
 /// What a connection of these limits may hold of what it has received.
 const INPUT_BYTES_MAX: usize = 32 << 10;
@@ -92,31 +78,11 @@ struct Request {
 }
 
 fn connection(bytes: &[u8], pieces: impl Iterator<Item = usize>) -> Outcome {
-    let wait = Duration::from_secs(1);
-    let deadlines = Deadlines::new(Timeouts {
-        read: wait,
-        write: wait,
-        idle: wait,
-        exchange: wait,
-    });
     let service = Rc::new(Recorder::default());
     let wire = Wire::new(bytes, pieces, INPUT_BYTES_MAX);
     let (sent, is_shut) = (Rc::clone(&wire.sent), Rc::clone(&wire.is_shut));
-    {
-        let shared = Shared::new(LIMITS, Rc::new(CoreBudget::new(Budget::unlimited())));
-        let served = serve(
-            Rc::clone(&service),
-            (),
-            Http::new(&shared.limits),
-            shared,
-            wire,
-            deadlines.watch(Aborter::default()),
-        );
-        let mut served = std::pin::pin!(served);
-        let mut context = Context::from_waker(Waker::noop());
-        // The wire is always ready, so one poll is the whole life of the connection.
-        assert_eq!(served.as_mut().poll(&mut context), Poll::Ready(()));
-    }
+    let protocol = Http::new(&Rc::new(LIMITS));
+    run_connection(Rc::clone(&service), protocol, LIMITS, wire);
     let recorder = Rc::into_inner(service).expect("the connection is gone");
     let sent = String::from_utf8(sent.take()).expect("answers are text");
     let permission = std::str::from_utf8(http::CONTINUE).expect("it is text");

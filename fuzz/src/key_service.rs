@@ -4,11 +4,9 @@ use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use hypercache::auth::{Identity, Scope};
-use hypercache::budget::{Budget, CoreBudget};
 use hypercache::clients::requests::{KeyProtocol, Requests};
 use hypercache::clients::service::{Answer, Job, KeyService, Keys, Step};
 use hypercache::clock::{Origin, UnixMs};
@@ -17,15 +15,15 @@ use hypercache::cluster::hints::HintLimits;
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::{Fanout, NotCleared, ReplyTo};
 use hypercache::hash::{CoreCount, CoreId};
-use hypercache::runtime::{Aborter, Deadlines, Timeouts, Transport};
-use hypercache::server::connection::{Limits, Next, Service, Shared, serve};
+use hypercache::runtime::Transport;
+use hypercache::server::connection::{Limits, Next, Service};
 use hypercache::server::pipeline::Format;
 use hypercache::server::{ApiError, Calendar, Context, Pipeline};
 use hypercache::settings::{Invocation, Settings};
 use hypercache::store::{EvictionPolicy, Shard, ShardConfig};
 use hypercache::telemetry::counters::CoreCounters;
 
-use super::wire::Wire;
+use super::wire::{Wire, run_connection};
 
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
 
@@ -113,21 +111,8 @@ pub fn serve_client<F: Format, J: Job<F>, P: KeyProtocol<Core<F, J>>>(
     limits: Limits,
     client: impl Transport,
 ) {
-    let wait = Duration::from_secs(1);
-    let deadlines = Deadlines::new(Timeouts {
-        read: wait,
-        write: wait,
-        idle: wait,
-        exchange: wait,
-    });
-    let shared = Shared::new(limits, Rc::new(CoreBudget::new(Budget::unlimited())));
-    let protocol = Requests::new(&shared.limits, protocol(&shared.limits));
-    let watch = deadlines.watch(Aborter::default());
-    let served = serve(Rc::new(core), (), protocol, shared, client, watch);
-    let mut served = std::pin::pin!(served);
-    let mut context = std::task::Context::from_waker(Waker::noop());
-    // One poll is the whole life of the connection.
-    assert_eq!(served.as_mut().poll(&mut context), Poll::Ready(()));
+    let protocol = Requests::new(&Rc::new(limits.clone()), protocol(&limits));
+    run_connection(Rc::new(core), protocol, limits, client);
 }
 
 /// The core, and what it thinks of its clients.

@@ -5,23 +5,13 @@
 //! * What the connection keeps in memory is bounded by the limits, not by the client.
 
 use hypercache::clients::memcached::{Connection, Job, MemcachedFormat};
-use hypercache::http;
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;
 use super::key_service::{Core, Shown, converse};
+use super::wire::small_limits;
 
-const LIMITS: Limits = Limits {
-    request: http::Limits {
-        head_bytes_max: 600,
-        target_bytes_max: 200,
-        headers_max: 8,
-        body_bytes_max: 2500,
-    },
-    pipeline_depth: 3,
-    copied_bytes_max: 0,
-    idle_seconds: 60,
-};
+const LIMITS: Limits = small_limits(2500);
 
 /// "user pass".
 const CREDENTIALS: &[u8] = b"Basic dXNlcjpwYXNz";

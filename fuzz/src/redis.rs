@@ -8,24 +8,14 @@
 //! The token `no` is denied, those that begin with `v` have to be verified, and any others are good.
 
 use hypercache::clients::redis::{Connection, Job, RedisFormat};
-use hypercache::http;
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;
 use super::key_service::{Core, Shown, converse};
+use super::wire::small_limits;
 
 /// What its connections may do.
-pub const LIMITS: Limits = Limits {
-    request: http::Limits {
-        head_bytes_max: 600,
-        target_bytes_max: 200,
-        headers_max: 8,
-        body_bytes_max: 3000,
-    },
-    pipeline_depth: 3,
-    copied_bytes_max: 0,
-    idle_seconds: 60,
-};
+pub const LIMITS: Limits = small_limits(3000);
 
 /// See the module's comment.
 pub fn law(bytes: &[u8]) {

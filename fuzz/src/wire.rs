@@ -3,8 +3,49 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use hypercache::runtime::{Segment, Transport};
+use hypercache::budget::{Budget, CoreBudget};
+use hypercache::http;
+use hypercache::runtime::{Aborter, Deadlines, Segment, Timeouts, Transport};
+use hypercache::server::connection::{Limits, Protocol, Service, Shared, serve};
+
+/// Limits that are small enough for short inputs to reach.
+pub const fn small_limits(body_bytes_max: u64) -> Limits {
+    Limits {
+        request: http::Limits {
+            head_bytes_max: 600,
+            target_bytes_max: 200,
+            headers_max: 8,
+            body_bytes_max,
+        },
+        pipeline_depth: 3,
+        copied_bytes_max: 0,
+        idle_seconds: 60,
+    }
+}
+
+/// Runs a connection until it closes. `client` must always be ready, so one poll is enough.
+pub fn run_connection<S: Service<State = ()>>(
+    service: Rc<S>,
+    protocol: impl Protocol<S>,
+    limits: Limits,
+    client: impl Transport,
+) {
+    let wait = Duration::from_secs(1);
+    let deadlines = Deadlines::new(Timeouts {
+        read: wait,
+        write: wait,
+        idle: wait,
+        exchange: wait,
+    });
+    let shared = Shared::new(limits, Rc::new(CoreBudget::new(Budget::unlimited())));
+    let watch = deadlines.watch(Aborter::default());
+    let served = std::pin::pin!(serve(service, (), protocol, shared, client, watch));
+    let mut context = Context::from_waker(Waker::noop());
+    assert_eq!(served.poll(&mut context), Poll::Ready(()));
+}
 
 /// A client that has sent everything already, and whose bytes arrive in pieces.
 pub struct Wire<'a, P> {
