@@ -2,16 +2,9 @@
 //! checked against what is there. Numbers are little endian.
 
 /// The bytes are no message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed message")]
 pub struct Malformed;
-
-impl std::fmt::Display for Malformed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("malformed message")
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// What is left of some bytes. Modules that have messages add what theirs are made of.
 #[derive(Clone, Copy, Debug)]
