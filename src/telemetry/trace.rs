@@ -153,7 +153,7 @@ struct Recording {
     spans: Sender<Span>,
     /// The thread that takes the spans is woken when so many wait.
     batch: usize,
-    taker: OnceLock<Thread>,
+    exporter: OnceLock<Thread>,
     /// Whether it was woken since it last took any.
     woken: AtomicBool,
     counters: Arc<ExportCounters>,
@@ -163,9 +163,9 @@ impl Recording {
     #[cold]
     fn wake(&self) {
         if !self.woken.swap(true, Ordering::AcqRel)
-            && let Some(taker) = self.taker.get()
+            && let Some(exporter) = self.exporter.get()
         {
-            taker.unpark();
+            exporter.unpark();
         }
     }
 }
@@ -185,7 +185,7 @@ pub struct Spans {
 impl Spans {
     /// Has this thread woken when a batch is full.
     pub fn wake_this_thread(&self) {
-        let _ = self.recording.taker.set(std::thread::current());
+        let _ = self.recording.exporter.set(std::thread::current());
     }
 
     /// Takes what there is, at most `most`.
@@ -226,7 +226,7 @@ impl Tracing {
             sampler,
             spans: sender,
             batch,
-            taker: OnceLock::new(),
+            exporter: OnceLock::new(),
             woken: AtomicBool::new(false),
             counters,
         });
