@@ -43,7 +43,7 @@ use crate::server::pipeline::NoFormat;
 use crate::server::response::{as_text, to_json};
 use crate::server::routes as endpoints;
 use crate::server::{self, ApiError, Calendar, Context, Pipeline, ResponseWriter, checks};
-use crate::telemetry::cluster::ClusterCounts;
+use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::prometheus::{Exposition, Format};
 use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::tls::{self, Handshakes};
@@ -127,13 +127,8 @@ impl Admin {
         loop {
             self.control.ticked().await;
             self.publish();
-            let missing = self
-                .counts()
-                .iter()
-                .map(|core| core.partitions_missing)
-                .sum();
             let mut pace = self.pace.get();
-            pace.note(missing, Instant::now());
+            pace.note(self.partitions_missing(), Instant::now());
             self.pace.set(pace);
         }
     }
@@ -203,7 +198,16 @@ impl Admin {
     }
 
     fn counts(&self) -> Vec<ClusterCounts> {
-        self.sources.cluster_counts()
+        self.sources
+            .cluster
+            .iter()
+            .map(SharedCounts::read)
+            .collect()
+    }
+
+    fn partitions_missing(&self) -> u64 {
+        let counts = self.counts();
+        counts.iter().map(|core| core.partitions_missing).sum()
     }
 
     fn snapshot(&self) -> Snapshot {
@@ -309,9 +313,7 @@ impl Admin {
                 writer.json(Status::Ok, &config);
             }
             Operation::Partitions => {
-                let counts = self.counts();
-                let missing = counts.iter().map(|core| core.partitions_missing).sum();
-                writer.json(Status::Ok, &Partitions::of(view, missing));
+                writer.json(Status::Ok, &Partitions::of(view, self.partitions_missing()));
             }
             Operation::Metrics => {
                 self.publish();

@@ -79,10 +79,7 @@ pub struct Stats<'a>(pub &'a Snapshot);
 impl Serialize for Stats<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let snapshot = self.0;
-        let sum = |read: fn(&CoreCounters) -> u64| {
-            let cores = snapshot.cores.iter();
-            Stat::times(cores.map(|core| read(&core.counters)).sum())
-        };
+        let sum = |read: fn(&CoreCounters) -> u64| Stat::times(snapshot.sum(read));
         let latency = |operation| {
             let mut counts = Counts::default();
             for via in Via::ALL {
@@ -113,11 +110,7 @@ impl Serialize for Stats<'_> {
             ("batch_remove_latency_ns", latency(Operation::BatchDelete)),
             ("list_latency_ns", latency(Operation::List)),
         ];
-        let mut map = serializer.serialize_map(Some(stats.len()))?;
-        for (name, stat) in &stats {
-            map.serialize_entry(name, stat)?;
-        }
-        map.end()
+        serializer.collect_map(stats)
     }
 }
 
@@ -205,10 +198,6 @@ impl<'a> NodeStats<'a> {
     pub fn of(snapshot: &'a Snapshot, at_ms: u64, uptime_seconds: f64) -> Self {
         let facts = snapshot.facts();
         let cores = snapshot.cores.iter().enumerate();
-        let sum = |read: fn(&CoreCounters) -> u64| {
-            let cores = snapshot.cores.iter();
-            cores.map(|core| read(&core.counters)).sum()
-        };
         Self {
             node: &facts.node_id,
             version: facts.version,
@@ -224,8 +213,8 @@ impl<'a> NodeStats<'a> {
                 resident_bytes: snapshot.process().resident_bytes,
                 limit_bytes: facts.memory_limit_bytes,
                 process_limit_bytes: facts.process_limit_bytes,
-                store_bytes: sum(|core| core.bytes.get()),
-                buffered_bytes: sum(|core| core.buffered_bytes.get()),
+                store_bytes: snapshot.sum(|core| core.bytes.get()),
+                buffered_bytes: snapshot.sum(|core| core.buffered_bytes.get()),
                 buffer_limit_bytes: snapshot.buffers().limit() as u64,
             },
             cores: cores
@@ -288,10 +277,9 @@ fn as_map<S: Serializer>(values: &[(&str, String)], serializer: S) -> Result<S::
 impl<'a> Config<'a> {
     pub fn of(settings: &'a Settings, snapshot: &'a Snapshot, view: &View) -> Self {
         let facts = snapshot.facts();
-        let stored = snapshot.cores.iter().map(|core| core.counters.bytes.get());
         Self {
             capacity: settings.capacity,
-            allocation: stored.sum(),
+            allocation: snapshot.sum(|core| core.bytes.get()),
             max_cache_size: facts.memory_limit_bytes,
             eviction_interval: EVICTION_INTERVAL,
             expiration_interval: EXPIRATION_INTERVAL,

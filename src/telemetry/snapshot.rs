@@ -107,10 +107,6 @@ impl Sources {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    pub fn cluster_counts(&self) -> Vec<ClusterCounts> {
-        self.cluster.iter().map(SharedCounts::read).collect()
-    }
-
     pub fn snapshot(self: &Arc<Self>) -> Snapshot {
         let depths = (self.mailbox_depths)();
         let cores = self.cores.iter().zip(&self.cluster).enumerate();
@@ -169,6 +165,11 @@ impl Snapshot {
     /// How often the container was throttled, read when it is first asked for.
     pub fn throttling(&self) -> &Throttling {
         self.throttling.get_or_init(throttling)
+    }
+
+    /// A counter's total over all cores.
+    pub fn sum(&self, read: impl Fn(&CoreCounters) -> u64) -> u64 {
+        self.cores.iter().map(|core| read(&core.counters)).sum()
     }
 
     /// Adds how long requests of one kind took, on all cores, to `counts`.

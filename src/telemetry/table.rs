@@ -223,10 +223,9 @@ fn long_work(snapshot: &Snapshot) -> Vec<Point> {
     let mut points = Vec::new();
     for work in Work::ALL {
         for (index, (_, over)) in LONG.iter().enumerate() {
-            let cores = snapshot.cores.iter();
-            let counts = cores.map(|core| core.counters.work.of(work).long[index].get());
+            let count = snapshot.sum(|core| core.work.of(work).long[index].get());
             let labels = vec![label("work", work.name()), label("over", over)];
-            points.push(Point::number(labels, counts.sum()));
+            points.push(Point::number(labels, count));
         }
     }
     points
