@@ -198,15 +198,15 @@ impl Ownership {
 impl fmt::Display for Ownership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoLimit => f.write_str("there is no CPU limit, so they are taken for its own"),
+            Self::NoLimit => f.write_str("there is no CPU limit, so they are assumed exclusive"),
             Self::Exclusive => f.write_str(
-                "as many as the CPU limit, and no quota holds there, so they are taken for its own",
+                "as many as the CPU limit, and no quota applies, so they are assumed exclusive",
             ),
             Self::ExclusiveAsTold => f.write_str(
-                "as many as the CPU limit, and the settings say that they are its own",
+                "as many as the CPU limit, and the settings say that they are exclusive",
             ),
             Self::Quota => f.write_str(
-                "taken for shared, as a CPU quota holds there, which kubelets lift from exclusive CPUs",
+                "assumed shared, as a CPU quota applies, and kubelets set none on exclusive CPUs",
             ),
             Self::LimitBelow { limit_cores } => {
                 write!(f, "shared, as the CPU limit of {limit_cores} is lower")

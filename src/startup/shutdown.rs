@@ -71,7 +71,7 @@ pub(super) fn run_until_stopped(
             Ok(Event::Outdated) => {
                 return Err(StartError(
                     "this node was unreachable for too long and may have missed invalidations \
-                     (HYPERCACHE_TOMBSTONE_TTL): it ends, to be started again without its old data"
+                     (HYPERCACHE_TOMBSTONE_TTL): exiting so that it restarts empty"
                         .to_owned(),
                 ));
             }
@@ -83,7 +83,7 @@ pub(super) fn run_until_stopped(
 }
 
 /// Unpins the cores if the process was given other CPUs, or if others use them, unless the settings
-/// say that they are its own. This thread is not pinned, so its own mask tells.
+/// say that they are exclusive. This thread is not pinned, so its own mask tells.
 fn follow_cpus(
     node: &LocalNode,
     sources: &Sources,
