@@ -10,9 +10,9 @@
 //! concurrent checks per lane. A brute-force attack on one user therefore blocks few others and
 //! does not reveal which names exist. Connections with the same credentials share one check.
 //!
-//! Each core and the thread cache correct passwords under a keyed hash. Entries do not expire,
-//! because a password stays valid for the bcrypt hash it matched. Known users therefore skip the
-//! queue, even after a reload.
+//! Each core and the thread cache correct passwords under a keyed hash, and the thread starts over
+//! at [`KNOWN_MAX`] entries. A password stays valid for the bcrypt hash it matched, so known users
+//! skip the queue even after a reload.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
