@@ -1,8 +1,7 @@
-//! All that a node has counted, at one moment.
+//! A point-in-time reading of all counters.
 //!
-//! Exporters take it on threads of their own, from what the cores and the control thread leave
-//! in [`Sources`]. No core waits for it: cells are read relaxed, and a core that publishes
-//! whole structures skips a time rather than wait.
+//! Exporters take snapshots from [`Sources`] on their own threads. This never blocks a core:
+//! counters use relaxed loads, and a core skips publishing a struct if it is being read.
 
 use std::cell::OnceCell;
 use std::fmt;
@@ -108,10 +107,6 @@ impl Sources {
         *self.node.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    pub fn cluster_counts(&self) -> Vec<ClusterCounts> {
-        self.cluster.iter().map(SharedCounts::read).collect()
-    }
-
     pub fn snapshot(self: &Arc<Self>) -> Snapshot {
         let depths = (self.mailbox_depths)();
         let cores = self.cores.iter().zip(&self.cluster).enumerate();
@@ -170,6 +165,11 @@ impl Snapshot {
     /// How often the container was throttled, read when it is first asked for.
     pub fn throttling(&self) -> &Throttling {
         self.throttling.get_or_init(throttling)
+    }
+
+    /// A counter's total over all cores.
+    pub fn sum(&self, read: impl Fn(&CoreCounters) -> u64) -> u64 {
+        self.cores.iter().map(|core| read(&core.counters)).sum()
     }
 
     /// Adds how long requests of one kind took, on all cores, to `counts`.

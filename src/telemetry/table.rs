@@ -1,7 +1,7 @@
 //! All metrics. Each is declared once: here, or together with its counter ([`counters`](super::counters)).
 //!
-//! `/metrics`, OTLP and `/dist/metrics` are made from it. Tests look up in it the names that
-//! the docs, the dashboard and the alert rules use.
+//! `/metrics`, OTLP and `/dist/metrics` are generated from this table. Tests check the metric names
+//! in the docs, the dashboard and the alert rules against it.
 
 use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
 use super::latency::Operation;
@@ -54,8 +54,8 @@ pub const METRICS: &[Metric] = &{
 #[rustfmt::skip]
 const OTHERS: &[Metric] = &[
     // The process.
-    info("build", "The release that runs", Points(|s| facts(vec![label("version", s.facts().version)]))),
-    info("runtime_driver", "The I/O driver in use, and why not a better one", Points(|s| {
+    info("build", "Version of the running binary", Points(|s| facts(vec![label("version", s.facts().version)]))),
+    info("runtime_driver", "The I/O driver in use, and the reason for any fallback", Points(|s| {
         facts(vec![label("driver", s.facts().driver), label("reason", &s.facts().driver_reason)])
     })),
     info("core_plan", "Whether cores are pinned to CPUs and why, the CPUs the process may run on, and its CPU quota", Points(|s| {
@@ -84,25 +84,25 @@ const OTHERS: &[Metric] = &[
     gauge("connection_buffer_max", "Memory that the requests and responses of one client connection may use", Node(|s| s.facts().connection_bytes_max)).unit(Unit::BYTES),
     counter("copies_refused", "Values not copied between cores because requests in flight were over the memory budget", Node(|s| s.buffers().grants_refused() as u64)),
     counter("log_lines_lost", "Log lines lost because standard error was read too slowly", Node(|_| logs::lost())),
-    gauge("clock_offset", "How far this machine's clock is from the clocks of most members", Node(|s| s.node.clock_offset_ms)).unit(Unit::MS),
+    gauge("clock_offset", "Clock skew between this machine and most members", Node(|s| s.node.clock_offset_ms)).unit(Unit::MS),
     gauge("draining", "1 while this node drains before it leaves", Node(|s| s.node.draining.into())),
-    gauge("bootstrapping", "1 while this node lacks data that it owns", Node(|s| s.node.bootstrapping.into())),
+    gauge("bootstrapping", "1 while this node is still copying the partitions it owns", Node(|s| s.node.bootstrapping.into())),
     // Cores, beside their counters.
     Metric::new(Kind::Histogram, "request_duration", "Time from when a core starts on a client request until its response is ready to be written", Points(latencies)).unit(Unit::SECONDS),
-    gauge("work_longest", "Longest piece of work that kept a core busy within the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_us.get()))).unit(Unit::US),
-    gauge("work_longest_cpu", "Most CPU time that one piece of work took within the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_cpu_us.get()))).unit(Unit::US),
-    counter("work_long", "Pieces of work that had the CPU for longer than the label says", Points(long_work)),
+    gauge("work_longest", "Longest time a task ran without yielding in the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_us.get()))).unit(Unit::US),
+    gauge("work_longest_cpu", "Most CPU time a task used without yielding in the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_cpu_us.get()))).unit(Unit::US),
+    counter("work_long", "Times a task used more CPU time without yielding than the threshold in the over label", Points(long_work)),
     gauge("mailbox_depth", "Messages from other cores waiting in the mailbox", PerCore(|c| c.mailbox_depth)),
     // The cluster.
     gauge("dist.members.alive", "Members that are alive", Node(|s| s.node.members(State::Alive))).field("MembersAlive"),
     gauge("dist.members.suspect", "Members suspected to be dead", Node(|s| s.node.members(State::Suspect))).field("MembersSuspect"),
     gauge("dist.members.dead", "Members that are dead", Node(|s| s.node.members(State::Dead))).field("MembersDead"),
     gauge("dist.membership.version", "How often this node's view of the cluster has changed", Node(|s| s.node.view.version())).field("MembershipVersion"),
-    gauge("dist.roster.epoch", "Epoch of the roster of owners, which grows with each change of owners", Node(|s| s.node.view.epoch())).field("RosterEpoch"),
-    gauge("dist.roster.changing", "1 while owners are changing", Node(|s| (s.node.view.stage() != Stage::Settled).into())).field("RosterChanging"),
-    gauge("dist.marks", "Namespaces, prefixes and tags that the cluster remembers as invalidated", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
-    counter("dist.clears.refused", "Invalidations told by other nodes and refused because their version was in the future, or there were too many", Node(|s| s.node.membership.clears_refused)),
-    gauge("dist.fenced", "1 while this node serves no quorums because it is cut off from most of the cluster", Node(|s| s.node.view.fenced().into())).field("Fenced"),
+    gauge("dist.roster.epoch", "Epoch of partition ownership, which increases with each rebalance", Node(|s| s.node.view.epoch())).field("RosterEpoch"),
+    gauge("dist.roster.changing", "1 while a rebalance is in progress", Node(|s| (s.node.view.stage() != Stage::Settled).into())).field("RosterChanging"),
+    gauge("dist.marks", "Invalidated namespaces, prefixes and tags currently tracked", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
+    counter("dist.clears.refused", "Invalidations from other nodes rejected because their version was in the future, or there were too many", Node(|s| s.node.membership.clears_refused)),
+    gauge("dist.fenced", "1 while this node refuses quorum requests because it cannot reach a majority", Node(|s| s.node.view.fenced().into())).field("Fenced"),
     counter("dist.heartbeat.success", "Heartbeats answered directly", Node(|s| s.node.membership.heartbeat_success)).field("HeartbeatSuccess"),
     counter("dist.heartbeat.failure", "Heartbeats not answered at all", Node(|s| s.node.membership.heartbeat_failure)).field("HeartbeatFailure"),
     counter("dist.heartbeat.indirect_probe.success", "Heartbeats answered through another member only", Node(|s| s.node.membership.indirect_probe_success)).field("IndirectProbeSuccess"),
@@ -110,7 +110,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.heartbeat.indirect_probe.refuted", "Suspect members that answered through another member", Node(|s| s.node.membership.indirect_probe_refuted)).field("IndirectProbeRefuted"),
     counter("dist.nodes.suspect", "Times a member became suspect", Node(|s| s.node.membership.nodes_suspect)).field("NodesSuspect"),
     counter("dist.nodes.dead", "Times a member was declared dead", Node(|s| s.node.membership.nodes_dead)).field("NodesDead"),
-    counter("dist.id_conflicts", "Processes that ran under the id of a living member", Node(|s| s.node.membership.id_conflicts)).field("IdConflicts"),
+    counter("dist.id_conflicts", "Processes that used the node ID of a live member", Node(|s| s.node.membership.id_conflicts)).field("IdConflicts"),
     counter("dist.nodes.removed", "Dead members removed from the cluster", Node(|s| s.node.membership.nodes_removed)).field("NodesRemoved"),
     counter("dist.drains", "1 once this node drains", Node(|s| s.node.draining.into())).field("Drains"),
     counter("dist.forward.get", "Reads sent to another node", Sum(|c| c.cluster.coordinator.forward_get)).field("ForwardGet"),
@@ -123,56 +123,56 @@ const OTHERS: &[Metric] = &[
     counter("dist.read.quorum_failures", "Reads that failed because too few owners answered", Sum(|c| c.cluster.coordinator.read_quorum_failures)).field("ReadQuorumFailures"),
     counter("dist.read_repair", "Repairs sent to owners that a read found out of date", Sum(|c| c.cluster.coordinator.read_repair)).field("ReadRepair"),
     counter("dist.read_repair.batched", "Read repairs sent together with others", Sum(|c| c.cluster.coordinator.read_repair_batched)).field("ReadRepairBatched"),
-    counter("dist.read_repair.coalesced", "Read repairs left out because one was already in flight", Sum(|c| c.cluster.coordinator.read_repair_coalesced)).field("ReadRepairCoalesced"),
+    counter("dist.read_repair.coalesced", "Read repairs skipped because one was already in flight", Sum(|c| c.cluster.coordinator.read_repair_coalesced)).field("ReadRepairCoalesced"),
     counter("dist.write.attempts", "Writes and deletes started", Sum(|c| c.cluster.coordinator.write_attempts)).field("WriteAttempts"),
     counter("dist.write.acks", "Writes and deletes that enough owners acknowledged", Sum(|c| c.cluster.coordinator.write_acks)).field("WriteAcks"),
     counter("dist.write.quorum_failures", "Writes and deletes that failed because too few owners acknowledged them", Sum(|c| c.cluster.coordinator.write_quorum_failures)).field("WriteQuorumFailures"),
     counter("dist.write.forward_promotion", "Writes that went ahead without their first owner", Sum(|c| c.cluster.coordinator.write_forward_promotion)).field("WriteForwardPromotion"),
     counter("dist.write.apply_refused", "Writes that an owner refused", Sum(|c| c.cluster.coordinator.write_apply_refused)).field("WriteApplyRefused"),
     counter("dist.write.restamps", "Writes given a new version because an owner held a newer one", Sum(|c| c.cluster.coordinator.write_restamps)).field("WriteRestamps"),
-    counter("dist.conditional.attempts", "Conditional writes and counts started", Sum(|c| c.cluster.coordinator.changes)).field("ConditionalWrites"),
-    counter("dist.conditional.unmet", "Conditional writes whose condition the key did not meet", Sum(|c| c.cluster.coordinator.changes_unmet)).field("ConditionalUnmet"),
+    counter("dist.conditional.attempts", "Conditional writes and increments started", Sum(|c| c.cluster.coordinator.changes)).field("ConditionalWrites"),
+    counter("dist.conditional.unmet", "Conditional writes whose precondition failed", Sum(|c| c.cluster.coordinator.changes_unmet)).field("ConditionalUnmet"),
     counter("dist.conditional.refused", "Conditional writes refused, with nothing written", Sum(|c| c.cluster.coordinator.changes_refused)).field("ConditionalRefused"),
-    counter("dist.conditional.unknown", "Conditional writes of which nobody can tell whether they were made", Sum(|c| c.cluster.coordinator.changes_unknown)).field("ConditionalUnknown"),
-    counter("leases.given", "Leases given to clients that compute a missing or stale value", Sum(|c| c.cluster.leases.given)),
+    counter("dist.conditional.unknown", "Conditional writes with an unknown outcome", Sum(|c| c.cluster.coordinator.changes_unknown)).field("ConditionalUnknown"),
+    counter("leases.given", "Leases granted to clients to recompute a missing or stale value", Sum(|c| c.cluster.leases.given)),
     counter("leases.lost", "Leases that ended without a write of their key", Sum(|c| c.cluster.leases.lost)),
     counter("leases.waited", "Reads that waited for a value while another client computed it", Sum(|c| c.cluster.leases.waited)),
-    counter("dist.version.conflicts", "Writes that met a newer version", Sum(|c| c.cluster.coordinator.version_conflicts)).field("VersionConflicts"),
-    counter("dist.version.tie_breaks", "Writes that met the same version from another node", Sum(|c| c.cluster.coordinator.version_tie_breaks)).field("VersionTieBreaks"),
+    counter("dist.version.conflicts", "Writes that conflicted with a newer version", Sum(|c| c.cluster.coordinator.version_conflicts)).field("VersionConflicts"),
+    counter("dist.version.tie_breaks", "Writes that conflicted with the same version from another node", Sum(|c| c.cluster.coordinator.version_tie_breaks)).field("VersionTieBreaks"),
     counter("dist.version.refused", "Versions refused because they were too far in the future", Sum(|c| c.cluster.coordinator.versions_refused)).field("VersionsRefused"),
     counter("dist.hinted.queued", "Hints stored for owners that missed a write", Sum(|c| c.cluster.hints.queued)).field("HintedQueued"),
     counter("dist.hinted.replayed", "Hints delivered to their node", Sum(|c| c.cluster.hints.replayed)).field("HintedReplayed"),
     counter("dist.hinted.expired", "Hints that expired before they could be delivered", Sum(|c| c.cluster.hints.expired)).field("HintedExpired"),
-    counter("dist.hinted.dropped", "Hints dropped because those for one node had reached their limit", Sum(|c| c.cluster.hints.dropped)).field("HintedDropped"),
-    counter("dist.hinted.global_dropped", "Hints dropped because all hints together had reached their limit", Sum(|c| c.cluster.hints.global_dropped)).field("HintedGlobalDropped"),
+    counter("dist.hinted.dropped", "Hints dropped because the per-node limit was reached", Sum(|c| c.cluster.hints.dropped)).field("HintedDropped"),
+    counter("dist.hinted.global_dropped", "Hints dropped because the total limit was reached", Sum(|c| c.cluster.hints.global_dropped)).field("HintedGlobalDropped"),
     counter("dist.hinted.discarded", "Hints discarded because their node was removed, no longer owns the key or refused the write", Sum(|c| c.cluster.hints.discarded)).field("HintedDiscarded"),
     gauge("dist.hinted.bytes", "Memory used by hints", Sum(|c| c.cluster.hint_bytes)).unit(Unit::BYTES).field("HintedBytes"),
     gauge("dist.hinted.kept", "Hints waiting to be delivered", Sum(|c| c.cluster.hints_kept)).field("HintsKept"),
-    counter("dist.merkle.syncs", "Comparisons with other owners that succeeded", Sum(|c| c.cluster.sync.syncs)).field("MerkleSyncs"),
-    counter("dist.merkle.keys_pulled", "Items received from other owners", Sum(|c| c.cluster.sync.keys_pulled)).field("MerkleKeysPulled"),
+    counter("dist.merkle.syncs", "Anti-entropy runs that succeeded", Sum(|c| c.cluster.sync.syncs)).field("MerkleSyncs"),
+    counter("dist.merkle.keys_pulled", "Items received through anti-entropy", Sum(|c| c.cluster.sync.keys_pulled)).field("MerkleKeysPulled"),
     gauge("dist.merkle.last_diff_ns", "How long the last comparison of all partitions took", Max(|c| c.cluster.sync.last_compare_ms * NS_PER_MS)).unit(Unit::NS).field("MerkleDiffNanos"),
     gauge("dist.merkle.last_fetch_ns", "How long the last exchange of differing items took", Max(|c| c.cluster.sync.last_exchange_ms * NS_PER_MS)).unit(Unit::NS).field("MerkleFetchNanos"),
-    counter("dist.auto_sync.loops", "Comparisons with other owners that ended, successful or not", Sum(|c| c.cluster.sync.syncs + c.cluster.sync.failed)).field("AutoSyncLoops"),
-    gauge("dist.auto_sync.last_ns", "How long the last comparison and exchange took", Max(|c| c.cluster.sync.last_ms * NS_PER_MS)).unit(Unit::NS).field("LastAutoSyncNanos"),
-    counter("dist.auto_sync.clean", "Comparisons after which no item had to be exchanged", Sum(|c| c.cluster.sync.clean)).field("AutoSyncCleanTicks"),
-    gauge("dist.auto_sync.backoff_factor", "Factor by which the interval between comparisons is extended", Max(|c| c.cluster.sync_backoff)).field("AutoSyncBackoffFactor"),
+    counter("dist.auto_sync.loops", "Anti-entropy runs that finished, successful or not", Sum(|c| c.cluster.sync.syncs + c.cluster.sync.failed)).field("AutoSyncLoops"),
+    gauge("dist.auto_sync.last_ns", "Duration of the last anti-entropy run", Max(|c| c.cluster.sync.last_ms * NS_PER_MS)).unit(Unit::NS).field("LastAutoSyncNanos"),
+    counter("dist.auto_sync.clean", "Anti-entropy runs that transferred no items", Sum(|c| c.cluster.sync.clean)).field("AutoSyncCleanTicks"),
+    gauge("dist.auto_sync.backoff_factor", "Backoff multiplier of the anti-entropy interval", Max(|c| c.cluster.sync_backoff)).field("AutoSyncBackoffFactor"),
     counter("dist.sync.keys_left", "Items not received because a shard was full", Sum(|c| c.cluster.sync.keys_left)).field("SyncKeysLeft"),
-    counter("dist.sync.keys_scanned", "Keys scanned in comparisons", Sum(|c| c.cluster.sync.keys_scanned)).field("SyncKeysScanned"),
+    counter("dist.sync.keys_scanned", "Keys scanned by anti-entropy", Sum(|c| c.cluster.sync.keys_scanned)).field("SyncKeysScanned"),
     gauge("dist.tombstones.active", "Tombstones kept", Sum(|c| c.cluster.tombstones)).field("TombstonesActive"),
     counter("dist.tombstones.purged", "Tombstones removed by age or to make room", Sum(|c| c.cluster.tombstones_purged)).field("TombstonesPurged"),
     counter("dist.rebalance.keys", "Items copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.keys_copied)).field("RebalancedKeys"),
     counter("dist.rebalance.bytes", "Bytes copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.bytes_copied)).unit(Unit::BYTES).field("RebalancedBytes"),
-    counter("dist.rebalance.batches", "Responses that brought items of partitions that this node did not hold yet", Sum(|c| c.cluster.sync.copies)).field("RebalanceBatches"),
+    counter("dist.rebalance.batches", "Batches of items received for partitions that this node did not hold yet", Sum(|c| c.cluster.sync.copies)).field("RebalanceBatches"),
     counter("dist.rebalance.throttle", "Times that HYPERCACHE_TRANSFER_RATE throttled transfers", Sum(|c| c.cluster.sync.throttled)).field("RebalanceThrottle"),
-    gauge("dist.rebalance.last_ns", "How long the last copying of missing partitions took", Max(|c| c.cluster.sync.last_copy_ms * NS_PER_MS)).unit(Unit::NS).field("RebalanceLastNanos"),
+    gauge("dist.rebalance.last_ns", "Duration of the last transfer of missing partitions", Max(|c| c.cluster.sync.last_copy_ms * NS_PER_MS)).unit(Unit::NS).field("RebalanceLastNanos"),
     counter("dist.rebalance.handed_over", "Items sent to the new owners of partitions that this node no longer owns", Sum(|c| c.cluster.sync.keys_handed_over)).field("RebalancedReplicaDiff"),
     counter("dist.rebalance.primary", "Items copied into partitions of which this node is the first owner", Sum(|c| c.cluster.sync.keys_copied_as_primary)).field("RebalancedPrimary"),
     gauge("dist.partitions.missing", "Partitions that this node owns and has not copied yet", Sum(|c| c.cluster.partitions_missing)).field("PartitionsMissing"),
-    gauge("dist.partitions.retired", "Partitions that this node no longer owns and still keeps for a while", Sum(|c| c.cluster.partitions_retired)).field("PartitionsRetired"),
+    gauge("dist.partitions.retired", "Partitions that this node no longer owns and has not dropped yet", Sum(|c| c.cluster.partitions_retired)).field("PartitionsRetired"),
     counter("dist.partitions.dropped", "Partitions dropped because other nodes own them", Sum(|c| c.cluster.partitions_dropped)).field("PartitionsDropped"),
-    counter("dist.bootstrap.timeouts", "Partitions put into service although they could not be copied completely in time", Sum(|c| c.cluster.sync.bootstrap_timeouts)).field("BootstrapTimeouts"),
-    counter("dist.roster.retries", "Operations retried because nodes were in different stages of a change of owners", Sum(|c| c.cluster.coordinator.roster_retries)).field("RosterRetries"),
-    counter("dist.fenced.requests", "Requests refused because this node is cut off from most of the cluster", Sum(|c| c.cluster.coordinator.fenced)).field("FencedRequests"),
+    counter("dist.bootstrap.timeouts", "Partitions put into service incomplete because the bootstrap timed out", Sum(|c| c.cluster.sync.bootstrap_timeouts)).field("BootstrapTimeouts"),
+    counter("dist.roster.retries", "Operations retried because nodes were in different stages of a rebalance", Sum(|c| c.cluster.coordinator.roster_retries)).field("RosterRetries"),
+    counter("dist.fenced.requests", "Requests refused because this node is fenced", Sum(|c| c.cluster.coordinator.fenced)).field("FencedRequests"),
     // A node injects no faults into itself: these two are always 0.
     counter("dist.chaos.drops", "Messages dropped by injected faults", Sum(|_| 0)).field("ChaosDrops"),
     counter("dist.chaos.latencies", "Messages delayed by injected faults", Sum(|_| 0)).field("ChaosLatencies"),
@@ -223,10 +223,9 @@ fn long_work(snapshot: &Snapshot) -> Vec<Point> {
     let mut points = Vec::new();
     for work in Work::ALL {
         for (index, (_, over)) in LONG.iter().enumerate() {
-            let cores = snapshot.cores.iter();
-            let counts = cores.map(|core| core.counters.work.of(work).long[index].get());
+            let count = snapshot.sum(|core| core.work.of(work).long[index].get());
             let labels = vec![label("work", work.name()), label("over", over)];
-            points.push(Point::number(labels, counts.sum()));
+            points.push(Point::number(labels, count));
         }
     }
     points

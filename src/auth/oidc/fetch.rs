@@ -1,11 +1,10 @@
 //! The thread that keeps an issuer's keys fresh.
 //!
-//! When [`Refresh`] says so, it fetches the discovery document, then the key set that this
-//! names, and publishes each set that differs from the last. It blocks, so it has a thread of
-//! its own. [`Handle::ask`] only sets a flag and never waits.
+//! On the [`Refresh`] schedule, it fetches the discovery document and then the key set, and
+//! publishes the set if it changed. [`Handle::ask`] only sets a flag and never blocks.
 //!
-//! The issuer may be slow, gone or hostile. Each document has a timeout and a size limit. After a failure
-//! the known keys stay in use. Failures are counted, and logged when they are of another kind than the last.
+//! The issuer may be slow, down or hostile, so each fetch has a timeout and a size limit. Cached
+//! keys stay in use after a failure. Failures are counted, and logged when their kind changes.
 
 use std::io;
 use std::mem;
@@ -171,7 +170,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
         self.counters.oidc_fetched_s.set(now_s);
         let issuer = self.source.issuer.as_str();
         if self.logged.take().is_some() {
-            tracing::info!(issuer, "the issuer's keys can be fetched again");
+            tracing::info!(issuer, "fetching OIDC keys works again");
         }
         if self.keys.as_deref() == Some(&keys) {
             return;
@@ -181,15 +180,10 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             tracing::warn!(
                 issuer,
                 skipped,
-                "the issuer has no keys of use: no token is accepted"
+                "the OIDC issuer has no usable keys: rejecting all identity tokens"
             );
         } else {
-            tracing::info!(
-                issuer,
-                keys = count,
-                skipped,
-                "the issuer's keys are in use"
-            );
+            tracing::info!(issuer, keys = count, skipped, "OIDC keys loaded");
         }
         let keys = Arc::new(keys);
         self.keys = Some(Arc::clone(&keys));
@@ -210,7 +204,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             issuer = self.source.issuer.as_str(),
             error = %error,
             keys = self.keys.as_ref().map_or(0, |keys| keys.len()),
-            "the issuer's keys cannot be fetched; those known stay in use"
+            "failed to fetch OIDC keys: cached keys stay in use"
         );
         self.logged = Some(error);
     }

@@ -1,11 +1,10 @@
-//! Replaces the [`Security`] in force when files change, or the issuer's keys.
+//! Replaces the current [`Security`] when its files or the OIDC keys change.
 //!
-//! It compares contents, not times: it sees what kubelets do (another file behind the same name)
-//! and editors do (other bytes in the same file) alike. SIGHUP has it read at once.
+//! It compares contents instead of timestamps, so it detects both a kubelet's file swap and an
+//! in-place edit. SIGHUP triggers an immediate check.
 //!
-//! Files may be read while they are being replaced, half of one, or one old and its key new. So a
-//! change counts when it was read twice in a row; the second time follows the first after
-//! [`READ_AGAIN`].
+//! A read during an update may see a partial file, or an old certificate with a new key. A change
+//! therefore takes effect only after two identical reads, [`READ_AGAIN`] apart.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -148,7 +147,7 @@ impl Watcher {
         match self.loaded.loader.build(&files, Some(former)) {
             Ok(security) => {
                 let number = security.number;
-                tracing::info!(number, "changed credentials are in use");
+                tracing::info!(number, "credentials reloaded");
                 self.node.security_counters.reloads.count();
                 self.node.security_counters.reload_failing.set(0);
                 let former = std::mem::replace(&mut self.loaded.files, files);
@@ -166,7 +165,7 @@ impl Watcher {
     fn report(&self, error: &str) {
         tracing::error!(
             error,
-            "changed credentials cannot be loaded: the old ones stay in use"
+            "failed to reload credentials: the old ones stay in use"
         );
         self.node.security_counters.reload_failures.count();
         self.node.security_counters.reload_failing.set(1);
@@ -228,7 +227,7 @@ impl Watcher {
         if former.of(ca) != self.loaded.files.of(ca)
             && let Err(error) = self.start_fetcher()
         {
-            tracing::error!(%error, "the issuer's keys are not fetched any more");
+            tracing::error!(%error, "the OIDC key refresh thread has stopped");
         }
     }
 
