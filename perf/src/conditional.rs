@@ -17,7 +17,7 @@ const LINEARIZABLE: &str = "X-Cache-Consistency: LINEARIZABLE\r\n";
 const IF_PRESENT: &str = "If-Match: *\r\n";
 
 /// Name, nodes, keys, per cent of PUTs, header, and what it may cost to the same at QUORUM. 100,000 keys are
-/// more than a core keeps promises for.
+/// more than a core keeps promises for. In the first row reads have to retry, and none may fail.
 const COMPARED: [(&str, usize, usize, usize, &str, f64); 5] = [
     (
         "linearizable GETs and plain PUTs of one key",
@@ -25,7 +25,7 @@ const COMPARED: [(&str, usize, usize, usize, &str, f64); 5] = [
         1,
         50,
         LINEARIZABLE,
-        f64::INFINITY,
+        2.2,
     ),
     ("linearizable GET", 3, 10_000, 0, LINEARIZABLE, 1.3),
     ("conditional PUT", 3, 10_000, 100, IF_PRESENT, 2.2),

@@ -126,7 +126,7 @@ impl From<ApiError> for Error {
 }
 
 /// Writes the length of what follows it, behind the byte that says which.
-#[inline]
+#[inline(always)]
 pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     push_line(out, &[kind], length as u64, b"\r\n");
 }

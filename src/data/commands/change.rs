@@ -274,7 +274,7 @@ fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
 }
 
 impl Addition {
-    fn make(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    pub(crate) fn make(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let (number, expires_at) = match present {
             Some(known) => {
                 let number = number(known.value).ok_or(Unchanged::NotANumber)?;

@@ -28,6 +28,8 @@
 //! - No hints are kept: of a write that nobody acknowledged they could bring back what was refused. An owner that
 //!   did not answer is compared with at once if this node is one too, else when its turn comes.
 
+mod increments;
+
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 
@@ -43,6 +45,7 @@ use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Content, Resident, ValueIn, ValueView, Write};
+use increments::Increments;
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which on nodes know these operations.
 const CONDITIONAL: u8 = 1;
@@ -100,6 +103,7 @@ pub(super) struct ChangeWork {
     /// Whether the newest cannot be proven as it is, and is written anew.
     renews: bool,
     number: Option<i128>,
+    increments: Increments,
     patience: SteadyMs,
 }
 
@@ -358,6 +362,7 @@ impl Coordinator {
             expires_at: None,
             renews: false,
             number: None,
+            increments: Increments::of(command),
             patience: self.patience(),
         };
         let slot = self.next_slot();
@@ -493,6 +498,7 @@ impl Coordinator {
     }
 
     fn finish_change(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>) {
+        let outcome = self.finish_followers(slot, outcome);
         let counter = match outcome {
             Outcome::Unmet { .. } | Outcome::NotANumber => &mut self.counters.changes_unmet,
             Outcome::Unknown => &mut self.counters.changes_unknown,
@@ -535,6 +541,7 @@ impl Coordinator {
             if work.queued {
                 self.turns.set_asking(work.hash, Some(now));
             }
+            self.stamp_for_followers(work, now);
             work.ballot = self.local.stamp_conditional(now);
             let in_reach = self.in_reach(&work.takers);
             first = in_reach & in_reach.wrapping_neg();
@@ -910,7 +917,7 @@ impl Coordinator {
         let made = match self.make(command, newest, now) {
             Some(Ok(made)) => {
                 work.renews = false;
-                Some(made)
+                Some(self.add_followers(work, made, now))
             }
             _ if work.suffices(work.proofs(now)) => {
                 return self.answer_by_newest(command, work, now);

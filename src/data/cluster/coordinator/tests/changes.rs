@@ -447,3 +447,84 @@ fn a_slow_read_does_not_return_a_write_that_has_yet_to_be_stamped_anew() {
     let read = outcome_of(&mut trio.nodes[0], read).unwrap();
     assert!(read.contains(&format!("{acknowledged:?}")), "{read}");
 }
+
+/// Starts increments of one key in one batch, lets `meanwhile` carry frames, and returns their outcomes.
+fn add_together(
+    nodes: &mut Nodes,
+    node: usize,
+    amounts: &[i128],
+    meanwhile: impl FnOnce(&mut Nodes),
+) -> Vec<Result<(i128, Version), String>> {
+    let (core, mut fanout) = (CoreId::new(0), Fanout::new(CoreCount::ONE));
+    let command = |&by| Command {
+        hash: KeyHash::of(b"k"),
+        key: b"k",
+        action: add(by),
+        consistency: Consistency::Quorum,
+    };
+    let ids: Vec<_> = amounts
+        .iter()
+        .map(|by| fanout.add(core, command(by)))
+        .collect();
+    let reply_to = ReplyTo {
+        core,
+        reply: 0,
+        served_by: core,
+    };
+    nodes.nodes[node].run(fanout.take(0).unwrap(), reply_to, nodes.now);
+    meanwhile(nodes);
+    let mut finished = Vec::new();
+    nodes.nodes[node].take_finished(&mut finished);
+    fanout.put_back(finished.pop().expect("all have an outcome").0);
+    let outcome = |id| match fanout.outcome(id).unwrap().1 {
+        Outcome::Counted { version, number } => Ok((number, version)),
+        other => Err(format!("{other:?}")),
+    };
+    ids.into_iter().map(outcome).collect()
+}
+
+#[test]
+fn increments_that_wait_share_a_write_and_each_has_its_own_sum_and_version() {
+    let mut trio = Nodes::new();
+    let before = trio.nodes[0].sent().1;
+    let mut outcomes = add_together(&mut trio, 0, &[1, 2, 3, -7, 4, 5], Nodes::carry);
+    // Two writes of two rounds and one read, each with two other owners.
+    assert_eq!(trio.nodes[0].sent().1 - before, 10);
+    assert_eq!(outcomes.remove(3), Err("NotANumber".to_owned()));
+    let (sums, versions): (Vec<_>, Vec<_>) = outcomes.into_iter().flatten().unzip();
+    assert_eq!(sums, [1, 3, 6, 10, 15]);
+    assert!(versions.is_sorted_by(|one, next| one < next));
+    let item = trio.nodes[1]
+        .local()
+        .shard()
+        .peek(KeyHash::of(b"k"), b"k", trio.now)
+        .unwrap();
+    assert_eq!(
+        (item.value.bytes(), item.version),
+        (&b"15"[..], versions[4])
+    );
+}
+
+#[test]
+fn increments_whose_write_got_no_answer_are_all_unknown_and_not_repeated() {
+    let mut pair = Nodes::with_copies(2, 1);
+    let owner = pair.nodes[0].view().owners(KeyHash::of(b"k").partition())[0];
+    let asking = 1 - owner.index();
+    let outcomes = add_together(&mut pair, asking, &[1, 2, 3], |pair| {
+        for is_answered in [true, false] {
+            let (sequence, frame) = pair.nodes[asking].poll(owner, Lane::Data).unwrap();
+            let (frame, mut reply) = (frame.to_vec(), Vec::new());
+            pair.nodes[owner.index()]
+                .serve(&frame, pair.now, &mut reply)
+                .unwrap();
+            match is_answered {
+                true => pair.nodes[asking].answered(owner, Lane::Data, sequence, &reply, pair.now),
+                false => pair.nodes[asking].failed(owner, Lane::Data, sequence, pair.now),
+            }
+        }
+        for second in 1..=3 {
+            pair.nodes[asking].tick(UnixMs(pair.now.0 + second * PATIENCE_MS));
+        }
+    });
+    assert_eq!(outcomes, vec![Err("Unknown".to_owned()); 3]);
+}

@@ -1,0 +1,137 @@
+//! For speed only: increments that wait in the queue of a key are written together with the first.
+//!
+//! Without this a counter advances once in three round trips, however many clients wait.
+//!
+//! - Only the last sum is written, under the ballot. Each increment before it is answered with its own sum, and a version
+//!   of its own between the old item's and the ballot. No other write can succeed in that range.
+//! - The followers stay in the queue until the write has an outcome. They share it if it is success or unknown. Otherwise
+//!   nothing was written, and each gets a turn of its own.
+//! - Any other change ends the group, and so does an increment that would fail. The order of the queue is kept.
+
+use super::{ChangeWork, Coordinator, Work};
+use crate::clock::{UnixMs, Version};
+use crate::commands::change::{Made, Present};
+use crate::commands::{Action, Addition, Change, Command, Condition, Outcome};
+use crate::store::{Attributes, ValueView};
+
+/// How many increments follow the first in one write, at most.
+const FOLLOWERS_MAX: usize = 64;
+
+/// The part of a change that concerns this module.
+#[derive(Debug, Default)]
+pub(super) struct Increments {
+    /// Its key and what it adds, if it is an increment without a condition. Keys with one hash share a queue.
+    addition: Option<(Box<[u8]>, Addition)>,
+    /// Stamped just before the ballot, one for each follower.
+    versions: Vec<Version>,
+    /// Version and sum of each increment in the last write, the first included; empty if it had no followers.
+    sums: Vec<(Version, i128)>,
+}
+
+impl Increments {
+    pub(super) fn of(command: &Command<'_>) -> Self {
+        let addition = match &command.action {
+            Action::Change(Condition::Any, Change::Add(addition)) => {
+                Some((command.key.into(), *addition))
+            }
+            _ => None,
+        };
+        Self {
+            addition,
+            ..Self::default()
+        }
+    }
+}
+
+impl Coordinator {
+    /// The increments right behind the first change of a key.
+    fn followers(&self, first: &ChangeWork) -> Vec<Addition> {
+        let (Some((key, _)), Some(queue)) = (
+            &first.increments.addition,
+            self.turns.queues.get(&first.hash),
+        ) else {
+            return Vec::new();
+        };
+        let slots = queue.slots.iter().skip(1).take(FOLLOWERS_MAX);
+        let additions = slots.map_while(|&slot| {
+            let Work::Change(work) = &self.pending[slot].1.as_ref()?.work else {
+                return None;
+            };
+            let (other, addition) = work.increments.addition.as_ref()?;
+            (other == key).then_some(*addition)
+        });
+        additions.collect()
+    }
+
+    /// Call it before a ballot is stamped.
+    pub(super) fn stamp_for_followers(&mut self, work: &mut ChangeWork, now: UnixMs) {
+        let count = self.followers(work).len();
+        work.increments.versions = (0..count)
+            .map(|_| self.local.stamp_conditional(now))
+            .collect();
+        work.increments.sums.clear();
+    }
+
+    /// Adds the followers to what the first increment has made.
+    pub(super) fn add_followers<'a>(
+        &self,
+        work: &mut ChangeWork,
+        mut made: Made<'a>,
+        now: UnixMs,
+    ) -> Made<'a> {
+        let followers = self.followers(work);
+        let Increments { versions, sums, .. } = &mut work.increments;
+        let old = work.newest.as_ref().map(|newest| newest.version);
+        let versions = versions.iter().filter(|&&version| Some(version) > old);
+        for (&version, addition) in versions.zip(followers) {
+            let present = Present {
+                version,
+                value: made.value.as_deref().unwrap_or_default(),
+                attributes: Attributes::of(&made.attributes),
+                expires_at: made.expires_at,
+            };
+            let is_visible = made.expires_at.is_none_or(|at| at > now);
+            let Ok(next) = addition.make(is_visible.then_some(present)) else {
+                break;
+            };
+            sums.extend(made.number.map(|sum| (version, sum)));
+            made = next;
+        }
+        if !sums.is_empty() {
+            sums.extend(made.number.map(|sum| (work.ballot, sum)));
+        }
+        made
+    }
+
+    /// Finishes the followers of a write with this outcome. Returns the outcome of its first increment.
+    pub(super) fn finish_followers(
+        &mut self,
+        slot: usize,
+        outcome: Outcome<ValueView<'static>>,
+    ) -> Outcome<ValueView<'static>> {
+        let is_unknown = match outcome {
+            Outcome::Counted { .. } => false,
+            Outcome::Unknown => true,
+            _ => return outcome,
+        };
+        let taken = self.with_change(slot, |_, _, work| {
+            (work.hash, std::mem::take(&mut work.increments.sums))
+        });
+        let Some((hash, sums)) = taken else {
+            return outcome;
+        };
+        let mut outcomes = sums.into_iter().map(|(version, number)| match is_unknown {
+            true => Outcome::Unknown,
+            false => Outcome::Counted { version, number },
+        });
+        let first = outcomes.next().unwrap_or(outcome);
+        for outcome in outcomes {
+            let queue = self.turns.queues.get_mut(&hash);
+            if let Some(follower) = queue.and_then(|queue| queue.slots.remove(1)) {
+                self.with_change(follower, |_, _, work| work.queued = false);
+                self.finish_change(follower, outcome);
+            }
+        }
+        first
+    }
+}
