@@ -87,6 +87,11 @@ struct Promise {
 const NO_BALLOT: Stamp = (Version::ZERO, Origin(0));
 
 impl Promise {
+    /// The last write that was taken under its ballot. Its item may have expired or been cleared since.
+    fn stored(&self) -> Option<Stamp> {
+        self.accepted.map(|(write, _)| write)
+    }
+
     /// The greatest ballot under which something may be written.
     fn binding(&self) -> Option<Stamp> {
         match self.is_withdrawn {
@@ -221,9 +226,7 @@ impl Promises {
             };
             let promise = *found.get();
             let age_ms = now.0.saturating_sub(promise.since.0);
-            // The item may have expired since it was stored, as the counter of a rate limiter does.
-            let accepted = promise.accepted.map(|(write, _)| write);
-            let is_settled = accepted >= promise.binding()
+            let is_settled = promise.stored() >= promise.binding()
                 || newest(hash) >= promise.binding()
                 || planted(Mutation::ForgetUnsettled);
             let stays = match is_settled {
@@ -337,7 +340,7 @@ impl Coordinator {
         let is_own = ballot.1 == self.local.origin();
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
-            let is_open = !other.is_withdrawn && item < Some(other.ballot);
+            let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
             is_open && other.ballot.1 != ballot.1 && age_ms < TURN_MS
         });
         if op.queues && (is_taken || !is_own && self.turns.is_taken(hash, now)) {

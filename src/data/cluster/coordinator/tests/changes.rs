@@ -382,8 +382,6 @@ fn what_an_owner_has_cleared_has_no_part_in_changes_by_nodes_that_have_yet_to_he
     for runs_ahead in [false, true] {
         let mut trio = Nodes::new();
         let _ = trio.ask(1, add(5), Consistency::Quorum);
-        // Its turn is over.
-        trio.pass(30);
         let owners = trio.nodes[0].view().owners(KeyHash::of(b"k").partition());
         let (first, asked) = (owners[0].index(), owners[1].index());
         let cleared = Version::at(trio.now).later(1_500);
