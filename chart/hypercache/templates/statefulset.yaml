@@ -151,10 +151,10 @@ spec:
         {{- end }}
       {{- end }}
   {{- if .Values.snapshots.enabled }}
-  # What they hold is of use to the next start of the same pod, and to nobody else.
+  # Scaling to 0 is how a cluster is stopped as a whole, so the volumes must outlast it.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Delete
-    whenScaled: Delete
+    whenScaled: Retain
   volumeClaimTemplates:
     - metadata:
         name: snapshots
