@@ -249,6 +249,15 @@ autoscaling:
   cpuPercent: 60
   # Metrics besides, as in a HorizontalPodAutoscaler; docs/kubernetes.md has one that keeps all pods while owners change.
   metrics: []
+  behavior:
+    # How fast pods are added, as in a HorizontalPodAutoscaler. New pods copy their data before they take load.
+    scaleUp:
+      stabilizationWindowSeconds: 60
+      policies: [{type: Pods, value: 2, periodSeconds: 180}]
+    # How fast pods are removed. Leave time for one to end, for HYPERCACHE_DEAD_GRACE, and for the others to copy its keys.
+    scaleDown:
+      stabilizationWindowSeconds: 600
+      policies: [{type: Pods, value: 1, periodSeconds: 300}]
 
 # How long a pod is ready before the rolling update goes on.
 minReadySeconds: 10

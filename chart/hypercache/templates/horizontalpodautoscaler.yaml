@@ -25,19 +25,6 @@ spec:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   behavior:
-    # Those that join copy their data first, and take load only then.
-    scaleUp:
-      stabilizationWindowSeconds: 60
-      policies:
-        - type: Pods
-          value: 2
-          periodSeconds: 180
-    # One at a time: it hands over, keeps its place for HYPERCACHE_DEAD_GRACE, and others copy what it had.
-    scaleDown:
-      stabilizationWindowSeconds: 600
-      policies:
-        - type: Pods
-          value: 1
-          periodSeconds: 300
+    {{- toYaml .behavior | nindent 4 }}
 {{- end }}
 {{- end }}
