@@ -1,7 +1,7 @@
 """Installs the chart as an operator would, with each Helm, and looks at what comes of it: first at
 the objects alone, then with pods that run (`pods`).
 
-    check.py [--only WORDS] PROGRAMS CHART NODE LAST
+    check.py [--only PATTERN] PROGRAMS CHART NODE LAST
 
 LAST is a folder with the last release: its chart/ and its binary. Prints a line for each case, and
 ends with how many passed and failed.
@@ -14,12 +14,16 @@ import secrets
 import subprocess
 import sys
 import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pods
 from controlplane import NAMESPACED, ControlPlane, Refused, wait_for
 from helm import RESTRICTED, Site, expect, expect_stayed
 from kubelet import run_pods
+from metrics import serve_metrics
+from running import Running, provide_images
 
 HELMS = ["helm3", "helm4"]
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
@@ -56,7 +60,7 @@ OPTIONAL = [
     "otlp.endpoint=http://collector.monitoring:4318",
     "service.client.type=LoadBalancer",
     "service.client.externalTrafficPolicy=Local",
-    "service.client.trafficDistribution=PreferSameZone",
+    "service.client.trafficDistribution=PreferClose",
     "service.client.loadBalancerClass=example.com/internal",
     "service.client.loadBalancerSourceRanges={10.0.0.0/8}",
     "service.ipFamilyPolicy=PreferDualStack",
@@ -65,6 +69,8 @@ OPTIONAL = [
     "image.pullSecrets[0].name=registry",
 ]
 CASES = []
+# How many cases with pods run side by side.
+AT_ONCE = 5
 
 
 def case(function):
@@ -439,48 +445,61 @@ def cases_of(helm, chart):
         yield takes_over_from_helm_3.__doc__.rstrip("."), takes_over_from_helm_3
 
 
-class Results:
-    """Runs cases, and says how each went."""
+def passes(about, shown, site, case):
+    """Runs a case, and prints how it went."""
+    began, passed = time.monotonic(), False
+    try:
+        with site:
+            told = case(site)
+    except (AssertionError, Refused) as problem:
+        shown = f"FAILED: {shown}: {problem}"
+    except Exception:
+        shown = f"FAILED: {shown}: {traceback.format_exc()}"
+    else:
+        passed, shown = True, f"passed: {shown}" + (f" ({told})" if told else "")
+    print(f"{about}: {shown} [{time.monotonic() - began:.0f} s]\n", end="", flush=True)
+    return passed
 
-    def __init__(self):
-        self.passed = self.failed = 0
 
-    def run(self, about, shown, site, case):
-        began = time.monotonic()
-        try:
-            with site:
-                told = case(site)
-        except (AssertionError, Refused) as problem:
-            self.failed += 1
-            shown = f"{about}: FAILED: {shown}: {problem}"
-        else:
-            self.passed += 1
-            shown = f"{about}: passed: {shown}" + (f" ({told})" if told else "")
-        print(f"{shown} [{time.monotonic() - began:.0f} s]", flush=True)
+def check_objects(server, only, chart):
+    for name in HELMS:
+        helm = server.programs / name
+        version = subprocess.check_output([helm, "version", "--short"], text=True).strip()
+        print(f"kubernetes {server.version}, helm {version}", flush=True)
+        for number, (shown, case) in enumerate(cases_of(name, chart)):
+            if re.search(only, f"{name}: {shown}"):
+                yield passes(name, shown, Site(server, helm, chart, f"{name}-{number}"), case)
+
+
+def check_pods(server, only, chart, node, last):
+    alone, together = (
+        [case for case in cases if re.search(only, f"pods: {case.__doc__}")]
+        for cases in (pods.ONE_AT_A_TIME, pods.SIDE_BY_SIDE)
+    )
+    if not alone + together:
+        return
+    wait_for("pods that never ran to be gone", lambda: not server.list("pods", "/api/v1"))
+    run_pods(server)
+    serve_metrics(server)
+    provide_images(node, last)
+
+    def run(case):
+        site = Running(server, server.programs / HELMS[-1], chart, case.__name__.replace("_", "-"))
+        site.last = last
+        return passes("pods", case.__doc__.rstrip("."), site, case)
+
+    yield from map(run, alone)
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        yield from pool.map(run, together)
 
 
 def main(only, programs, chart, node, last):
-    results = Results()
     with ControlPlane(programs) as server:
-        for name in HELMS:
-            helm = programs / name
-            version = subprocess.check_output([helm, "version", "--short"], text=True).strip()
-            print(f"kubernetes {server.version}, helm {version}", flush=True)
-            for number, (shown, case) in enumerate(cases_of(name, chart)):
-                if only in shown:
-                    site = Site(server, helm, chart, f"{name}-{number}")
-                    results.run(name, shown, site, case)
-        chosen = [case for case in pods.CASES if only in case.__doc__]
-        if chosen:
-            wait_for("pods that never ran to be gone", lambda: not server.list("pods", "/api/v1"))
-            run_pods(server)
-            pods.provide_images(node, last)
-        for case in chosen:
-            site = pods.Running(server, helm, chart, case.__name__.replace("_", "-"))
-            site.last = last
-            results.run("pods", case.__doc__.rstrip("."), site, case)
-    print(f"{results.passed} passed, {results.failed} failed")
-    return 1 if results.failed else 0
+        results = [*check_objects(server, only, chart), *check_pods(server, only, chart, node, last)]
+    if not results:
+        return f"no case matches {only!r}"
+    print(f"{results.count(True)} passed, {results.count(False)} failed")
+    return 0 if all(results) else 1
 
 
 if __name__ == "__main__":

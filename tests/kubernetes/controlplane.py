@@ -1,5 +1,5 @@
 """A Kubernetes control plane to ask: etcd, kube-apiserver and kube-controller-manager, which make
-objects and pods as in any cluster. Pods stay pending until `kubelet.Kubelet` runs them.
+objects and pods as in any cluster. Pods stay pending until `kubelet.run_pods` runs them.
 
 It needs a machine to itself (`machine`). Its credentials, data and logs are in FOLDER.
 """
@@ -11,7 +11,6 @@ import secrets
 import ssl
 import subprocess
 import time
-import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
@@ -19,6 +18,8 @@ from pathlib import Path
 from nodes import GUARD_S, dies_with_us
 
 STEP_S = 0.05
+# The API server closes a connection that was idle for three times as long.
+IDLE_S = 30
 FOLDER = Path("/var/kubernetes")
 # The address and the name of the machine.
 HOST, MACHINE = "10.99.0.1", "machine"
@@ -40,7 +41,7 @@ class Refused(Exception):
     """What the API server says no with."""
 
 
-def wait_for(what, ask, seconds=GUARD_S):
+def wait_for(what, ask, seconds=GUARD_S, step=STEP_S):
     """Asks until there is an answer."""
     until = time.monotonic() + seconds
     while True:
@@ -49,7 +50,12 @@ def wait_for(what, ask, seconds=GUARD_S):
             return answer
         if time.monotonic() > until:
             raise AssertionError(f"in vain: {what}")
-        time.sleep(STEP_S)
+        time.sleep(step)
+
+
+def condition(found, name):
+    """Whether a condition in the status of an object is true."""
+    return any((it["type"], it["status"]) == (name, "True") for it in found["status"].get("conditions", []))
 
 
 def await_answer(what, check, ask):
@@ -69,7 +75,10 @@ class ControlPlane:
     def __init__(self, programs):
         self.programs = Path(programs)
         self.stack = contextlib.ExitStack()
+        self.idle = []
         self.tokens = {user: secrets.token_hex(16) for user in USERS}
+        said = subprocess.check_output([self.programs / "kube-apiserver", "--version"], text=True)
+        self.minor = int(said.split(".")[1])
 
     def __enter__(self):
         with self.stack:
@@ -92,7 +101,7 @@ class ControlPlane:
     def make_credentials(self):
         tls = ["-keyout", "tls.key", "-out", "tls.crt", "-days", "2", "-subj", "/CN=kube-apiserver"]
         for arguments in [
-            ["req", "-x509", "-newkey", "rsa:2048", "-nodes", *tls]
+            ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", *tls]
             + ["-addext", f"subjectAltName=IP:{HOST},IP:10.96.0.1"],
             ["genrsa", "-out", "accounts.key", "2048"],
         ]:
@@ -182,6 +191,8 @@ class ControlPlane:
             "--service-account-signing-key-file=accounts.key",
             "--enable-admission-plugins=PodSecurity",
             "--kubelet-preferred-address-types=InternalIP",
+            # Copies the zone of a machine to its pods. On by default since 1.35.
+            *(["--feature-gates=PodTopologyLabelsAdmission=true"] if self.minor in (33, 34) else []),
         )
 
         await_answer("kube-apiserver to be ready", check, lambda: self.ask("GET", "/readyz"))
@@ -196,6 +207,7 @@ class ControlPlane:
             "--use-service-account-credentials",
             "--service-account-private-key-file=accounts.key",
             "--root-ca-file=tls.crt",
+            "--horizontal-pod-autoscaler-sync-period=2s",
         )
 
         def working():
@@ -209,17 +221,31 @@ class ControlPlane:
         with self.open(method, path, body, media) as answer:
             return answer.read(), answer.headers.get_all("Warning", [])
 
+    @contextlib.contextmanager
     def open(self, method, path, body=None, media="application/json"):
-        request = urllib.request.Request(
-            self.url + path,
-            data=body if isinstance(body, (bytes, type(None))) else json.dumps(body).encode(),
-            method=method,
-            headers={"Authorization": f"Bearer {self.tokens[OPERATOR]}", "Content-Type": media},
-        )
+        connection = self.connect()
+        data = body if isinstance(body, (bytes, type(None))) else json.dumps(body).encode()
+        headers = {"Authorization": f"Bearer {self.tokens[OPERATOR]}", "Content-Type": media}
+        connection.request(method, path, data, headers)
+        answer = connection.getresponse()
         try:
-            return urllib.request.urlopen(request, context=self.tls, timeout=GUARD_S)
-        except urllib.error.HTTPError as error:
-            raise Refused(error.code, error.read().decode()) from None
+            if answer.status >= http.client.BAD_REQUEST:
+                raise Refused(answer.status, answer.read().decode())
+            yield answer
+        finally:
+            if answer.isclosed():
+                self.idle.append((time.monotonic(), connection))
+            else:
+                connection.close()
+
+    def connect(self):
+        """An idle connection if there is one: a handshake costs more than most requests."""
+        with contextlib.suppress(IndexError):
+            since, connection = self.idle.pop()
+            if time.monotonic() - since < IDLE_S:
+                return connection
+            connection.close()
+        return http.client.HTTPSConnection(HOST, 6443, context=self.tls, timeout=GUARD_S)
 
     def get(self, path):
         return json.loads(self.ask("GET", path)[0])

@@ -7,7 +7,6 @@ import tempfile
 from pathlib import Path
 
 from controlplane import OPERATOR, wait_for
-from nodes import dies_with_us
 
 # What Kubernetes puts into every namespace.
 OF_EVERY_NAMESPACE = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
@@ -67,7 +66,6 @@ class Site:
             capture_output=True,
             text=True,
             check=False,
-            preexec_fn=dies_with_us,
         )
 
     def helm(self, *arguments):

@@ -3,6 +3,8 @@ kube-proxy and CoreDNS, on the one machine there is."""
 
 import json
 import shutil
+import socket
+import struct
 import subprocess
 
 from controlplane import (
@@ -14,9 +16,11 @@ from controlplane import (
     PROXY,
     SCHEDULER,
     await_answer,
+    condition,
     wait_for,
 )
 from images import write_tools
+from nodes import GUARD_S
 
 # A shell with curl: for the sandboxes of pods, and for `helm test`.
 TOOLS = "localhost/tools:v1"
@@ -71,19 +75,18 @@ CONFIGURATION = {
     "evictionHard": {"memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
     "imageGCHighThresholdPercent": 100,
 }
-# Answers are cached for as long as they may be: for half a minute the name of a pod that was replaced
-# leads to its former address.
+# The namespace whose names are not cached. In all others, the name of a pod that was replaced leads to
+# its former address for up to DNS_TTL_S.
+UNCACHED, DNS_TTL_S = "uncached", 30
 NAMES = """
-.:53 {{
+{zone}:53 {{
     bind {host}
     errors
     kubernetes cluster.local in-addr.arpa {{
         kubeconfig {kubeconfig} here
-        ttl 30
+        ttl {ttl}
     }}
-    cache 30 {{
-        disable denial cluster.local
-    }}
+    {cache}
 }}
 """
 
@@ -98,8 +101,7 @@ def import_image(archive):
 def run_pods(server):
     """Starts it all; it ends with the control plane."""
     start_containerd(server)
-    (FOLDER / "names").write_text(NAMES.format(host=HOST, kubeconfig=server.kubeconfig(OPERATOR)))
-    server.start("dns", "-conf=names")
+    start_dns(server)
     server.start(
         "kube-scheduler",
         f"--kubeconfig={server.kubeconfig(SCHEDULER)}",
@@ -120,10 +122,34 @@ def run_pods(server):
     def ready():
         check()
         found = server.find(f"/api/v1/nodes/{MACHINE}")
-        states = found["status"]["conditions"] if found else []
-        return any(state["type"] == "Ready" and state["status"] == "True" for state in states)
+        return found and condition(found, "Ready")
 
     wait_for("the kubelet to be ready", ready)
+
+
+def start_dns(server):
+    common = {"host": HOST, "kubeconfig": server.kubeconfig(OPERATOR), "ttl": DNS_TTL_S}
+    # That a name does not exist is cached for a second: the least that every CoreDNS can be told.
+    cache = f"cache {DNS_TTL_S} {{\n denial 1024 1\n }}"
+    (FOLDER / "Corefile").write_text(
+        NAMES.format(zone=".", cache=cache, **common)
+        + NAMES.format(zone=f"{UNCACHED}.svc.cluster.local", cache="", **common)
+    )
+    check = server.start("coredns", "-conf=Corefile")
+    await_answer("CoreDNS to answer", check, lambda: ttl_of("kubernetes.default.svc.cluster.local"))
+
+
+def ttl_of(name):
+    """The seconds to live of a name's address, which a cache counts down; None for an unknown name."""
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    with socket.socket(type=socket.SOCK_DGRAM) as dns:
+        dns.settimeout(GUARD_S)
+        dns.connect((HOST, 53))
+        # RFC 1035 section 4.1: one question, of type A and class IN.
+        dns.send(struct.pack("!6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1))
+        answer = dns.recv(512)
+    records = int.from_bytes(answer[6:8])
+    return int.from_bytes(answer[-10:-6]) if records else None
 
 
 def start_containerd(server):

@@ -5,16 +5,19 @@ asked again, as clients should.
 """
 
 import collections
+import contextlib
 import http.client
+import json
 import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from nodes import GUARD_S
 
 WRITERS, KEYS = 4, 200
 # Between two requests of a writer: it is to notice what happens, not to use up the machine.
-PACE_S, AGAIN_S, ANSWER_S = 0.02, 0.05, 5
+PACE_S, AGAIN_S, ANSWER_S = 0.05, 0.05, 5
 QUORUM = {"X-Cache-Consistency": "QUORUM"}
 
 
@@ -63,6 +66,25 @@ class Client:
             time.sleep(AGAIN_S)
 
 
+@contextlib.contextmanager
+def busy(client):
+    """Costs the nodes CPU time, by batches of reads at QUORUM that cost this process little."""
+    stop = threading.Event()
+    batch = json.dumps({"keys": [f"busy-{number}" for number in range(1000)]})
+
+    def read():
+        while not stop.is_set():
+            client.insist("POST", "/v1/cache/batch/get", batch, **QUORUM)
+
+    with ThreadPoolExecutor(1) as pool:
+        reader = pool.submit(read)
+        try:
+            yield
+        finally:
+            stop.set()
+            reader.result()
+
+
 class Writer(threading.Thread):
     def __init__(self, number, client, stop):
         super().__init__(daemon=True)
@@ -71,6 +93,14 @@ class Writer(threading.Thread):
         self.held, self.steps, self.wrong = {}, 0, []
         # Held during a step, so that others can read our keys between two.
         self.pause = threading.Lock()
+
+    def fill(self):
+        """Writes every key once, so that there is something to lose from the start."""
+        for key in range(KEYS):
+            self.step(f"load-{self.number}-{key}", 0)
+        # The first request may have waited for kube-proxy to learn of the Service.
+        self.client.troubles.clear()
+        self.client.slowest = 0
 
     def run(self):
         chance = random.Random(self.number)
@@ -91,7 +121,7 @@ class Writer(threading.Thread):
         elif chance < 0.7:
             self.client.insist("DELETE", path, wanted=(200, 404))
             self.held[key] = None
-        elif key in self.held:
+        else:
             self.check(key)
 
     def check(self, key):
@@ -110,6 +140,8 @@ class Load:
 
     def __enter__(self):
         for writer in self.writers:
+            writer.fill()
+        for writer in self.writers:
             writer.start()
         return self
 
@@ -118,8 +150,9 @@ class Load:
         for writer in self.writers:
             writer.join()
 
-    def check(self):
-        """Reads back all that was acknowledged, and says in words how it went."""
+    def check(self, within_s=GUARD_S):
+        """Reads back all that was acknowledged, and says in words how it went. No request may have
+        taken longer than `within_s`, its retries included."""
         for writer in self.writers:
             with writer.pause:
                 if writer.wrong:
@@ -128,9 +161,12 @@ class Load:
                     writer.check(key)
         clients = [writer.client for writer in self.writers]
         troubles = sum((client.troubles for client in clients), collections.Counter())
+        slowest = max(client.slowest for client in clients)
         told = [
             f"{sum(writer.steps for writer in self.writers)} requests, 0 lost",
-            f"the slowest took {max(client.slowest for client in clients):.1f} s",
+            f"the slowest took {slowest:.2f} s",
             *(f"{times} times {trouble}" for trouble, times in troubles.most_common()),
         ]
+        if slowest > within_s:
+            raise AssertionError(f"a request waited for more than {within_s} s: {'; '.join(told)}")
         return "; ".join(told)

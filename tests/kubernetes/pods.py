@@ -2,133 +2,83 @@
 pods are replaced."""
 
 import json
-import secrets
 import shutil
+import signal
 import subprocess
+import tempfile
 from pathlib import Path
 
-from controlplane import FOLDER, MACHINE, Refused, wait_for
-from helm import RESTRICTED, Site, expect, expect_stayed
-from images import write_node
-from kubelet import TOOLS, import_image
-from load import QUORUM, Client, Load
-from nodes import GUARD_S, dies_with_us
+from controlplane import MACHINE
+from helm import expect, expect_stayed
+from kubelet import DNS_TTL_S, UNCACHED, ttl_of
+from load import QUORUM, Client, busy
+from metrics import cpu_use
+from running import IMAGE, LAST, NODE, THIS, cgroup_of, container_of, kill, manage, metrics_of, set_values
 
-TOKEN = f"token-{secrets.token_hex(16)}"
-# For a change that replaces all pods in turn.
-ROLLOUT_S = 5 * GUARD_S
-TOO_MANY_REQUESTS = 429
-# As an operator writes them who has one machine: the nodes share its CPUs.
-TRIAL = ("--values", "chart/hypercache/examples/trial.yaml")
+# Three nodes that share the machine's CPUs, with each other and with the pods of other cases.
+TRIAL = ["--values", "chart/hypercache/examples/trial.yaml", *set_values(resources__requests__cpu="50m")]
+# The same, but a pod that was removed loses its place sooner.
+SCALED = [*TRIAL, *set_values(cluster__seedPods=3, settings__HYPERCACHE_DEAD_GRACE="20s")]
 # One node with a whole CPU, of a machine that has two.
-ALONE = ("--set", "replicaCount=1,resources.limits.cpu=1,resources.limits.memory=1Gi")
-ALONE += ("--set", "settings.HYPERCACHE_BUFFER_LIMIT=64MiB,settings.HYPERCACHE_HINT_BYTES=32MiB")
-THIS, LAST = "this", "last"
+PINNED = ("--set", "replicaCount=1,resources.limits.cpu=1,resources.limits.memory=1Gi")
+PINNED += ("--set", "settings.HYPERCACHE_BUFFER_LIMIT=64MiB,settings.HYPERCACHE_HINT_BYTES=32MiB")
+# The longest that a request may wait while pods are replaced in an orderly way.
+PROMPT_S = 1
+ZONE = "topology.kubernetes.io/zone"
 
 
-def set_values(**values):
-    """Options of Helm; a dot is written as two underscores."""
-    return [
-        word
-        for name, value in values.items()
-        for word in ("--set", f"{name.replace('__', '.')}={value}")
-    ]
+class State:
+    """One of each kind of state that nodes must hand on to the pods that replace them."""
 
+    # More than the load has keys, so that its own deletes cannot make up the number.
+    TOMBSTONES = 1000
 
-COMMON = set_values(
-    image__tag=THIS,
-    auth__token__value=TOKEN,
-    tests__image__repository=TOOLS.partition(":")[0],
-    tests__image__tag=TOOLS.partition(":")[2],
-)
+    def __init__(self, site):
+        self.site, self.client = site, Client(*site.client_of())
+        self.held, self.locks = {}, []
+        self.put("cleared", stays=False)
+        manage(site.pod(0), "/clear", "POST")
 
+    def put(self, key, query="", stays=True, **headers):
+        self.client.insist("PUT", f"/v1/cache/{key}{query}", key, **headers)
+        self.held[key] = key.encode() if stays else None
 
-class Running(Site):
-    """A release whose pods run."""
+    def has_locks_and_marks(self):
+        """Whether the release that runs has them. The first one did not."""
+        return b"/v1/invalidate" in self.client.insist("GET", "/v1/openapi.yaml")[1]
 
-    def start(self, count, *options):
-        self.make_namespace(RESTRICTED)
-        self.install(*COMMON, *options)
-        self.await_rollout(count)
+    def write(self, name):
+        """Writes every kind that the running release knows, and says which."""
+        self.put(f"{name}-value")
+        self.put(f"{name}-deleted-0", stays=False)
+        keys = [f"{name}-deleted-{number}" for number in range(self.TOMBSTONES)]
+        self.client.insist("POST", "/v1/cache/batch/delete", json.dumps({"keys": keys}))
+        if not self.has_locks_and_marks():
+            return "values and tombstones"
+        self.locks.append(f"{name}-lock")
+        self.put(self.locks[-1], "?keep=true", **{"If-None-Match": "*"})
+        self.put(f"{name}-tagged", stays=False, **{"X-Cache-Tags": name})
+        self.put(f"{name}-below:key", stays=False)
+        for mark in ({"tags": [name]}, {"prefix": f"{name}-below:"}):
+            self.client.insist("POST", "/v1/invalidate", json.dumps(mark))
+        return "values, tombstones, marks and locks"
 
-    def upgrade(self, *options):
-        return super().upgrade(*COMMON, *options)
-
-    def await_rollout(self, count):
-        """Until there are so many pods, all available and of the present revision."""
-
-        def done():
-            found = self.stateful_set()
-            status = found["status"]
-            counted = ("replicas", "readyReplicas", "availableReplicas", "updatedReplicas")
-            return (
-                status.get("observedGeneration") == found["metadata"]["generation"]
-                and {status.get(field, 0) for field in counted} == {count}
-                and status["currentRevision"] == status["updateRevision"]
-            )
-
-        self.wait(f"{count} pods to be available", done)
-
-    def wait(self, what, ask):
-        try:
-            return wait_for(what, ask, ROLLOUT_S)
-        except AssertionError as late:
-            raise AssertionError(f"{late}: {self.troubles()}") from None
-
-    def troubles(self):
-        """What the containers wait for, and what Kubernetes warns of."""
-        told = []
-        for name, pod in self.pods().items():
-            containers = pod["status"].get("containerStatuses", [])
-            states = [json.dumps(container["state"]) for container in containers]
-            told.append(f"{name} is {pod['status']['phase']} {' '.join(states)}")
-        events = self.server.list("events", "/api/v1", self.namespace)
-        told += {event["message"] for event in events if event["type"] == "Warning"}
-        return "; ".join(told)
-
-    def pod(self, ordinal):
-        return self.find(f"/api/v1/{{}}/pods/hyc-hypercache-{ordinal}")
-
-    def uids(self):
-        return {pod["metadata"]["uid"] for pod in self.pods().values()}
-
-    def serving(self, ordinal):
-        """The line in which a node says how it serves."""
-        path = f"/api/v1/namespaces/{self.namespace}/pods/hyc-hypercache-{ordinal}/log"
-        lines = self.server.ask("GET", path)[0].splitlines()
-        (said,) = (line for line in lines if b'"serving"' in line)
-        return json.loads(said)
-
-    def client_of(self, service="hyc-hypercache"):
-        found = self.service(service)["spec"]
-        return found["clusterIP"], found["ports"][0]["port"], TOKEN
-
-    def load(self):
-        return Load(*self.client_of())
-
-    def evict(self, ordinal):
-        """Whether the disruption budget lets an eviction take the pod."""
-        about = {"name": f"hyc-hypercache-{ordinal}", "namespace": self.namespace}
-        path = f"/api/v1/namespaces/{self.namespace}/pods/{about['name']}/eviction"
-        try:
-            self.server.post(path, {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": about})
-        except Refused as refused:
-            if refused.args[0] != TOO_MANY_REQUESTS:
-                raise
-            return False
-        return True
-
-    def last_seen(self, pod):
-        """The pod as it was in the end; `pod` is how it was before it had to go."""
-        about = pod["metadata"]
-        return self.server.last_seen(
-            f"/api/v1/namespaces/{self.namespace}/pods", about["name"], about["resourceVersion"]
-        )
+    def check(self):
+        for key, value in self.held.items():
+            status, said = self.client.insist("GET", f"/v1/cache/{key}", wanted=(200, 404), **QUORUM)
+            expect(key, said if status == 200 else None, value)
+        for name, pod in self.site.pods().items():
+            kept = metrics_of(pod)["hypercache_dist_tombstones_active"]
+            expect(f"{name} has the tombstones ({kept})", kept >= self.TOMBSTONES, True)
+        if self.has_locks_and_marks():
+            for key in self.locks:
+                status, _ = self.client.insist("PUT", f"/v1/cache/{key}", "", (200, 412), **{"If-None-Match": "*"})
+                expect(f"answer to a second holder of {key}", status, 412)
 
 
 def has_a_cpu_of_its_own(site):
     """A pod has a CPU that no other pod may use, and its node finds that from inside."""
-    site.start(1, *ALONE, *set_values(cpuPinning__requireExclusive="true"))
+    site.start(1, *PINNED, *set_values(minReadySeconds=0, cpuPinning__requireExclusive="true"))
     serving = site.serving(0)
     expect("pinned", serving["pinned"], True)
     given = json.loads(Path("/var/lib/kubelet/cpu_manager_state").read_text())
@@ -140,6 +90,8 @@ def has_a_cpu_of_its_own(site):
 def passes_its_test(site):
     """`helm test` writes and reads through the client Service, where clients need a token."""
     site.start(3, *TRIAL)
+    stranger = Client(*site.client_of()[:2], "not-the-token")
+    stranger.insist("GET", "/v1/cache/key", wanted=(401,))
     done = site.attempt("test", "hyc", "--namespace", site.namespace, "--logs")
     expect(f"exit code ({done.stderr.strip()} {done.stdout.strip()})", done.returncode, 0)
     expect("said by the test", "and back" in done.stdout, True)
@@ -150,58 +102,97 @@ def runs_on_io_uring_by_the_profile(site):
     profile = Path("/var/lib/kubelet/seccomp/hypercache/io-uring.json")
     profile.parent.mkdir(parents=True, exist_ok=True)
     shutil.copy(site.chart / "files" / "seccomp-io-uring.json", profile)
-    site.start(1, *ALONE, *set_values(ioUring__enabled="true"))
+    site.start(3, *TRIAL, *set_values(ioUring__enabled="true"))
     driver = site.serving(0)["driver"]
     expect(f"{driver} is io_uring", driver.startswith("io_uring"), True)
 
 
-def is_upgraded_in_the_middle_of_a_restart(site):
-    """An upgrade in the middle of a rolling restart replaces all pods, and clients lose nothing."""
+def is_replaced_with_cached_dns(site):
+    """With cached DNS, a rolling restart and an upgrade in the middle of it lose and delay nothing."""
+    return restart_and_upgrade(site, cached=True)
+
+
+def is_replaced_with_uncached_dns(site):
+    """With uncached DNS, a rolling restart and an upgrade in the middle of it lose and delay nothing."""
+    site.namespace = UNCACHED
+    return restart_and_upgrade(site, cached=False)
+
+
+def restart_and_upgrade(site, cached):
     site.start(3, *TRIAL)
-    before = site.uids()
+    before, ttls = site.uids(), set()
+    state = State(site)
+    state.write("before")
+
+    def are_replaced():
+        # Asking also keeps the old addresses in the cache.
+        for name in site.pods():
+            ttls.add(ttl_of(f"{name}.hyc-hypercache-headless.{site.namespace}.svc.cluster.local"))
+        return not before & site.uids()
+
     with site.load() as load:
-        site.server.patch(
-            f"/apis/apps/v1/namespaces/{site.namespace}/statefulsets/hyc-hypercache",
-            {"spec": {"template": {"metadata": {"annotations": {"restarted": "now"}}}}},
-        )
-        site.wait("a pod to be replaced", lambda: site.uids() - before)
-        site.upgrade(*TRIAL, *set_values(cluster__logLevel="debug"))
+        site.restart()
+        # The hard moment for the StatefulSet: pod 0 is not available.
+        site.wait("the restart to reach pod 0", are_replaced)
+        before = {site.pod(ordinal)["metadata"]["uid"] for ordinal in (1, 2)}
+        site.upgrade(*TRIAL, *set_values(cluster__capacity=50000))
+        site.wait("the upgrade to replace the pods", are_replaced)
         site.await_rollout(3)
-        return load.check()
+        expect("answers came from a cache", bool(ttls - {DNS_TTL_S, None}), cached)
+        state.check()
+        return load.check(PROMPT_S)
+
+
+def goes_from_the_last_release_and_back(site):
+    """An upgrade from the last release and its rollback keep what each release wrote."""
+    chart, site.chart = site.chart, site.last / "chart" / "hypercache"
+    site.start(3, *TRIAL, *set_values(image__tag=LAST))
+    site.chart = chart
+    state = State(site)
+    of_last = state.write(LAST)
+
+    def arrive_at(tag):
+        site.await_rollout(3)
+        expect("images", {pod["spec"]["containers"][0]["image"] for pod in site.pods().values()}, {f"{IMAGE}:{tag}"})
+        state.check()
+
+    with site.load() as load:
+        # As docs/upgrading.md has it.
+        site.upgrade("--reset-then-reuse-values")
+        arrive_at(THIS)
+        load.check()
+        expect("this release has locks and marks", state.has_locks_and_marks(), True)
+        of_this = state.write(THIS)
+        site.helm("rollback", "hyc", "--namespace", site.namespace)
+        arrive_at(LAST)
+        return f"{of_last} of the last release; {of_this} of this one; {load.check()}"
 
 
 def is_drained(site):
     """A drain takes one pod at a time, each ends by itself, and clients lose nothing."""
-    site.start(3, *TRIAL)
+    site.start(3, *TRIAL, *set_values(minReadySeconds=0))
     before = site.uids()
     with site.load() as load:
-        node = f"/api/v1/nodes/{MACHINE}"
         first = site.pod(0)
-        site.server.patch(node, {"spec": {"unschedulable": True}})
-        expect("the first eviction is allowed", site.evict(0), True)
-        expect("the next one is, while a pod is away", site.evict(1), False)
-        (container,) = site.last_seen(first)["status"]["containerStatuses"]
-        expect("its exit code", container["state"]["terminated"]["exitCode"], 0)
-        # As if there was another machine for them.
-        site.server.patch(node, {"spec": {"unschedulable": False}})
+        with site.cordoned():
+            site.wait("the first eviction to be allowed", lambda: site.evict(0))
+            expect("the next one is, while a pod is away", site.evict(1), False)
+            expect("its exit code", container_of(site.last_seen(first))["state"]["terminated"]["exitCode"], 0)
+        # From here on, as if there was another machine for them.
         for ordinal in (1, 2):
             site.wait("an eviction to be allowed", lambda ordinal=ordinal: site.evict(ordinal))
         site.wait("all pods to be others", lambda: not before & site.uids())
         site.await_rollout(3)
-        return load.check()
+        return load.check(PROMPT_S)
 
 
-def grows_and_shrinks(site):
-    """From three nodes to five and back, pods that stay are the same, and clients lose nothing."""
-    # With as many seeds as there are always, so that no pod is told of others than before.
-    options = [*TRIAL, *set_values(cluster__seedPods=3)]
-    site.start(3, *options)
-    pods = site.pods()
+def ends_at_sigterm(site):
+    """At SIGTERM a node, as process 1, hands over and exits with 0, and clients lose nothing."""
+    site.start(3, *TRIAL)
     with site.load() as load:
-        for count in (5, 3):
-            site.upgrade(*options, *set_values(replicaCount=count))
-            site.await_rollout(count)
-            expect_stayed(pods, site.pods())
+        kill(site.pod(1), signal.SIGTERM)
+        expect("exit code", site.await_restart(1)["exitCode"], 0)
+        expect("it has handed over", '"drained' in site.log(1, "previous=true"), True)
         return load.check()
 
 
@@ -209,87 +200,181 @@ def comes_back_when_killed_for_memory(site):
     """A pod that the kernel kills for its memory comes back, and clients lose nothing."""
     site.start(3, *TRIAL)
     with site.load() as load:
-        fill_memory(site, 1)
-        site.await_rollout(3)
+        # A file in memory counts against the pod's limit, and cannot be killed in place of the node.
+        with tempfile.TemporaryFile(dir="/run") as file:
+            fill = f"echo 0 >{cgroup_of(site.pod(1))} && exec head --bytes=1G /dev/zero"
+            subprocess.run(["sh", "-c", fill], stdout=file, check=False)
+        expect("why it ended", site.await_restart(1)["reason"], "OOMKilled")
         return load.check()
 
 
-def fill_memory(site, ordinal):
-    """Has the kernel find no memory in a pod's cgroup: a file in memory counts there, and cannot
-    be killed in the place of the node."""
-    (container,) = site.pod(ordinal)["status"]["containerStatuses"]
-    (cgroup,) = (
-        path
-        for path in Path("/sys/fs/cgroup").rglob(container["containerID"].rpartition("/")[2])
-        if (path / "memory.stat").exists()
-    )
-
-    def join():
-        dies_with_us()
-        (cgroup / "cgroup.procs").write_text("0")
-
-    def killed():
-        (now,) = site.pod(ordinal)["status"]["containerStatuses"]
-        return now["containerID"] != container["containerID"] or now["restartCount"]
-
-    with open("/run/filled", "wb") as file:
-        filling = subprocess.Popen(["head", "--bytes=1G", "/dev/zero"], stdout=file, preexec_fn=join)
-    try:
-        site.wait("the kernel to kill the node", killed)
-    finally:
-        filling.kill()
-        filling.wait()
-        Path(file.name).unlink()
-
-
-def goes_from_the_last_release_to_this_and_back(site):
-    """An upgrade from the last release and its rollback keep what each of them knows."""
-    chart, site.chart = site.chart, site.last / "chart" / "hypercache"
-    site.start(3, *TRIAL, *set_values(image__tag=LAST))
-    client = Client(*site.client_of())
-    client.insist("PUT", "/v1/cache/stays", b"of the last release")
-    client.insist("PUT", "/v1/cache/goes", b"of the last release")
-    client.insist("DELETE", "/v1/cache/goes")
+def grows_and_shrinks(site):
+    """From three nodes to five and back, pods that stay are the same, and clients lose nothing."""
+    site.start(3, *SCALED)
+    pods = site.pods()
     with site.load() as load:
-        site.chart = chart
-        site.upgrade(*TRIAL)
-        site.await_rollout(3)
-        load.check()
-        expect_held(client, stays=b"of the last release", goes=None)
+        for count in (5, 3):
+            site.upgrade(*SCALED, *set_values(replicaCount=count))
+            site.await_size(count)
+            expect_stayed(pods, site.pods())
+        return load.check(PROMPT_S)
 
-        tagged = {"X-Cache-Tags": "page"}
-        client.insist("PUT", "/v1/cache/lock?keep=true", b"mine", **{"If-None-Match": "*"})
-        client.insist("PUT", "/v1/cache/tagged", b"of this release", **tagged)
-        client.insist("POST", "/v1/invalidate", json.dumps({"tags": ["page"]}))
-        expect_held(client, lock=b"mine", tagged=None)
 
-        site.helm("rollback", "hyc", "1", "--namespace", site.namespace)
-        site.await_rollout(3)
-        expect_held(client, stays=b"of the last release", goes=None, lock=b"mine", tagged=None)
+def autoscaled(pods_at_once, metrics=()):
+    """Options for an autoscaler of 3 to 5 pods that decides in seconds, not minutes."""
+    behavior = {
+        "scaleUp": {"stabilizationWindowSeconds": 0},
+        "scaleDown": {
+            "stabilizationWindowSeconds": 5,
+            # Long enough for a pod to end, and too short for it to lose its place.
+            "policies": [{"type": "Pods", "value": pods_at_once, "periodSeconds": 15}],
+        },
+    }
+    values = {"enabled": True, "maxReplicas": 5, "cpuPercent": 80, "behavior": behavior, "metrics": metrics}
+    # The target is 80m a pod: well above what `Load` costs three pods, and well below what `busy` costs five.
+    return [*SCALED, *set_values(resources__requests__cpu="100m"), "--set-json", f"autoscaling={json.dumps(values)}"]
+
+
+def next_size(site, count):
+    """The number of pods that the autoscaler asks for next."""
+    (size,) = site.wait("the autoscaler to act", lambda: {site.stateful_set()["spec"]["replicas"]} - {count})
+    return size
+
+
+def is_autoscaled_one_by_one(site):
+    """The autoscaler adds pods for CPU load, and removes the next one only when owners have settled."""
+    metric = {"metric": {"name": "hypercache_unsettled"}, "target": {"type": "Value", "value": "1"}}
+    options = autoscaled(1, [{"type": "External", "external": metric}])
+    site.start(3, *options)
+    with site.load() as load:
+        with busy(Client(*site.client_of())):
+            site.await_size(5)
+            site.upgrade(*options)
+            expect("pods after `helm upgrade`", site.stateful_set()["spec"]["replicas"], 5)
+        expect("pods after the first step", next_size(site, 5), 4)
+        expect("pods after the second step", next_size(site, 4), 3)
+        expect("four owners had settled before it", site.has_settled(4), True)
+        site.await_size(3)
         return load.check()
 
 
-def expect_held(client, **wanted):
-    for key, value in wanted.items():
-        status, said = client.insist("GET", f"/v1/cache/{key}", wanted=(200, 404), **QUORUM)
-        expect(key, said if status == 200 else None, value)
+def is_autoscaled_two_at_once(site):
+    """When the autoscaler removes two pods at once, clients lose nothing."""
+    options = autoscaled(2)
+    site.start(5, *options, *set_values(replicaCount=5))
+    site.await_size(5)
+    with site.load() as load:
+        # Until all are measured, the autoscaler takes the others for busy and may remove only one.
+        site.wait("every pod to be measured", lambda: len(list(cpu_use(site.server, site.namespace))) == 5)
+        # This lowers the autoscaler's minimum and leaves the pods to it.
+        site.upgrade(*options)
+        expect("pods after one step", next_size(site, 5), 3)
+        site.await_size(3)
+        return load.check()
 
 
-CASES = [
-    has_a_cpu_of_its_own,
-    passes_its_test,
-    goes_from_the_last_release_to_this_and_back,
-    is_upgraded_in_the_middle_of_a_restart,
-    is_drained,
+def survives_the_loss_of_a_zone(site):
+    """Pods take their zone from their machine, else from a value, and a zone can be lost."""
+    # Kubernetes 1.33 copies the zone under another name.
+    label = "topology.k8s.io/zone" if site.server.minor == 33 else ZONE
+    site.stack.callback(site.server.patch, NODE, {"metadata": {"labels": {label: None, ZONE: None}}})
+    options = set_values(replicaCount=6, minReadySeconds=0, cluster__zoneLabel=label)
+    with site.cordoned():
+        site.install(*TRIAL, *options, "--set-json", f"podLabels={json.dumps({label: 'a'})}")
+        for zone, ordinals in [(None, (0, 1)), ("b", (2, 3)), ("c", (4, 5))]:
+            place(site, ordinals, label, zone)
+        site.await_size(6)
+        zones = {f"hyc-hypercache-{ordinal}": zone for ordinal, zone in enumerate("aabbcc")}
+
+        def zones_are_known():
+            found = json.loads(manage(site.pod(0), "/cluster/partitions"))
+            return dict(zip(found["members"], found.get("zones") or [])) == zones and site.has_settled(6)
+
+        site.wait("the owners to have their zones", zones_are_known)
+        client = Client(*site.client_of())
+        for key in range(100):
+            owners = json.loads(client.insist("GET", f"/v1/owners/{key}")[1])["owners"]
+            expect(f"zones of key {key}", sorted(zones[owner] for owner in owners), ["a", "b", "c"])
+        (endpoints,) = site.server.list(
+            "endpointslices", "/apis/discovery.k8s.io/v1", site.namespace, "kubernetes.io/service-name=hyc-hypercache"
+        )
+        expect("the Service keeps clients in their zone", any("hints" in it for it in endpoints["endpoints"]), True)
+
+        with site.load() as load:
+            lost = [site.pod(4), site.pod(5)]
+            for pod in lost:
+                kill(pod, signal.SIGKILL)
+            for pod in lost:
+                name = pod["metadata"]["name"]
+                site.server.delete(f"/api/v1/namespaces/{site.namespace}/pods/{name}?gracePeriodSeconds=0")
+            site.wait("two members to be dead", lambda: metrics_of(site.pod(0))["hypercache_dist_members_dead"] == 2)
+            load.check()
+            place(site, (4, 5), label, "c")
+            site.await_size(6)
+            return load.check()
+
+
+def place(site, ordinals, label, zone):
+    """Moves the one machine into a zone, and binds pending pods to it as the scheduler would."""
+    site.server.patch(NODE, {"metadata": {"labels": {label: zone, ZONE: zone}}})
+    probe = {"metadata": {"name": "probe"}, "spec": {"nodeName": MACHINE, "containers": [{"name": "a", "image": "a"}]}}
+
+    def is_copied():
+        admitted = site.server.post("/api/v1/namespaces/default/pods?dryRun=All", probe)
+        return admitted["metadata"].get("labels", {}).get(label) == zone
+
+    site.wait("the API server to know the machine's zone", is_copied)
+    for ordinal in ordinals:
+        name = site.wait(f"pod {ordinal} to be made", lambda ordinal=ordinal: site.pod(ordinal))["metadata"]["name"]
+        binding = {"metadata": {"name": name}, "target": {"kind": "Node", "name": MACHINE}}
+        site.server.post(f"/api/v1/namespaces/{site.namespace}/pods/{name}/binding", binding)
+
+
+def comes_back_from_snapshots(site):
+    """With volumes for snapshots, a release that is scaled to no pods and back has its items."""
+    # Twice as many as needed: a pod that lost its claim gets an empty one, as from a provisioner.
+    for number in range(6):
+        make_volume(site.server, f"snapshots-{number}")
+    options = set_values(snapshots__enabled="true", settings__HYPERCACHE_JOIN_TIMEOUT="1m")
+    site.start(3, *TRIAL, *options)
+    state = State(site)
+    state.write("before")
+    site.change(replicas=0)
+    site.wait("all pods to be gone", lambda: not site.pods())
+    site.change(replicas=3)
+    site.await_rollout(3)
+    state.check()
+    site.uninstall()
+    site.wait("the claims to go", lambda: not site.server.list("persistentvolumeclaims", "/api/v1", site.namespace))
+
+
+def make_volume(server, name):
+    """A volume that belongs to root, as a new disk does."""
+    folder = Path("/var/volumes", name)
+    folder.mkdir(parents=True)
+    anywhere = {"key": "kubernetes.io/hostname", "operator": "Exists"}
+    spec = {
+        "capacity": {"storage": "1Gi"},
+        "accessModes": ["ReadWriteOnce"],
+        "local": {"path": str(folder)},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [anywhere]}]}},
+    }
+    server.post("/api/v1/persistentvolumes", {"metadata": {"name": name}, "spec": spec})
+
+
+# These take a CPU of the machine, cordon it or change its labels.
+ONE_AT_A_TIME = [has_a_cpu_of_its_own, is_drained, survives_the_loss_of_a_zone]
+# These mostly wait for Kubernetes. The longest come first.
+SIDE_BY_SIDE = [
+    is_autoscaled_one_by_one,
+    goes_from_the_last_release_and_back,
+    is_replaced_with_cached_dns,
+    is_replaced_with_uncached_dns,
+    is_autoscaled_two_at_once,
+    comes_back_from_snapshots,
     grows_and_shrinks,
     comes_back_when_killed_for_memory,
+    ends_at_sigterm,
+    passes_its_test,
     runs_on_io_uring_by_the_profile,
 ]
-
-
-def provide_images(node, last):
-    """Has containerd know both releases."""
-    for name, program in ((THIS, node), (LAST, last / "hypercache")):
-        archive = FOLDER / f"{name}.tar"
-        write_node(archive, f"docker.io/library/hypercache:{name}", program)
-        import_image(archive)

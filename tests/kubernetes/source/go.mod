@@ -1,4 +1,4 @@
-module hypercache/tests/kubernetes/tools/kubernetes
+module hypercache/tests/kubernetes/source
 
 go 1.26.0
 
