@@ -86,6 +86,7 @@ class Site:
         return self.helm("upgrade", release, self.folder, "--namespace", self.namespace, *options)
 
     def template(self, *options):
+        options += ("--kube-version", self.server.version)
         return self.helm("template", "hyc", self.folder, "--namespace", self.namespace, *options)
 
     def uninstall(self, release="hyc"):
