@@ -7,7 +7,6 @@ import tempfile
 from pathlib import Path
 
 from controlplane import OPERATOR, wait_for
-from nodes import dies_with_us
 
 # What Kubernetes puts into every namespace.
 OF_EVERY_NAMESPACE = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
@@ -67,7 +66,6 @@ class Site:
             capture_output=True,
             text=True,
             check=False,
-            preexec_fn=dies_with_us,
         )
 
     def helm(self, *arguments):
@@ -88,6 +86,7 @@ class Site:
         return self.helm("upgrade", release, self.folder, "--namespace", self.namespace, *options)
 
     def template(self, *options):
+        options += ("--kube-version", self.server.version)
         return self.helm("template", "hyc", self.folder, "--namespace", self.namespace, *options)
 
     def uninstall(self, release="hyc"):
