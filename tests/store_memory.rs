@@ -233,23 +233,23 @@ fn overhead(value_len: impl Fn(u64) -> usize) -> (f64, f64) {
     (mean, worst)
 }
 
-/// Header 24, slab slot 8, a table slot that costs 5 bytes at a load between 7/16 and 7/8, and
+/// A header of 19, a table slot that costs 5 bytes at a load between 7/16 and 7/8, and
 /// the ends of pages. All tables are of about one size, so the whole shard swings with them.
 #[test]
-fn an_item_costs_about_42_bytes_beside_key_and_value() {
-    // Key and value of 8 + 96 bytes fill a block exactly.
-    let (mean, worst) = overhead(|_| 96);
+fn an_item_costs_about_29_bytes_beside_key_and_value() {
+    // Key and value of 8 + 97 bytes fill a block exactly.
+    let (mean, worst) = overhead(|_| 97);
     assert!(
-        mean < 43.0 && worst < 45.0,
+        mean < 30.0 && worst < 32.0,
         "{mean:.1}, {worst:.1} at worst"
     );
 }
 
 #[test]
-fn an_item_of_any_small_size_costs_less_than_48_bytes_beside_key_and_value() {
+fn an_item_of_any_small_size_costs_about_32_bytes_beside_key_and_value() {
     let (mean, worst) = overhead(|n| 50 + n as usize % 100);
     assert!(
-        mean < 46.0 && worst < 48.0,
+        mean < 33.0 && worst < 35.0,
         "{mean:.1}, {worst:.1} at worst"
     );
 }
@@ -296,7 +296,7 @@ fn drift(bytes_max: usize, keys: u64, lens: [usize; 4]) {
             println!("{eviction}, {len}: {overhead} for {} items", shard.len());
             let rounding = if len > 400 { payload / 8 } else { 0 };
             let pages = if len > 400 { 512 << 10 } else { 256 << 10 };
-            assert!(overhead < 50 * shard.len() + rounding + pages);
+            assert!(overhead < 42 * shard.len() + rounding + pages);
             assert!(shard.is_full());
             for n in 0..keys {
                 let key = (n + ((len as u64) << 32)).to_le_bytes();
@@ -315,7 +315,7 @@ fn tables_that_became_sparse_give_memory_back() {
     fill(&mut shard, 400_000, |_| value(b"value"));
     shard.evict(380_000);
     let per_item = (shard.bytes() - empty) / 20_000;
-    // 64 for the block, 8 for the slab, 40 for the smallest table that does not shrink;
-    // tables that never shrank would make it 200.
-    assert!(per_item < 128, "{per_item} bytes per item");
+    // Up to 56 for the block and its share of pages, 40 for the smallest table that does not shrink;
+    // tables that never shrank would make it over 150.
+    assert!(per_item < 96, "{per_item} bytes per item");
 }

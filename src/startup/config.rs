@@ -14,7 +14,7 @@ use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::runtime::{self, CorePlan};
 use crate::settings::{ListenAddr, Pinning, Settings};
-use crate::store::{Shard, ShardConfig};
+use crate::store::{SHARD_BYTES_MAX, Shard, ShardConfig};
 
 /// Assumed where no memory limit can be read.
 const MEMORY_FALLBACK: u64 = 1 << 30;
@@ -122,13 +122,19 @@ pub(super) fn coordinators(
     now: UnixMs,
 ) -> Result<Vec<Coordinator>, StartError> {
     let origin = Origin::of(&settings.node_id, runtime::random() as u8);
-    let coordinator = |core| {
+    let coordinator = |core: CoreId| {
         let mut shard = shard_config(settings, core, cores, memory.items);
         let copies_bytes_max = match cores {
             CoreCount::ONE => 0,
             _ => (settings.hot_copies.0 as usize).min(shard.bytes_max / COPIES_SHARE),
         };
         shard.bytes_max -= copies_bytes_max;
+        if shard.bytes_max > SHARD_BYTES_MAX && core.index() == 0 {
+            let gib = SHARD_BYTES_MAX >> 30;
+            tracing::warn!(
+                "a core stores at most {gib} GiB: run more cores to use all of HYPERCACHE_MEMORY_LIMIT"
+            );
+        }
         let shard = Shard::new(shard)
             .map_err(|error| StartError(format!("HYPERCACHE_MEMORY_LIMIT: {error}")))?;
         let mut coordinator = Coordinator::new(

@@ -258,8 +258,8 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
         PartitionId::all().map(|at| shard.digest(at).0).max(),
         Some(0)
     );
-    // The pages that are spare may stay, 8 small and 2 large ones, with a region for each kind, and a chunk of the slab.
-    const STAYS: usize = (8 << 14) + (2 << 17) + 34_000;
+    // The pages that are spare may stay, 8 small and 2 large ones, with a region for each kind.
+    const STAYS: usize = (8 << 14) + (2 << 17) + 14_000;
     let empty = Shard::new(config.clone()).unwrap().bytes();
     prop_assert!(shard.bytes() <= empty + STAYS, "{}", shard.bytes() - empty);
     Ok(())

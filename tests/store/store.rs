@@ -7,4 +7,5 @@ mod support;
 
 mod defects;
 mod model;
+mod moves;
 mod shard;

@@ -9,15 +9,13 @@
 //! bytes again, so locks that are held never push out those that say which were released; beyond that the oldest go. In a shard
 //! of 1 GiB there is room for those of some 3,000 locks a second.
 
-use super::item::{ItemBox, ItemId};
+use super::block::Block;
+use super::item::{Item, ItemId};
 use super::list::List;
 use super::slab::Slab;
 
 /// Kept items are at most one in so many.
 const KEPT_SHARE: usize = 10;
-
-/// Ids are shared with all other items.
-pub(super) const KEPT_TOMBSTONES_MAX: usize = ItemId::LIMIT as usize / 4;
 
 /// The kept items of a shard. See the module's comment.
 pub(super) struct Kept {
@@ -57,7 +55,7 @@ impl Kept {
     }
 
     /// Whether an item that takes `charge` bytes may be kept, in place of what its key holds.
-    pub(super) fn has_room(&self, charge: usize, replaced: Option<&ItemBox>) -> bool {
+    pub(super) fn has_room(&self, charge: usize, replaced: Option<Item<'_>>) -> bool {
         let replaced = replaced.filter(|item| item.is_kept() && !item.is_tombstone());
         let (freed, freed_bytes) = replaced.map_or((0, 0), |item| (1, item.charge()));
         let bytes_left = self.bytes_max - (self.items.bytes - freed_bytes);
@@ -66,8 +64,7 @@ impl Kept {
 
     /// The oldest tombstone, if it has to go for another one that takes `charge` bytes.
     pub(super) fn surplus(&self, charge: usize) -> Option<ItemId> {
-        let bytes = self.tombstones.bytes + charge;
-        let is_over = bytes > self.bytes_max || self.tombstones() >= KEPT_TOMBSTONES_MAX;
+        let is_over = self.tombstones.bytes + charge > self.bytes_max;
         self.tombstones.list.front().filter(|_| is_over)
     }
 
@@ -80,18 +77,23 @@ impl Kept {
     /// Adds an item that is in no list.
     pub(super) fn insert(&mut self, slab: &mut Slab, id: ItemId) {
         let group = self.group_of(&slab[id]);
-        group.bytes += slab[id].charge();
+        group.bytes += slab.item(id).charge();
         group.list.push_back(slab, id);
     }
 
     /// Takes out an item that is here.
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         let group = self.group_of(&slab[id]);
-        group.bytes -= slab[id].charge();
+        group.bytes -= slab.item(id).charge();
         group.list.remove(slab, id);
     }
 
-    fn group_of(&mut self, item: &ItemBox) -> &mut Group {
+    /// An item that is here has moved to `id`.
+    pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
+        self.group_of(&slab[id]).list.moved(slab, id);
+    }
+
+    fn group_of(&mut self, item: &Block) -> &mut Group {
         match item.is_tombstone() {
             true => &mut self.tombstones,
             false => &mut self.items,

@@ -73,6 +73,20 @@ impl List {
         self.len += 1;
     }
 
+    /// An item of this list has moved to `id`, with its links.
+    #[inline]
+    pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
+        let (prev, next) = (slab[id].prev(), slab[id].next());
+        match prev.some() {
+            Some(prev) => slab[prev].set_next(id),
+            None => self.front = id,
+        }
+        match next.some() {
+            Some(next) => slab[next].set_prev(id),
+            None => self.back = id,
+        }
+    }
+
     /// Takes out an item that is in this list.
     #[inline]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {

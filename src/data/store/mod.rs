@@ -28,6 +28,7 @@
 //! ```
 
 mod attributes;
+mod block;
 mod copies;
 mod digest;
 mod eviction;
@@ -39,6 +40,7 @@ mod lease;
 mod list;
 mod marks;
 mod memory;
+mod origins;
 mod partition;
 mod pool;
 mod shard;
@@ -59,5 +61,6 @@ pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use lease::{LEASES_MAX, Lease};
 pub use marks::{Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, PREFIX_BYTES_MAX, Tag};
+pub use pool::SHARD_BYTES_MAX;
 pub use shard::{PREFETCHED_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

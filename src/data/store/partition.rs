@@ -9,10 +9,9 @@
 //! It is caught by a debug assertion and harmless to memory otherwise.
 
 use std::mem::size_of;
-use std::ptr::NonNull;
 
 use super::digest::Digest;
-use super::item::{ItemBox, ItemId};
+use super::item::{Item, ItemId};
 use super::memory::malloc_charge;
 use super::slab::Slab;
 use super::table::Table;
@@ -48,8 +47,13 @@ impl Partitions {
     }
 
     /// The item of `key`, if it is here.
-    #[inline]
-    pub(super) fn find(&self, slab: &Slab, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
+    #[inline(always)]
+    pub(super) fn find<'a>(
+        &self,
+        slab: &'a Slab,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Option<(ItemId, Item<'a>)> {
         self.tables[self.table_of(hash)].find(slab, hash, key)
     }
 
@@ -64,7 +68,7 @@ impl Partitions {
         let at = self.table_of(hash);
         self.change_table(at, |table| table.insert(slab, hash, id));
         let digest = self.digest_mut(hash.partition());
-        *digest = digest.with(slab[id].digest(hash));
+        *digest = digest.with(slab.item(id).digest(hash));
     }
 
     /// Takes out an item that is here.
@@ -73,10 +77,10 @@ impl Partitions {
         let at = self.table_of(hash);
         self.change_table(at, |table| table.remove(slab, hash, id));
         let digest = self.digest_mut(hash.partition());
-        *digest = digest.without(slab[id].digest(hash));
+        *digest = digest.without(slab.item(id).digest(hash));
     }
 
-    /// An item of `partition` was replaced by another with the same key and id.
+    /// An item of `partition` was replaced by another with the same key.
     pub(super) fn replaced(&mut self, partition: PartitionId, old: Digest, new: Digest) {
         let digest = self.digest_mut(partition);
         *digest = digest.without(old).with(new);
@@ -99,15 +103,9 @@ impl Partitions {
             .flat_map(move |at| self.tables[at].with_hash(slab, hash))
     }
 
-    /// The id of an item, known by the block it is in.
-    pub(super) fn id_of(&self, slab: &Slab, item: &ItemBox, block: NonNull<u8>) -> ItemId {
-        let hash = item.hash();
-        let ids = self.tables[self.table_of(hash)].with_hash(slab, hash);
-        let mut ids = ids.filter(|&id| slab[id].is_at(block));
-        match ids.next() {
-            Some(id) => id,
-            None => unreachable!("an item that is in no table"),
-        }
+    /// An item that is here, with a key of this hash, has a new id.
+    pub(super) fn moved(&mut self, hash: KeyHash, from: ItemId, to: ItemId) {
+        self.tables[self.table_of(hash)].moved(hash, from, to);
     }
 
     /// Every item of one partition, in no particular order.

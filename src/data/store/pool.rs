@@ -15,7 +15,7 @@
 //!
 //! | [`Kind`] | blocks                     | rounded to                            | pages   |
 //! |----------|----------------------------|---------------------------------------|---------|
-//! | small    | to 512 bytes               | 4 bytes, 16 above 256                 | 16 KiB  |
+//! | small    | 32 to 512 bytes            | 4 bytes, 16 above 256                 | 16 KiB  |
 //! | large    | to [`BLOCK_BYTES_MAX`]     | an even share of the page: 5 % more on average, 14 % at most | 128 KiB |
 //!
 //! * Address space is kept until the pool ends; memory is not: a page that is idle takes
@@ -28,19 +28,23 @@
 //!   room, and without need when a quarter of a size's blocks and a page more lie unused. Less than a page
 //!   of each size may stay unused: 5 MiB of a shard that has items of all large sizes.
 //!
-//! A region begins with its number, in a page that has no blocks, and is aligned to its
-//! size: so a block's address and size tell its page, and that first line of each region is
-//! one the processor has at hand. What is known of pages is outside of them, in [`Page`],
-//! but for the chain of free blocks, which runs through their first two bytes.
+//! An [`ItemId`] is the number of a page and the index of a block in it. What is known of a page
+//! is outside of it, in [`Page`]. A free block begins with [`ItemId::FREE`] and the index of the
+//! next free one.
+//!
+//! The unsafe code rests on one invariant: **the first `touched` blocks of a page lie within that
+//! page**, and have at least [`BLOCK_BYTES_MIN`] bytes each. Every access checks its index against
+//! `touched`, so nothing depends on the ids that callers pass or the bytes that they write.
 
 use std::alloc::{Layout, handle_alloc_error};
 use std::mem::size_of;
 use std::ptr::NonNull;
 
+use super::item::ItemId;
 use super::memory::malloc_charge;
 
-/// What every block is aligned to. One of a size that is a multiple of 8 is aligned to 8.
-pub(super) const BLOCK_ALIGN: usize = FINE_STEP;
+/// The smallest block.
+const BLOCK_BYTES_MIN: usize = 32;
 /// Up to here sizes go in steps of 4, above in steps of 16.
 const FINE_BYTES_MAX: usize = 256;
 const FINE_STEP: usize = 4;
@@ -49,7 +53,7 @@ const FINE_SIZES: usize = FINE_BYTES_MAX / FINE_STEP;
 /// The largest small block.
 const SMALL_BYTES_MAX: usize = 512;
 const SMALL_SIZES: usize = FINE_SIZES + (SMALL_BYTES_MAX - FINE_BYTES_MAX) / COARSE_STEP + 1;
-/// What large blocks are rounded to, so that an Arc can be in each.
+/// What large blocks are rounded to.
 const LARGE_STEP: usize = 8;
 /// The largest block: a page has 7 of them.
 pub(super) const BLOCK_BYTES_MAX: usize = blocks_bytes(LARGE_BLOCKS_MIN);
@@ -57,35 +61,37 @@ const LARGE_BLOCKS_MIN: usize = 7;
 const LARGE_SIZES: usize = large_size(SMALL_BYTES_MAX + 1) + 1;
 const SIZES: usize = SMALL_SIZES + LARGE_SIZES;
 
-/// Where blocks begin, so that no block is at 0, which stands for none.
-const PAGE_HEAD_BYTES: usize = 8;
-/// Offsets in pages are kept in units of this.
-const OFFSET_UNIT: usize = FINE_STEP;
+/// How many ids a page has.
+const PAGE_IDS: u32 = (Kind::Small.page_bytes() / BLOCK_BYTES_MIN) as u32;
 const REGION_PAGES: usize = if cfg!(miri) { 16 } else { 256 };
-/// What of a region's first page is in memory.
-const REGION_HEAD_BYTES: usize = 4096;
-/// What is kept of empty pages.
-#[cfg(test)]
-pub(super) const SPARE_BYTES_MAX: usize = Kind::Small.spare_pages_max() * Kind::Small.page_bytes()
-    + Kind::Large.spare_pages_max() * Kind::Large.page_bytes();
+const REGIONS_MAX: usize = (ItemId::LIMIT / PAGE_IDS) as usize / REGION_PAGES;
+/// The most that a pool may hold. Ids suffice for this much in small pages and, later, as much in large ones.
+pub const SHARD_BYTES_MAX: usize = 112 << 30;
 /// A size is wasteful when more than one in this many of its blocks is free.
 const WASTE_SHARE: usize = 4;
 /// How many pages are looked at to find an emptier one.
 const CANDIDATES_MAX: usize = 16;
 
 const NONE: u32 = u32::MAX;
+const NO_BLOCK: u16 = u16::MAX;
+const FREE_MARK: [u8; 4] = ItemId::FREE.0.to_le_bytes();
 
 /// A set of sizes.
 type Sizes = u128;
 
-// A set has room for all of them, and an offset in a page fits 16 bits.
 const _: () = assert!(SIZES <= Sizes::BITS as usize);
-const _: () = assert!(Kind::Large.page_bytes() / OFFSET_UNIT <= u16::MAX as usize);
+const _: () = assert!(blocks_of(SMALL_BYTES_MAX + 1) <= PAGE_IDS as usize);
+const _: () = assert!(
+    SHARD_BYTES_MAX / Kind::Small.region_bytes() + SHARD_BYTES_MAX / Kind::Large.region_bytes() + 2
+        < REGIONS_MAX
+);
 
 /// What a block for `bytes` takes; they are at most [`BLOCK_BYTES_MAX`].
 #[inline]
 pub(super) const fn block_bytes(bytes: usize) -> usize {
-    if bytes <= FINE_BYTES_MAX {
+    if bytes <= BLOCK_BYTES_MIN {
+        BLOCK_BYTES_MIN
+    } else if bytes <= FINE_BYTES_MAX {
         bytes.next_multiple_of(FINE_STEP)
     } else if bytes <= SMALL_BYTES_MAX {
         bytes.next_multiple_of(COARSE_STEP)
@@ -98,7 +104,7 @@ pub(super) const fn block_bytes(bytes: usize) -> usize {
 /// four significant bits.
 #[inline]
 const fn blocks_of(bytes: usize) -> usize {
-    let fit = (Kind::Large.page_bytes() - PAGE_HEAD_BYTES) / bytes.next_multiple_of(LARGE_STEP);
+    let fit = Kind::Large.page_bytes() / bytes.next_multiple_of(LARGE_STEP);
     let dropped = fit.ilog2().saturating_sub(3);
     fit >> dropped << dropped
 }
@@ -106,7 +112,7 @@ const fn blocks_of(bytes: usize) -> usize {
 /// What each of so many blocks takes in a page for large ones.
 #[inline]
 const fn blocks_bytes(blocks: usize) -> usize {
-    (Kind::Large.page_bytes() - PAGE_HEAD_BYTES) / blocks / LARGE_STEP * LARGE_STEP
+    Kind::Large.page_bytes() / blocks / LARGE_STEP * LARGE_STEP
 }
 
 /// The place of a large size among them: the largest first, eight for each power of two.
@@ -125,7 +131,6 @@ enum Kind {
 }
 
 impl Kind {
-    /// Pages are aligned to their size.
     #[inline]
     const fn page_bytes(self) -> usize {
         match self {
@@ -156,9 +161,9 @@ impl Size {
     /// The size of blocks for so many bytes, which are at most [`BLOCK_BYTES_MAX`].
     #[inline]
     fn of(bytes: usize) -> Self {
-        debug_assert!(0 < bytes && bytes <= BLOCK_BYTES_MAX);
+        assert!(bytes <= BLOCK_BYTES_MAX);
         Self(if bytes <= FINE_BYTES_MAX {
-            bytes.div_ceil(FINE_STEP)
+            bytes.max(BLOCK_BYTES_MIN).div_ceil(FINE_STEP)
         } else if bytes <= SMALL_BYTES_MAX {
             FINE_SIZES + (bytes - FINE_BYTES_MAX).div_ceil(COARSE_STEP)
         } else {
@@ -199,7 +204,7 @@ struct Measure {
     blocks: u16,
 }
 
-/// By the index of the size. That of 0 is not used.
+/// By the index of the size. Those below the smallest block are not used.
 static MEASURES: [Measure; SIZES] = {
     let nothing = Measure {
         bytes: 0,
@@ -221,7 +226,7 @@ const fn measure(index: usize) -> Measure {
         } else {
             FINE_BYTES_MAX + (index - FINE_SIZES) * COARSE_STEP
         };
-        (bytes, (Kind::Small.page_bytes() - PAGE_HEAD_BYTES) / bytes)
+        (bytes, Kind::Small.page_bytes() / bytes)
     } else {
         let number = index - SMALL_SIZES + LARGE_BLOCKS_MIN;
         let dropped = (number / 8).saturating_sub(1);
@@ -234,31 +239,29 @@ const fn measure(index: usize) -> Measure {
     }
 }
 
-/// What the start of a region takes, and what is known of its pages.
-const REGION_CHARGE: usize = REGION_HEAD_BYTES + malloc_charge(REGION_PAGES * size_of::<Page>());
+/// What it takes to describe a region's pages.
+const REGION_CHARGE: usize = malloc_charge(REGION_PAGES * size_of::<Page>());
 
 /// What is known of a page. Pages are chained: those of a size with room; of each kind those
 /// that are spare, and those that are idle.
 struct Page {
+    start: NonNull<u8>,
     prev: u32,
     next: u32,
-    size: Size,
+    block_bytes: u16,
     /// Blocks in use.
     used: u16,
-    /// Where the blocks begin that were never in use, in units of [`OFFSET_UNIT`].
-    untouched: u16,
-    /// Where the first free block is, in the same units; 0 for none.
+    /// How many blocks, from the first, are in use or in the chain of free ones. 0 while it has no size.
+    touched: u16,
+    /// The first free block, or [`NO_BLOCK`].
     free: u16,
 }
 
-const NEW_PAGE: Page = Page {
-    prev: NONE,
-    next: NONE,
-    size: Size(0),
-    used: 0,
-    untouched: 0,
-    free: 0,
-};
+impl Page {
+    fn size(&self) -> Size {
+        Size::of(usize::from(self.block_bytes))
+    }
+}
 
 /// All pages of one size.
 #[derive(Clone, Copy)]
@@ -289,7 +292,6 @@ pub(super) struct Pool {
     empty: [Empty; 2],
     /// What pages take that are of a size or spare.
     page_bytes: usize,
-    blocks_bytes: usize,
 }
 
 impl Default for Pool {
@@ -309,79 +311,104 @@ impl Default for Pool {
                 spare_count: 0,
             }; 2],
             page_bytes: 0,
-            blocks_bytes: 0,
         }
     }
 }
 
 impl Pool {
-    /// A block of `bytes` bytes, aligned to [`BLOCK_ALIGN`]; they are at most [`BLOCK_BYTES_MAX`].
-    pub(super) fn take(&mut self, bytes: usize) -> NonNull<u8> {
-        self.take_of(Size::of(bytes))
+    /// A block that is in use.
+    #[inline]
+    pub(super) fn block(&self, id: ItemId) -> &[u8] {
+        let block = self.any_block(id);
+        if is_free(block) {
+            dangling(id);
+        }
+        block
     }
 
-    fn take_of(&mut self, size: Size) -> NonNull<u8> {
+    /// The same, to change it. Release builds do not look whether it is free: setting a neighbour's
+    /// link would have to wait for memory.
+    #[inline]
+    pub(super) fn block_mut(&mut self, id: ItemId) -> &mut [u8] {
+        debug_assert!(!is_free(self.any_block(id)), "no item {}", id.0);
+        self.any_block_mut(id)
+    }
+
+    #[inline]
+    fn any_block(&self, id: ItemId) -> &[u8] {
+        // SAFETY: regions begin as zeros and live as long as the pool; `&self` keeps writers away.
+        unsafe { self.locate(id).as_ref() }
+    }
+
+    #[inline]
+    fn any_block_mut(&mut self, id: ItemId) -> &mut [u8] {
+        // SAFETY: as in `any_block`, and `&mut self` makes the access exclusive.
+        unsafe { self.locate(id).as_mut() }
+    }
+
+    /// Where a block is, whether in use or free.
+    #[inline]
+    fn locate(&self, id: ItemId) -> NonNull<[u8]> {
+        let (page, index) = (self.page(id.0 / PAGE_IDS), id.0 % PAGE_IDS);
+        if index >= u32::from(page.touched) {
+            dangling(id);
+        }
+        let bytes = usize::from(page.block_bytes);
+        // SAFETY: by the module's invariant. Knowing the least size spares callers the bounds checks of a header.
+        unsafe {
+            std::hint::assert_unchecked(bytes >= BLOCK_BYTES_MIN);
+            NonNull::slice_from_raw_parts(page.start.add(index as usize * bytes), bytes)
+        }
+    }
+
+    /// A block for `bytes` bytes, which are at most [`BLOCK_BYTES_MAX`].
+    pub(super) fn take(&mut self, bytes: usize) -> ItemId {
+        let size = Size::of(bytes);
         let at = match self.sizes[size.index()].open {
             NONE => self.open_page(size),
             open => open,
         };
-        let base = self.base(at);
         let page = self.page_mut(at);
-        let offset = match page.free {
-            0 => {
-                let untouched = page.untouched;
-                page.untouched += (size.bytes() / OFFSET_UNIT) as u16;
-                untouched
-            }
-            free => free,
-        };
-        // SAFETY: `offset` is that of a block of this page, which is in memory.
-        let block = unsafe { base.add(usize::from(offset) * OFFSET_UNIT) };
-        if page.free != 0 {
-            // SAFETY: a free block begins with the offset of the next; it is aligned to 4
-            // and nobody else's.
-            page.free = unsafe { block.cast::<u16>().read() };
-        }
         page.used += 1;
         let full = usize::from(page.used) == size.blocks();
+        let id = match page.free {
+            NO_BLOCK => {
+                assert!(page.size() == size && usize::from(page.touched) < size.blocks());
+                page.touched += 1;
+                id_of(at, page.touched - 1)
+            }
+            free => {
+                let next = &self.any_block(id_of(at, free))[FREE_MARK.len()..];
+                self.page_mut(at).free = u16::from_le_bytes([next[0], next[1]]);
+                id_of(at, free)
+            }
+        };
+        self.any_block_mut(id)[..FREE_MARK.len()].fill(0);
+        self.sizes[size.index()].blocks_free -= 1;
         if full {
             let open = self.sizes[size.index()].open;
             self.sizes[size.index()].open = self.unchain(open, at);
         }
-        self.sizes[size.index()].blocks_free -= 1;
-        self.blocks_bytes += size.bytes();
         self.judge(size);
-        block
+        id
     }
 
-    /// Gives a block of `bytes` bytes back.
-    ///
-    /// # Safety
-    ///
-    /// It came from [`Pool::take`] of this pool for as many bytes, was not given back yet,
-    /// and is not used any more.
-    pub(super) unsafe fn give(&mut self, block: NonNull<u8>, bytes: usize) {
-        let size = Size::of(bytes);
-        let kind = size.kind();
-        let within = block.addr().get() % kind.region_bytes();
-        // SAFETY: a block lies in a region of its kind, so many bytes from its start, which is
-        // its number.
-        let region = unsafe { block.sub(within).cast::<u32>().read() };
-        let at = region * REGION_PAGES as u32 + (within / kind.page_bytes()) as u32;
-        let offset = within % kind.page_bytes() / OFFSET_UNIT;
+    /// Gives a block back.
+    pub(super) fn give(&mut self, id: ItemId) {
+        let (at, size) = (id.0 / PAGE_IDS, Size::of(self.block(id).len()));
         let page = self.page_mut(at);
-        // SAFETY: the block is not in use any more, has 4 bytes at least and is aligned to 4.
-        unsafe { block.cast::<u16>().write(page.free) };
-        page.free = offset as u16;
+        let next = std::mem::replace(&mut page.free, (id.0 % PAGE_IDS) as u16);
         let was_full = usize::from(page.used) == size.blocks();
         page.used -= 1;
         let empty = page.used == 0;
+        let (mark, rest) = self.any_block_mut(id).split_at_mut(FREE_MARK.len());
+        mark.copy_from_slice(&FREE_MARK);
+        rest[..2].copy_from_slice(&next.to_le_bytes());
         if was_full {
             let open = self.sizes[size.index()].open;
             self.sizes[size.index()].open = self.chain(open, at);
         }
         self.sizes[size.index()].blocks_free += 1;
-        self.blocks_bytes -= size.bytes();
         if empty {
             let open = self.sizes[size.index()].open;
             self.sizes[size.index()].open = self.unchain(open, at);
@@ -390,10 +417,10 @@ impl Pool {
         self.judge(size);
     }
 
-    /// What the pool takes beyond the blocks in use.
+    /// What the pool takes, unused blocks included.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
-        self.page_bytes - self.blocks_bytes
+        self.page_bytes
             + self.regions.len() * REGION_CHARGE
             + malloc_charge(self.regions.capacity() * size_of::<Region>())
     }
@@ -431,7 +458,7 @@ impl Pool {
 
     /// Gives a page that is in no chain back to the system.
     fn give_back(&mut self, kind: Kind, at: u32) {
-        give_back(self.base(at), kind.page_bytes());
+        give_back(self.page(at).start, kind.page_bytes());
         self.page_bytes -= kind.page_bytes();
         let idle = self.empty[kind as usize].idle;
         self.empty[kind as usize].idle = self.chain(idle, at);
@@ -464,48 +491,26 @@ impl Pool {
             next = page.next;
         }
         self.sizes[size.index()].open = self.unchain(open, at);
-        let (base, page) = (self.base(at), self.page(at));
-        // SAFETY: for offsets of blocks of this page.
-        let block_at = |offset: usize| unsafe { base.add(offset * OFFSET_UNIT) };
-        let mut is_free = [0_u64; Kind::Large.page_bytes() / OFFSET_UNIT / 64];
-        let mut free = usize::from(page.free);
-        while free != 0 {
-            is_free[free / 64] |= 1 << (free % 64);
-            // SAFETY: a free block of a page in memory begins with the offset of the next.
-            free = usize::from(unsafe { block_at(free).cast::<u16>().read() });
-        }
-        let blocks = PAGE_HEAD_BYTES / OFFSET_UNIT..usize::from(page.untouched);
-        let used = blocks
-            .step_by(size.bytes() / OFFSET_UNIT)
-            .filter(|at| is_free[at / 64] >> (at % 64) & 1 == 0)
-            .map(block_at)
-            .collect();
+        let ids = (0..self.page(at).touched).map(|index| id_of(at, index));
+        let used = ids.filter(|&id| !is_free(self.any_block(id))).collect();
         Evacuation { at, size, used }
     }
 
-    /// Copies a block that is evacuated to another page.
-    ///
-    /// # Safety
-    ///
-    /// It is in use and stays unchanged until the evacuation ends.
-    pub(super) unsafe fn copy_out(&mut self, size: Size, block: NonNull<u8>) -> NonNull<u8> {
-        let copy = self.take_of(size);
-        // SAFETY: two different blocks of this size: the caller says the one is in use,
-        // the other was free.
-        unsafe { block.copy_to_nonoverlapping(copy, size.bytes()) };
+    /// Copies a block to a new one, which is never on a page that is being evacuated.
+    pub(super) fn copy(&mut self, id: ItemId) -> ItemId {
+        let copy = self.take(self.block(id).len());
+        let (from, to) = (self.locate(id), self.locate(copy));
+        assert_eq!(from.len(), to.len());
+        // SAFETY: two blocks of that length, and `&mut self` makes the access exclusive.
+        unsafe { from.cast::<u8>().copy_to(to.cast(), to.len()) };
         copy
     }
 
-    /// Ends an evacuation.
-    ///
-    /// # Safety
-    ///
-    /// All blocks that were in use have been copied, and nothing points at them any more.
-    pub(super) unsafe fn end_evacuation(&mut self, evacuation: Evacuation) {
+    /// Frees the page, once its blocks have been copied.
+    pub(super) fn end_evacuation(&mut self, evacuation: Evacuation) {
         let Evacuation { at, size, .. } = evacuation;
         let used = std::mem::take(&mut self.page_mut(at).used);
         self.sizes[size.index()].blocks_free += u32::from(used);
-        self.blocks_bytes -= usize::from(used) * size.bytes();
         self.close_page(at);
         self.judge(size);
     }
@@ -526,9 +531,7 @@ impl Pool {
             at
         };
         let page = self.page_mut(at);
-        page.size = size;
-        page.untouched = (PAGE_HEAD_BYTES / OFFSET_UNIT) as u16;
-        page.free = 0;
+        (page.block_bytes, page.touched, page.free) = (size.bytes() as u16, 0, NO_BLOCK);
         let pages = &mut self.sizes[size.index()];
         pages.count += 1;
         pages.blocks_free += size.blocks() as u32;
@@ -540,7 +543,8 @@ impl Pool {
     /// Takes back a page that is in no chain and has no block in use.
     #[cold]
     fn close_page(&mut self, at: u32) {
-        let size = self.page(at).size;
+        self.page_mut(at).touched = 0;
+        let size = self.page(at).size();
         let pages = &mut self.sizes[size.index()];
         pages.count -= 1;
         pages.blocks_free -= size.blocks() as u32;
@@ -557,13 +561,10 @@ impl Pool {
     }
 
     fn add_region(&mut self, kind: Kind) {
-        let number = self.regions.len() as u32;
-        let region = Region::new(kind);
-        // SAFETY: a region is aligned, and nothing else is written to its first page.
-        unsafe { region.start.cast::<u32>().write(number) };
-        self.regions.push(region);
-        let first = number * REGION_PAGES as u32;
-        for at in (first + 1..first + REGION_PAGES as u32).rev() {
+        assert!(self.regions.len() < REGIONS_MAX, "all ids are taken");
+        let first = (self.regions.len() * REGION_PAGES) as u32;
+        self.regions.push(Region::new(kind));
+        for at in (first..first + REGION_PAGES as u32).rev() {
             let idle = self.empty[kind as usize].idle;
             self.empty[kind as usize].idle = self.chain(idle, at);
         }
@@ -574,6 +575,10 @@ impl Pool {
     fn judge(&mut self, size: Size) {
         let pages = &self.sizes[size.index()];
         let (free, blocks) = (pages.blocks_free as usize, size.blocks());
+        // The usual case: nothing is sparse, and it stays so.
+        if free < blocks && self.sparse == 0 {
+            return;
+        }
         let bit = 1 << size.0;
         let mark = |set: Sizes, is: bool| if is { set | bit } else { set & !bit };
         self.sparse = mark(self.sparse, free >= blocks);
@@ -614,24 +619,28 @@ impl Pool {
     fn page_mut(&mut self, at: u32) -> &mut Page {
         &mut self.regions[at as usize / REGION_PAGES].pages[at as usize % REGION_PAGES]
     }
+}
 
-    #[inline]
-    fn base(&self, at: u32) -> NonNull<u8> {
-        let region = &self.regions[at as usize / REGION_PAGES];
-        // SAFETY: a region has REGION_PAGES pages.
-        unsafe {
-            region
-                .start
-                .add(at as usize % REGION_PAGES * region.kind.page_bytes())
-        }
-    }
+#[inline]
+fn id_of(page: u32, index: u16) -> ItemId {
+    ItemId(page * PAGE_IDS + u32::from(index))
+}
+
+#[inline]
+fn is_free(block: &[u8]) -> bool {
+    block.first_chunk() == Some(&FREE_MARK)
+}
+
+#[cold]
+fn dangling(id: ItemId) -> ! {
+    unreachable!("no item {}", id.0)
 }
 
 /// A page whose blocks move elsewhere.
 pub(super) struct Evacuation {
     at: u32,
-    pub(super) size: Size,
-    pub(super) used: Vec<NonNull<u8>>,
+    size: Size,
+    pub(super) used: Vec<ItemId>,
 }
 
 #[inline]
@@ -639,9 +648,8 @@ fn first_of(sizes: Sizes) -> Option<Size> {
     (sizes != 0).then(|| Size(sizes.trailing_zeros() as u8))
 }
 
-/// Address space of the pool's own, aligned to its size.
+/// Address space of the pool's own.
 struct Region {
-    start: NonNull<u8>,
     kind: Kind,
     pages: Box<[Page; REGION_PAGES]>,
 }
@@ -649,10 +657,29 @@ struct Region {
 // SAFETY: memory that belongs to nobody else.
 unsafe impl Send for Region {}
 
+impl Region {
+    fn new(kind: Kind) -> Self {
+        let Some(start) = system::map(kind) else {
+            handle_alloc_error(kind.region_layout())
+        };
+        let pages = Box::new(std::array::from_fn(|nth| Page {
+            // SAFETY: a region has REGION_PAGES pages.
+            start: unsafe { start.add(nth * kind.page_bytes()) },
+            prev: NONE,
+            next: NONE,
+            block_bytes: 0,
+            used: 0,
+            touched: 0,
+            free: NO_BLOCK,
+        }));
+        Self { kind, pages }
+    }
+}
+
 impl Kind {
     /// What a region is.
     const fn region_layout(self) -> Layout {
-        match Layout::from_size_align(self.region_bytes(), self.region_bytes()) {
+        match Layout::from_size_align(self.region_bytes(), 1) {
             Ok(layout) => layout,
             Err(_) => panic!("no layout"),
         }
@@ -664,41 +691,24 @@ mod system {
     use super::*;
     use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
-    impl Region {
-        pub(super) fn new(kind: Kind) -> Self {
-            let region_bytes = kind.region_bytes();
-            // More than the region, so that an aligned one is within.
-            let mapping_bytes = 2 * region_bytes;
-            let access = ProtFlags::READ | ProtFlags::WRITE;
-            let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-            // SAFETY: a new mapping anywhere changes none that exists.
-            let mapped =
-                unsafe { mmap_anonymous(std::ptr::null_mut(), mapping_bytes, access, flags) };
-            let Some(mapping) = mapped.ok().and_then(NonNull::new) else {
-                handle_alloc_error(kind.region_layout())
-            };
-            let before = mapping.cast::<u8>().align_offset(region_bytes);
-            // SAFETY: less than a region, and the mapping has room for two. What lies before
-            // and behind the aligned one is unmapped, and used by nobody.
-            let start = unsafe {
-                let start = mapping.cast::<u8>().add(before);
-                let _ = munmap(mapping.as_ptr(), before);
-                let behind = start.add(region_bytes).cast().as_ptr();
-                let _ = munmap(behind, mapping_bytes - region_bytes - before);
-                start
-            };
-            Self {
-                start,
-                kind,
-                pages: Box::new([NEW_PAGE; REGION_PAGES]),
-            }
-        }
+    pub(super) fn map(kind: Kind) -> Option<NonNull<u8>> {
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        // SAFETY: a new mapping anywhere changes none that exists.
+        let mapped =
+            unsafe { mmap_anonymous(std::ptr::null_mut(), kind.region_bytes(), access, flags) };
+        NonNull::new(mapped.ok()?.cast())
     }
 
     impl Drop for Region {
         fn drop(&mut self) {
             // SAFETY: the mapping is this region's, and with the pool all of its blocks end.
-            let _ = unsafe { munmap(self.start.as_ptr().cast(), self.kind.region_bytes()) };
+            let _ = unsafe {
+                munmap(
+                    self.pages[0].start.as_ptr().cast(),
+                    self.kind.region_bytes(),
+                )
+            };
         }
     }
 
@@ -721,21 +731,15 @@ mod system {
     use super::*;
     use std::alloc::{alloc_zeroed, dealloc};
 
-    impl Region {
-        pub(super) fn new(kind: Kind) -> Self {
-            // SAFETY: the layout has a size.
-            let Some(start) = NonNull::new(unsafe { alloc_zeroed(kind.region_layout()) }) else {
-                handle_alloc_error(kind.region_layout())
-            };
-            let pages = Box::new([NEW_PAGE; REGION_PAGES]);
-            Self { start, kind, pages }
-        }
+    pub(super) fn map(kind: Kind) -> Option<NonNull<u8>> {
+        // SAFETY: the layout has a size.
+        NonNull::new(unsafe { alloc_zeroed(kind.region_layout()) })
     }
 
     impl Drop for Region {
         fn drop(&mut self) {
-            // SAFETY: allocated in `new` with this layout.
-            unsafe { dealloc(self.start.as_ptr(), self.kind.region_layout()) };
+            // SAFETY: allocated in `map` with this layout.
+            unsafe { dealloc(self.pages[0].start.as_ptr(), self.kind.region_layout()) };
         }
     }
 
@@ -753,7 +757,7 @@ mod tests {
 
     /// A block with a pattern in it, for which it is watched.
     struct Held {
-        block: NonNull<u8>,
+        block: ItemId,
         bytes: usize,
         pattern: u8,
     }
@@ -761,14 +765,7 @@ mod tests {
     impl Held {
         fn new(pool: &mut Pool, bytes: usize, pattern: u8) -> Self {
             let block = pool.take(bytes);
-            let align = if bytes.is_multiple_of(8) {
-                8
-            } else {
-                BLOCK_ALIGN
-            };
-            assert_eq!(block.addr().get() % align, 0);
-            // SAFETY: the block has so many bytes and is ours.
-            unsafe { block.write_bytes(pattern, bytes) };
+            pool.block_mut(block)[..bytes].fill(pattern);
             Self {
                 block,
                 bytes,
@@ -776,17 +773,15 @@ mod tests {
             }
         }
 
-        fn check(&self) {
-            // SAFETY: written in `new`, or copied.
-            let bytes = unsafe { std::slice::from_raw_parts(self.block.as_ptr(), self.bytes) };
+        fn check(&self, pool: &Pool) {
+            let bytes = &pool.block(self.block)[..self.bytes];
             let mut looked_at = bytes.iter().step_by(LOOK_STEP).chain(bytes.last());
             assert!(looked_at.all(|&byte| byte == self.pattern));
         }
 
         fn give(self, pool: &mut Pool) {
-            self.check();
-            // SAFETY: taken for so many bytes and not used any more.
-            unsafe { pool.give(self.block, self.bytes) };
+            self.check(pool);
+            pool.give(self.block);
         }
     }
 
@@ -795,12 +790,10 @@ mod tests {
         for &block in &evacuation.used {
             let holder = held.iter_mut().find(|held| held.block == block);
             let holder = holder.expect("a block in use is held");
-            // SAFETY: it is in use.
-            holder.block = unsafe { pool.copy_out(size, block) };
+            holder.block = pool.copy(block);
         }
         let moved = evacuation.used.len();
-        // SAFETY: all were copied, and their holders know.
-        unsafe { pool.end_evacuation(evacuation) };
+        pool.end_evacuation(evacuation);
         moved
     }
 
@@ -811,14 +804,14 @@ mod tests {
             assert_eq!(size.bytes(), block_bytes(bytes));
             assert_eq!(Size::of(size.bytes()), size);
             assert!(size.index() < SIZES && size.bytes() >= bytes);
-            let more = size.bytes() - bytes;
+            let more = size.bytes() - bytes.max(BLOCK_BYTES_MIN);
             match size.kind() {
                 Kind::Small => assert!(more < COARSE_STEP),
                 Kind::Large => {
                     assert!(more <= bytes / 7 + LARGE_STEP && size.bytes().is_multiple_of(8));
                 }
             }
-            let page = size.kind().page_bytes() - PAGE_HEAD_BYTES;
+            let page = size.kind().page_bytes();
             assert!(size.blocks() * size.bytes() <= page);
         }
     }
@@ -849,12 +842,9 @@ mod tests {
             moved += evacuate(&mut pool, size, &mut held);
         }
         assert!(moved > 0);
-        held.iter().for_each(Held::check);
-        let used: usize = held.iter().map(|held| Size::of(held.bytes).bytes()).sum();
-        assert_eq!(pool.blocks_bytes, used);
         held.into_iter().for_each(|held| held.give(&mut pool));
         while pool.give_back_spare() {}
-        assert_eq!((pool.page_bytes(), pool.blocks_bytes), (0, 0));
+        assert_eq!(pool.page_bytes(), 0);
         assert_eq!((pool.sparse, pool.wasteful), (0, 0));
     }
 

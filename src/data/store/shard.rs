@@ -19,9 +19,12 @@
 //! Invariants between calls:
 //! * every item is in one table, in one list (values in the policy's, tombstones in
 //!   the queue, kept items and their tombstones in [`Kept`]) and, if it expires, in the wheel;
-//! * a partition's digest is the sum over its items; `item_bytes` the sum of their charges;
+//! * a partition's digest is the sum over its items;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
 //! * an item whose lease is good is as it was when that was given ([`super::lease`]).
+//!
+//! Items move, and their ids change then ([`super::slab`]). So no id may be held across a call of
+//! `tidy`, `insert`, `replace` or `settle`. The last three return the id that their item has afterwards.
 //!
 //! What happens when full: the call that goes over a bound evicts values until it
 //! holds, and purges the oldest tombstones when no value is left, then what is kept. The item being
@@ -36,27 +39,23 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
+use super::block::Block;
 use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Policy};
-use super::item::{Body, ItemBox, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
-use super::kept::{KEPT_TOMBSTONES_MAX, Kept};
+use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
+use super::kept::Kept;
 use super::lease::{Lease, Leases};
 use super::list::List;
 use super::marks::{Fate, Mark, Marks, Name};
 use super::partition::Partitions;
+use super::pool::{Pool, SHARD_BYTES_MAX, Size};
 use super::shared::Ended;
-use super::slab::{CHUNK_SLOTS, Slab};
+use super::slab::Slab;
 use super::timing_wheel::{Step, Wheel};
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
-
-/// Item ids are shared by values and tombstones: half of them are for values, less what
-/// may lie unused in chunks.
-const ITEMS_LIMIT: usize = (ItemId::LIMIT / 2) as usize - CHUNK_SLOTS;
-/// What values and tombstones of kept items leave.
-const TOMBSTONES_LIMIT: usize = ITEMS_LIMIT - KEPT_TOMBSTONES_MAX;
 
 /// Fixed structures may take one part in this many of a shard, and as much what a single item
 /// takes beyond its charge.
@@ -72,6 +71,9 @@ const ITEM_BYTES_GUESS: usize = 256;
 /// of a processor, and some more.
 pub const PREFETCHED_MAX: usize = 16;
 
+/// How many items a scan brings into the caches before it visits them.
+const FETCHED_AT_ONCE: usize = 64;
+
 /// How large a shard may become, and which one it is.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
@@ -81,7 +83,7 @@ pub struct ShardConfig {
     pub core: CoreId,
     /// The most items it holds, tombstones not counted; 0 for no such bound.
     pub items_max: usize,
-    /// The most bytes it takes, everything included.
+    /// The most bytes it takes, everything included; no more than [`SHARD_BYTES_MAX`] are used.
     pub bytes_max: usize,
     /// The longest value it accepts.
     pub value_bytes_max: usize,
@@ -220,11 +222,19 @@ const LINES_MAX: usize = 8;
 /// Looks at a key and its value, so that they are in the processor's caches.
 #[inline]
 pub(super) fn look_at(key: &[u8], value: ValueView<'_>) -> u64 {
-    let value = value.bytes();
-    let lines = value.iter().step_by(LINE_BYTES).take(LINES_MAX);
-    let ends = key.first().into_iter().chain(value.last());
-    ends.chain(lines)
-        .fold(0, |seen, byte| seen ^ u64::from(*byte))
+    u64::from(key.first().unwrap_or(&0) ^ look_at_lines(value.bytes()))
+}
+
+#[inline]
+fn look_at_lines(bytes: &[u8]) -> u8 {
+    let mut seen = *bytes.last().unwrap_or(&0);
+    for line in 0..LINES_MAX {
+        match bytes.get(line * LINE_BYTES) {
+            Some(byte) => seen ^= byte,
+            None => break,
+        }
+    }
+    seen
 }
 
 /// Everything one core stores. See the module's comment.
@@ -238,7 +248,6 @@ pub struct Shard {
     wheel: Wheel,
     /// How many values there are.
     len: usize,
-    item_bytes: usize,
     items_max: usize,
     bytes_max: usize,
     value_bytes_max: usize,
@@ -266,28 +275,24 @@ impl Shard {
     /// An empty shard; an error if `bytes_max` is too small to be of use.
     pub fn new(config: ShardConfig) -> Result<Self, ShardTooSmall> {
         let items_max = if config.items_max == 0 {
-            ITEMS_LIMIT
+            usize::MAX
         } else {
             config.items_max
         };
-        let items_max = items_max.min(ITEMS_LIMIT);
+        let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
         let shard = Self {
             slab: Slab::default(),
             partitions: Partitions::new(config.cores, config.core),
-            policy: Evictor::new(
-                config.eviction,
-                items_max.min(config.bytes_max / ITEM_BYTES_GUESS),
-            ),
+            policy: Evictor::new(config.eviction, items_max.min(bytes_max / ITEM_BYTES_GUESS)),
             tombstones: List::default(),
-            kept: Kept::new(items_max, config.bytes_max),
+            kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
             len: 0,
-            item_bytes: 0,
             items_max,
-            bytes_max: config.bytes_max,
+            bytes_max,
             value_bytes_max: config.value_bytes_max.min(u32::MAX as usize),
-            charge_max: config.bytes_max / ITEM_SHARE,
-            tombstones_max: config.tombstones_max.clamp(1, TOMBSTONES_LIMIT),
+            charge_max: bytes_max / ITEM_SHARE,
+            tombstones_max: config.tombstones_max.max(1),
             tombstone_ttl_ms: config.tombstone_ttl_ms,
             stats: ShardStats::default(),
             kept_from: Version::ZERO,
@@ -298,10 +303,9 @@ impl Shard {
             lent: Vec::new(),
             lent_bytes: 0,
             leases: Leases::default(),
-            ended: Ended::new(config.bytes_max),
+            ended: Ended::new(bytes_max),
         };
-        let needs = |fixed: usize| FIXED_SHARE * fixed.max(Slab::bytes_min());
-        let bytes_max = config.bytes_max;
+        let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let mut bytes_min = needs(shard.bytes());
         if bytes_max >= bytes_min {
             return Ok(shard);
@@ -326,13 +330,15 @@ impl Shard {
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         self.stats.gets += 1;
-        let id = self.partitions.find(&self.slab, hash, key)?;
-        match self.fate_of(&self.slab[id]) {
+        let (mut id, mut item) = self.partitions.find(&self.slab, hash, key)?;
+        match self.fate_of(&item) {
             Fate::Kept => {}
-            Fate::Stale => self.make_stale(id, now),
+            Fate::Stale => {
+                id = self.make_stale(id, now);
+                item = self.slab.item(id);
+            }
             Fate::Deleted(_) | Fate::Forgotten => return None,
         }
-        let item = &self.slab[id];
         if !item.is_visible(now) {
             return None;
         }
@@ -340,14 +346,14 @@ impl Shard {
         if !item.is_kept() {
             self.policy.access(&mut self.slab, id);
         }
-        Some(self.slab[id].view())
+        Some(self.slab.item(id).view())
     }
 
     /// Brings what is known of these keys, of which some may be looked up soon, into the
     /// processor's caches. Changes nothing.
     ///
     /// A look-up is a chain of loads, each of which needs the one before and may go to memory: its
-    /// table, its place there, its slot, its item. One look-up after the other waits for all of
+    /// table, its place there, its page, its item. One look-up after the other waits for all of
     /// them in turn. Here the chains of many keys stand next to each other with little
     /// between them, so that the processor follows many at once (Chen, Ailamaki, Gibbons and Mowry,
     /// "Improving hash join performance through prefetching", 2004, without its
@@ -359,10 +365,15 @@ impl Shard {
         for (id, hash) in ids.iter_mut().zip(hashes) {
             *id = self.partitions.guess(*hash);
         }
+        self.fetch(ids.into_iter().flatten());
+    }
+
+    /// Brings these items into the processor's caches. No load waits for the header of an item.
+    #[inline]
+    fn fetch(&self, ids: impl Iterator<Item = ItemId>) {
         let mut seen = 0;
-        for &id in ids.iter().flatten() {
-            let item = self.slab[id].view();
-            seen ^= look_at(item.key, item.value);
+        for id in ids {
+            seen ^= look_at_lines(self.slab[id].bytes());
         }
         std::hint::black_box(seen);
     }
@@ -370,8 +381,8 @@ impl Shard {
     /// Has the item of a key say so itself if a soft mark makes it stale: [`Shard::peek`] shows items as they are stored.
     pub fn heed_soft_marks(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
         if self.all_marks().into_iter().any(Marks::has_soft)
-            && let Some(id) = self.partitions.find(&self.slab, hash, key)
-            && self.fate_of(&self.slab[id]) == Fate::Stale
+            && let Some((id, item)) = self.partitions.find(&self.slab, hash, key)
+            && self.fate_of(&item) == Fate::Stale
         {
             self.make_stale(id, now);
         }
@@ -379,14 +390,14 @@ impl Shard {
 
     /// Reads a key without leaving a trace.
     pub fn peek(&self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
-        let item = &self.slab[self.find(hash, key)?];
+        let item = self.slab.item(self.find(hash, key)?);
         item.is_visible(now).then(|| item.view())
     }
 
     /// What is known of a key, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
-        let id = self.partitions.find(&self.slab, hash, key)?;
-        Some(self.stored(&self.slab[id])?.resident())
+        let (id, _) = self.partitions.find(&self.slab, hash, key)?;
+        Some(self.stored(id)?.resident())
     }
 
     /// Gives the lease of a key's item to a core that is about to copy it, if it is visible: for
@@ -434,15 +445,19 @@ impl Shard {
     /// The item of a key, unless it is cleared and only not gone yet.
     #[inline]
     fn find(&self, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
-        let id = self.partitions.find(&self.slab, hash, key)?;
-        self.fate_of(&self.slab[id]).is_shown().then_some(id)
+        let (id, item) = self.partitions.find(&self.slab, hash, key)?;
+        self.fate_of(&item).is_shown().then_some(id)
     }
 
     #[inline]
-    fn fate_of(&self, item: &ItemBox) -> Fate {
+    fn fate_of(&self, item: &Block) -> Fate {
         if item.version() >= self.all_kept_from {
             return Fate::Kept;
         }
+        self.fate_by_marks(item)
+    }
+
+    fn fate_by_marks(&self, item: &Block) -> Fate {
         match self.fate(item.key(), item.version(), item.attributes()) {
             Fate::Stale if item.is_tombstone() => Fate::Kept,
             fate => fate,
@@ -463,8 +478,10 @@ impl Shard {
     }
 
     /// An item as others are to see it, if it is not as good as absent.
-    fn stored<'a>(&self, item: &'a ItemBox) -> Option<StoredItem<'a>> {
-        match self.fate_of(item) {
+    #[inline]
+    fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
+        let item = self.slab.item(id);
+        match self.fate_of(&item) {
             // Who gets a stale one knows the mark, too, or hears of it soon.
             Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None)),
             Fate::Deleted(until) => Some(StoredItem::new(item, Some(until))),
@@ -534,8 +551,7 @@ impl Shard {
             }
         }
         let found = self.partitions.find(&self.slab, write.hash, write.key);
-        if let Some(id) = found {
-            let item = &self.slab[id];
+        if let Some((_, item)) = found {
             let stale = if planted(Mutation::IgnoreOrigin) {
                 write.version <= item.version()
             } else {
@@ -546,7 +562,7 @@ impl Shard {
                 return Ok(Applied::Stale);
             }
         }
-        let kept = self.keeps_instead(&write, found.map(|id| &self.slab[id]));
+        let kept = self.keeps_instead(&write, found.map(|(_, item)| item));
         match write.content {
             Content::Value { attributes, .. } => {
                 self.stats.sets += 1;
@@ -556,21 +572,21 @@ impl Shard {
         }
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
-        let item = write.into_item(&mut self.slab, kept);
-        if let ValueView::Shared(value) = item.value() {
+        let item = write.item(kept);
+        if let Body::Shared(value) = &item.body {
             self.ended.made(value.len());
         }
-        self.item_bytes += item.charge();
         match found {
-            Some(id) => self.replace(id, hash, item, Replaces::Another, now),
-            None => self.insert(hash, item, now),
-        }
+            Some((id, _)) => self.replace(id, hash, &item, Replaces::Another, now),
+            None => self.insert(hash, &item, now),
+        };
+        self.tidy(1);
         Ok(Applied::Stored)
     }
 
     /// Notes on an item that it is stale. It stays the same write, and keeps its place.
-    fn make_stale(&mut self, id: ItemId, now: UnixMs) {
-        let item = &self.slab[id];
+    fn make_stale(&mut self, id: ItemId, now: UnixMs) -> ItemId {
+        let item = self.slab.item(id);
         let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
         let attributes = item.attributes().made_stale();
         let copied;
@@ -589,9 +605,7 @@ impl Shard {
                 }
             },
         };
-        let noted = self.slab.make(noted);
-        self.item_bytes += noted.charge();
-        self.replace(id, hash, noted, Replaces::Itself, now);
+        self.replace(id, hash, &noted, Replaces::Itself, now)
     }
 
     /// Whether a write is small enough to be taken in.
@@ -620,14 +634,14 @@ impl Shard {
 
     /// The same for a write that replaces this item.
     #[inline]
-    fn keeps_instead(&self, write: &Write<'_>, replaced: Option<&ItemBox>) -> bool {
+    fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
         match write.content {
             Content::Value { attributes, .. } => {
                 attributes.is_kept()
                     && self.kept.has_room(write.shape().charge(), replaced)
                     && !planted(Mutation::EvictKept)
             }
-            Content::Tombstone { kept, .. } => kept || replaced.is_some_and(ItemBox::is_kept),
+            Content::Tombstone { kept, .. } => kept || replaced.is_some_and(|item| item.is_kept()),
         }
     }
 
@@ -652,7 +666,7 @@ impl Shard {
 
     /// Forgets an item that has expired and is in the wheel no more.
     fn expire(&mut self, id: ItemId, now: UnixMs) {
-        let item = &self.slab[id];
+        let item = self.slab.item(id);
         let known = item.resident();
         match known.tombstone {
             true => self.stats.tombstones_expired += 1,
@@ -666,6 +680,7 @@ impl Shard {
             let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
             self.bury(&key, known, expires_at, true, now);
         }
+        self.tidy(1);
     }
 
     /// Leaves the tombstone of an item that is gone.
@@ -678,9 +693,7 @@ impl Shard {
             origin: item.origin,
             content: Content::Tombstone { expires_at, kept },
         };
-        let tombstone = write.into_item(&mut self.slab, kept);
-        self.item_bytes += tombstone.charge();
-        self.insert(hash, tombstone, now);
+        self.insert(hash, &write.item(kept), now);
     }
 
     /// Whether [`Shard::reap`] would have something to do at `now`.
@@ -700,7 +713,9 @@ impl Shard {
 
     /// Evicts up to `count` values; returns how many there were to evict. None that is kept is among them.
     pub fn evict(&mut self, count: usize) -> usize {
-        (0..count).take_while(|_| self.evict_one()).count()
+        let evicted = (0..count).take_while(|_| self.evict_one()).count();
+        self.tidy(evicted);
+        evicted
     }
 
     /// Forgets everything written up to `version`: it is not seen from now on, is removed by
@@ -762,7 +777,7 @@ impl Shard {
             let marked: Vec<_> = marked.take(left).collect();
             let (mut deleted, mut stale) = (Vec::new(), Vec::new());
             for &(id, fate) in &marked {
-                let item = &self.slab[id];
+                let item = self.slab.item(id);
                 match fate {
                     Fate::Stale => {
                         stale.push(item.key().to_vec());
@@ -788,6 +803,7 @@ impl Shard {
             for key in stale {
                 self.heed_soft_marks(KeyHash::of(&key), &key, now);
             }
+            self.tidy(marked.len());
             if marked.len() == left {
                 return true;
             }
@@ -807,6 +823,7 @@ impl Shard {
             self.wheel.remove(&mut self.slab, id);
             self.forget(id);
         }
+        self.tidy(ids.len());
         ids.len()
     }
 
@@ -818,8 +835,8 @@ impl Shard {
     /// Visits every visible item of one partition, in no particular order.
     pub fn scan(&self, partition: PartitionId, now: UnixMs, mut visit: impl FnMut(ItemView<'_>)) {
         for id in self.partitions.ids(partition) {
-            let item = &self.slab[id];
-            if item.is_visible(now) && self.fate_of(item).is_shown() {
+            let item = self.slab.item(id);
+            if item.is_visible(now) && self.fate_of(&item).is_shown() {
                 visit(item.view());
             }
         }
@@ -828,9 +845,14 @@ impl Shard {
     /// Visits all that is known of one partition, tombstones and expired items too: what
     /// its digest is the sum of.
     pub fn scan_stored(&self, partition: PartitionId, mut visit: impl FnMut(StoredItem<'_>)) {
-        let ids = self.partitions.ids(partition);
-        ids.filter_map(|id| self.stored(&self.slab[id]))
-            .for_each(&mut visit);
+        let ids: Vec<_> = self.partitions.ids(partition).collect();
+        // The items of a partition lie all over memory.
+        for ids in ids.chunks(FETCHED_AT_ONCE) {
+            self.fetch(ids.iter().copied());
+            ids.iter()
+                .filter_map(|&id| self.stored(id))
+                .for_each(&mut visit);
+        }
     }
 
     /// How many items [`Shard::scan_stored`] visits.
@@ -842,7 +864,7 @@ impl Shard {
     /// be others among them, whose keys have the same hash but for its low 16 bits.
     pub fn stored_with_hash(&self, hash: KeyHash) -> impl Iterator<Item = StoredItem<'_>> {
         let ids = self.partitions.with_hash(&self.slab, hash);
-        ids.filter_map(|id| self.stored(&self.slab[id]))
+        ids.filter_map(|id| self.stored(id))
     }
 
     /// How many values it holds, expired ones included until they are reaped.
@@ -878,11 +900,7 @@ impl Shard {
     /// values that are lent.
     #[inline]
     pub fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + self.item_bytes
-            + self.partitions.bytes()
-            + self.slab.bytes()
-            + self.policy.bytes()
+        size_of::<Self>() + self.partitions.bytes() + self.slab.bytes() + self.policy.bytes()
     }
 
     /// The same without what is set aside for later: what an empty shard takes is little.
@@ -892,7 +910,7 @@ impl Shard {
 
     /// What of it comes from the system by the page, and not from malloc.
     pub fn page_bytes(&self) -> usize {
-        self.slab.page_bytes()
+        self.slab.pool.page_bytes()
     }
 
     /// What it has counted.
@@ -901,59 +919,71 @@ impl Shard {
         &self.stats
     }
 
-    fn insert(&mut self, hash: KeyHash, item: ItemBox, now: UnixMs) {
+    fn insert(&mut self, hash: KeyHash, item: &NewItem<'_>, now: UnixMs) -> ItemId {
         let id = self.slab.insert(item);
         self.partitions.insert(&self.slab, hash, id);
-        self.settle(id, now);
+        self.settle(id, now)
     }
 
     fn replace(
         &mut self,
-        id: ItemId,
+        old_id: ItemId,
         hash: KeyHash,
-        mut item: ItemBox,
+        item: &NewItem<'_>,
         replaces: Replaces,
         now: UnixMs,
-    ) {
+    ) -> ItemId {
         if !planted(Mutation::KeepLeases) {
-            self.leases.revoke(id);
+            self.leases.revoke(old_id);
         }
-        self.wheel.remove(&mut self.slab, id);
-        let old = &self.slab[id];
-        let is_listed = |item: &ItemBox| !item.is_tombstone() && !item.is_kept();
-        let keeps_place = is_listed(old) && is_listed(&item);
-        if keeps_place {
-            item.inherit_place(old);
-        } else {
-            self.unlist(id);
-        }
-        let new_digest = item.digest(hash);
-        let old = self.slab.replace(id, item);
-        self.item_bytes -= old.charge();
+        let old = self.slab.item(old_id);
+        let is_tombstone = matches!(item.body, Body::Tombstone);
+        let digest = Digest::of(hash, item.version, item.origin, is_tombstone);
         self.partitions
-            .replaced(hash.partition(), old.digest(hash), new_digest);
-        match replaces {
-            Replaces::Another => self.let_go(old),
-            // Its value is the new one's, too, if it is shared.
-            Replaces::Itself => drop(self.slab.free(old)),
+            .replaced(hash.partition(), old.digest(hash), digest);
+        let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
+        if old.expires_at().is_some() {
+            self.wheel.remove(&mut self.slab, old_id);
         }
-        self.tidy();
+        if !keeps_place {
+            self.unlist(old_id);
+            self.slab[old_id].set_state(0);
+        }
+        let (id, old_value) = self.slab.replace(old_id, item);
+        if id != old_id {
+            if planted(Mutation::KeepLeases) {
+                // The fault is a stale copy, not a dangling id.
+                self.leases.revoke(old_id);
+            }
+            self.partitions.moved(hash, old_id, id);
+            if keeps_place {
+                self.policy.moved(&mut self.slab, old_id, id);
+            }
+        }
+        // An item that replaces itself goes on with the same value.
+        if let Some(value) = old_value
+            && replaces == Replaces::Another
+        {
+            self.let_go(value);
+        }
         if keeps_place {
             if replaces == Replaces::Another {
                 self.policy.access(&mut self.slab, id);
             }
             if self.bytes() <= self.bytes_max {
-                self.wheel.insert(&mut self.slab, id, now);
-                return;
+                if item.expires_at.is_some() {
+                    self.wheel.insert(&mut self.slab, id, now);
+                }
+                return id;
             }
             self.unlist(id);
         }
-        self.settle(id, now);
+        self.settle(id, now)
     }
 
     /// Makes room for an item that is in no list, then puts it in its own.
-    fn settle(&mut self, id: ItemId, now: UnixMs) {
-        let item = &self.slab[id];
+    fn settle(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
+        let item = self.slab.item(id);
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
         match (is_kept, is_tombstone) {
             (true, true) => {
@@ -967,7 +997,7 @@ impl Shard {
             }
             _ => {}
         }
-        self.make_room(self.items_max - usize::from(!is_tombstone));
+        self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
         self.len += usize::from(!is_tombstone);
         match (is_kept, is_tombstone) {
             (true, _) => self.kept.insert(&mut self.slab, id),
@@ -975,12 +1005,13 @@ impl Shard {
             _ => self.policy.insert(&mut self.slab, id),
         }
         self.wheel.insert(&mut self.slab, id, now);
+        id
     }
 
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
-    fn make_room(&mut self, len_max: usize) {
+    fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
         while self.len > len_max || self.bytes() > self.bytes_max {
-            if self.len <= len_max && self.shrink() {
+            if self.len <= len_max && self.shrink(unlisted) {
                 continue;
             }
             if !self.evict_one() && !self.purge_oldest() {
@@ -1038,36 +1069,61 @@ impl Shard {
     fn forget(&mut self, id: ItemId) -> usize {
         self.leases.revoke(id);
         self.partitions.remove(&self.slab, id);
-        let item = self.slab.remove(id);
-        let charge = item.charge();
-        self.item_bytes -= charge;
-        self.let_go(item);
-        self.tidy();
+        let charge = self.slab.item(id).charge();
+        if let Some(value) = self.slab.remove(id) {
+            self.let_go(value);
+        }
         charge
     }
 
-    /// Moves items together if much lies unused between those of one size.
-    fn tidy(&mut self) {
-        let Self {
-            slab, partitions, ..
-        } = self;
-        slab.tidy(|slab, item, block| partitions.id_of(slab, item, block));
+    /// Moves items together if much lies unused between those of one size: at most a page for each item that was `removed`.
+    #[inline]
+    fn tidy(&mut self, removed: usize) {
+        for _ in 0..removed {
+            match self.slab.pool.wasteful() {
+                Some(size) => self.evacuate(size, None),
+                None => break,
+            }
+        }
     }
 
     /// Gives memory back that no item uses, moving a page of items at most; whether there
     /// was any.
-    fn shrink(&mut self) -> bool {
-        let Self {
-            slab, partitions, ..
-        } = self;
-        slab.shrink(|slab, item, block| partitions.id_of(slab, item, block))
+    fn shrink(&mut self, unlisted: &mut ItemId) -> bool {
+        if self.slab.pool.give_back_spare() {
+            return true;
+        }
+        let size = self.slab.pool.sparse();
+        size.inspect(|&size| self.evacuate(size, Some(unlisted)))
+            .is_some()
     }
 
-    /// Ends an item; a value that readers still have a share of is remembered.
-    fn let_go(&mut self, item: ItemBox) {
-        let Some(value) = self.slab.free(item) else {
-            return;
-        };
+    /// Moves the items of one page to other pages. `unlisted` is the item being written, which is
+    /// only in its table so far; it is updated if that item moves.
+    #[cold]
+    fn evacuate(&mut self, size: Size, mut unlisted: Option<&mut ItemId>) {
+        let evacuation = self.slab.pool.begin_evacuation(size);
+        for &from in &evacuation.used {
+            self.leases.revoke(from);
+            let to = self.slab.pool.copy(from);
+            let item = &self.slab[to];
+            self.partitions.moved(item.hash(), from, to);
+            if let Some(id) = unlisted.take_if(|id| **id == from) {
+                *id = to;
+                continue;
+            }
+            match (item.is_kept(), item.is_tombstone()) {
+                (true, _) => self.kept.moved(&mut self.slab, to),
+                (_, true) => self.tombstones.moved(&mut self.slab, to),
+                _ => self.policy.moved(&mut self.slab, from, to),
+            }
+            self.wheel.moved(&mut self.slab, to);
+        }
+        self.slab.pool.end_evacuation(evacuation);
+    }
+
+    /// Ends a shared value, or remembers it while readers still have a share.
+    fn let_go(&mut self, value: Arc<[u8]>) {
         if let Err(value) = self.ended.end(value) {
             self.lent_bytes += value.len();
             self.lent.push(value);
@@ -1211,7 +1267,9 @@ mod tests {
             }
             shard.clear(Version::MAX, UnixMs(0));
             while shard.clear_step(3, UnixMs(0)) {}
-            assert_eq!(shard.item_bytes, 0);
+            while shard.slab.pool.give_back_spare() {}
+            assert_eq!(shard.page_bytes(), 0);
+            assert!(shard.slab.bytes() - shard.slab.pool.bytes() < SHARED_VALUE_BYTES);
         }
     }
 }

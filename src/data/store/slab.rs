@@ -1,360 +1,278 @@
-//! Where items live: a slab of owning pointers, named by 32-bit ids.
+//! The items of a shard, by 32-bit ids.
 //!
-//! Tables and lists hold ids, half the size of pointers and safe to get wrong: a
-//! dangling id panics like an index out of bounds, it never reads freed memory.
+//! An id names a block of the [`Pool`], so no pointer is stored for an item. In return **an item's
+//! id changes when it moves**: when a write of another size replaces it, and when its page is
+//! evacuated. The shard then tells its table, its list and the timing wheel.
 //!
-//! Slots come in chunks of [`CHUNK_SLOTS`] that never move, so growing never
-//! copies items' slots. The slab also has the [`Pool`] that items' blocks come from:
-//! the slot is the only place where an item's address is, so its block can be moved.
+//! Blocks are plain bytes. They refer to origins and to shared values by number, and the slab has
+//! the tables for both. `slab[id]` is the block, [`Slab::item`] the whole item.
 //!
-//! A chunk whose last item leaves is given back, except that
-//! one with room stays; a slab that was emptied therefore holds at most one chunk.
+//! A dangling id is a bug but never undefined behaviour. Reading a free block panics.
 
-use std::mem::size_of;
 use std::ops::{Index, IndexMut};
-use std::ptr::NonNull;
 use std::sync::Arc;
 
-use super::item::{ItemBox, ItemId, NewItem};
-use super::memory::malloc_charge;
-use super::pool::{Pool, Size};
-
-const CHUNK_BITS: u32 = 11;
-/// Slots per chunk: 16 KiB of pointers.
-pub(super) const CHUNK_SLOTS: usize = 1 << CHUNK_BITS;
-const WORDS: usize = CHUNK_SLOTS / 64;
-const CHUNK_CHARGE: usize = malloc_charge(size_of::<Chunk>());
-
-struct Chunk {
-    slots: [Option<ItemBox>; CHUNK_SLOTS],
-    /// One bit per slot, set when the slot is free.
-    free: [u64; WORDS],
-    free_count: usize,
-    /// A word of `free` where a search may well begin.
-    hint: usize,
-    /// Where this chunk stands in `Slab::open`, while it has a free slot.
-    open_at: usize,
-}
+use super::block::{Block, Form};
+use super::item::{Body, Item, ItemId, NewItem};
+use super::origins::Origins;
+use super::pool::{Pool, block_bytes};
+use super::shared::SharedValues;
 
 /// The items of a shard by id.
 #[derive(Default)]
 pub(super) struct Slab {
-    chunks: Vec<Option<Box<Chunk>>>,
-    /// Chunks with at least one free slot; the last is filled first.
-    open: Vec<u32>,
-    /// Places in `chunks` whose chunk was given back.
-    vacant: Vec<u32>,
-    chunk_count: usize,
-    pool: Pool,
+    pub(super) pool: Pool,
+    origins: Origins,
+    shared: SharedValues,
 }
 
 impl Slab {
-    /// Makes an item, which has no name yet.
-    pub(super) fn make(&mut self, new: NewItem<'_>) -> ItemBox {
-        ItemBox::new(&mut self.pool, new)
+    #[inline]
+    pub(super) fn item(&self, id: ItemId) -> Item<'_> {
+        Item {
+            block: &self[id],
+            origins: &self.origins,
+            shared: &self.shared,
+        }
     }
 
-    /// Ends an item that was moved out, or never in. Returns its value if it was shared.
-    pub(super) fn free(&mut self, item: ItemBox) -> Option<Arc<[u8]>> {
-        item.free(&mut self.pool)
-    }
-
-    /// Moves `item` in and names it.
+    /// Stores an item, which is in no list yet.
     ///
     /// # Panics
-    /// When all [`ItemId::LIMIT`] ids are taken; the shard's own bounds are below.
-    pub(super) fn insert(&mut self, item: ItemBox) -> ItemId {
-        let at = match self.open.last() {
-            Some(&at) => at,
-            None => self.add_chunk(),
-        };
-        let chunk = self.chunk_mut(at);
-        let slot = chunk.take_free_slot();
-        chunk.slots[slot] = Some(item);
-        if chunk.free_count == 0 {
-            // It is the one we took from the end.
-            self.open.pop();
-        }
-        ItemId(at << CHUNK_BITS | slot as u32)
+    /// If it fits no block. The shard refuses long keys and shares long values.
+    pub(super) fn insert(&mut self, new: &NewItem<'_>) -> ItemId {
+        let form = Form::short(new, &mut self.origins).unwrap_or(Form::Long);
+        let id = self.pool.take(new.shape().bytes(form));
+        self.fill(id, new, form);
+        id
     }
 
-    /// Moves the item out; its id may be given to another.
-    pub(super) fn remove(&mut self, id: ItemId) -> ItemBox {
-        let (at, slot) = split(id);
-        let position = self.open.len();
-        let chunk = self.chunk_mut(at);
-        let Some(item) = chunk.slots[slot].take() else {
-            dangling(id)
-        };
-        chunk.free[slot / 64] |= 1 << (slot % 64);
-        chunk.hint = slot / 64;
-        chunk.free_count += 1;
-        let free_count = chunk.free_count;
-        if free_count == 1 {
-            chunk.open_at = position;
-            self.open.push(at);
-        }
-        if free_count == CHUNK_SLOTS && self.open.len() > 1 {
-            self.release(at);
-        }
-        item
+    /// Ends an item. Returns its value if that was shared.
+    pub(super) fn remove(&mut self, id: ItemId) -> Option<Arc<[u8]>> {
+        let shared = self.release_numbers(id);
+        self.pool.give(id);
+        shared
     }
 
-    /// Puts `item` in the place of the item `id`, which is returned.
-    pub(super) fn replace(&mut self, id: ItemId, item: ItemBox) -> ItemBox {
-        std::mem::replace(&mut self[id], item)
-    }
-
-    /// What the slab takes beyond its items' charges, unused blocks of theirs included.
-    pub(super) fn bytes(&self) -> usize {
-        self.pool.bytes()
-            + self.chunk_count * CHUNK_CHARGE
-            + malloc_charge(self.chunks.capacity() * size_of::<Option<Box<Chunk>>>())
-            + malloc_charge(self.open.capacity() * size_of::<u32>())
-            + malloc_charge(self.vacant.capacity() * size_of::<u32>())
-    }
-
-    /// What a slab of a single item takes.
-    pub(super) const fn bytes_min() -> usize {
-        CHUNK_CHARGE + 3 * malloc_charge(64) + Pool::bytes_min()
-    }
-
-    /// What of it, and of its items' charges, comes by the page and not from malloc.
-    pub(super) fn page_bytes(&self) -> usize {
-        self.pool.page_bytes()
-    }
-
-    /// Gives memory back that no item uses, if there is any; `id_of` finds the id of an item
-    /// by the block it is in. Moves a page of items at most. Whether it did.
-    pub(super) fn shrink(
+    /// Replaces an item, in its own block if that has the right size. The new item takes over the
+    /// list links and the eviction state. Returns its id, and the old value if that was shared.
+    pub(super) fn replace(
         &mut self,
-        id_of: impl Fn(&Self, &ItemBox, NonNull<u8>) -> ItemId,
-    ) -> bool {
-        if self.pool.give_back_spare() {
-            return true;
+        mut id: ItemId,
+        new: &NewItem<'_>,
+    ) -> (ItemId, Option<Arc<[u8]>>) {
+        let old = &self[id];
+        let (prev, next, state, old_bytes) =
+            (old.prev(), old.next(), old.state(), old.bytes().len());
+        let shared = self.release_numbers(id);
+        let form = Form::short(new, &mut self.origins).unwrap_or(Form::Long);
+        let bytes = new.shape().bytes(form);
+        if block_bytes(bytes) != old_bytes {
+            self.pool.give(id);
+            id = self.pool.take(bytes);
         }
-        let size = self.pool.sparse();
-        size.inspect(|&size| self.evacuate(size, id_of)).is_some()
+        let block = self.fill(id, new, form);
+        block.set_prev(prev);
+        block.set_next(next);
+        block.set_state(state);
+        (id, shared)
     }
 
-    /// The same, if much of what is used for items of some size is unused.
-    pub(super) fn tidy(&mut self, id_of: impl Fn(&Self, &ItemBox, NonNull<u8>) -> ItemId) {
-        if let Some(size) = self.pool.wasteful() {
-            self.evacuate(size, id_of);
-        }
-    }
-
-    #[cold]
-    fn evacuate(&mut self, size: Size, id_of: impl Fn(&Self, &ItemBox, NonNull<u8>) -> ItemId) {
-        let evacuation = self.pool.begin_evacuation(size);
-        for &block in &evacuation.used {
-            // SAFETY: a block in use holds an item; nothing changes it before it is copied.
-            let id = id_of(self, &unsafe { ItemBox::at(block) }, block);
-            // SAFETY: as above.
-            let copy = unsafe { self.pool.copy_out(size, block) };
-            // SAFETY: the copy of an item, whose original is not used any more: the slot,
-            // which held its only address, gets that of the copy.
-            self[id] = unsafe { ItemBox::at(copy) };
-        }
-        // SAFETY: every block in use was copied, and its slot points to the copy.
-        unsafe { self.pool.end_evacuation(evacuation) };
-    }
-
-    fn add_chunk(&mut self) -> u32 {
-        let at = match self.vacant.pop() {
-            Some(at) => at,
-            None => {
-                assert!(self.chunks.len() < (ItemId::LIMIT >> CHUNK_BITS) as usize);
-                self.chunks.push(None);
-                (self.chunks.len() - 1) as u32
-            }
-        };
-        self.chunks[at as usize] = Some(Box::new(Chunk {
-            slots: [const { None }; CHUNK_SLOTS],
-            free: [u64::MAX; WORDS],
-            free_count: CHUNK_SLOTS,
-            hint: 0,
-            open_at: self.open.len(),
-        }));
-        self.open.push(at);
-        self.chunk_count += 1;
-        at
-    }
-
-    fn release(&mut self, at: u32) {
-        let position = self.chunk_mut(at).open_at;
-        self.open.swap_remove(position);
-        if let Some(&moved) = self.open.get(position) {
-            self.chunk_mut(moved).open_at = position;
-        }
-        self.chunks[at as usize] = None;
-        self.vacant.push(at);
-        self.chunk_count -= 1;
-    }
-
+    /// What the items take, unused blocks included.
     #[inline]
-    fn chunk_mut(&mut self, at: u32) -> &mut Chunk {
-        match &mut self.chunks[at as usize] {
-            Some(chunk) => chunk,
-            None => dangling(ItemId(at << CHUNK_BITS)),
-        }
+    pub(super) fn bytes(&self) -> usize {
+        self.pool.bytes() + self.shared.bytes()
     }
-}
 
-impl Chunk {
-    /// Takes a free slot. The caller knows there is one.
-    fn take_free_slot(&mut self) -> usize {
-        let word = if self.free[self.hint] != 0 {
-            self.hint
-        } else {
-            self.free.iter().position(|&word| word != 0).unwrap_or(0)
+    #[inline(always)]
+    fn fill(&mut self, id: ItemId, new: &NewItem<'_>, form: Form) -> &mut Block {
+        let value = match &new.body {
+            Body::Tombstone => &[],
+            Body::Inline(value) => *value,
+            Body::Shared(value) => &self.shared.insert(Arc::clone(value)).to_le_bytes(),
         };
-        let slot = word * 64 + self.free[word].trailing_zeros() as usize;
-        self.free[word] &= self.free[word] - 1;
-        self.free_count -= 1;
-        self.hint = word;
-        slot
+        let block = &mut self[id];
+        block.fill(new, form, value);
+        block
     }
-}
 
-impl Drop for Slab {
-    fn drop(&mut self) {
-        let chunks = std::mem::take(&mut self.chunks);
-        for item in chunks
-            .into_iter()
-            .flatten()
-            .flat_map(|chunk| chunk.slots)
-            .flatten()
-        {
-            item.free(&mut self.pool);
+    #[inline(always)]
+    fn release_numbers(&mut self, id: ItemId) -> Option<Arc<[u8]>> {
+        let block = Block::of(self.pool.block(id));
+        if let Some(number) = block.origin_number() {
+            self.origins.release(number);
         }
+        self.shared.remove(block.shared_number()?)
     }
 }
 
 impl Index<ItemId> for Slab {
-    type Output = ItemBox;
+    type Output = Block;
 
     #[inline]
-    fn index(&self, id: ItemId) -> &ItemBox {
-        let (at, slot) = split(id);
-        match &self.chunks[at as usize] {
-            Some(chunk) => match &chunk.slots[slot] {
-                Some(item) => item,
-                None => dangling(id),
-            },
-            None => dangling(id),
-        }
+    fn index(&self, id: ItemId) -> &Block {
+        Block::of(self.pool.block(id))
     }
 }
 
 impl IndexMut<ItemId> for Slab {
     #[inline]
-    fn index_mut(&mut self, id: ItemId) -> &mut ItemBox {
-        let (at, slot) = split(id);
-        match &mut self.chunk_mut(at).slots[slot] {
-            Some(item) => item,
-            None => dangling(id),
-        }
+    fn index_mut(&mut self, id: ItemId) -> &mut Block {
+        Block::of_mut(self.pool.block_mut(id))
     }
-}
-
-#[inline]
-fn split(id: ItemId) -> (u32, usize) {
-    (id.0 >> CHUNK_BITS, id.0 as usize % CHUNK_SLOTS)
-}
-
-#[cold]
-fn dangling(id: ItemId) -> ! {
-    unreachable!("no item {}", id.0)
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::attributes::Attributes;
-    use super::super::item::{Body, NewItem};
-    use super::super::pool::SPARE_BYTES_MAX;
+    use super::super::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
+    use super::super::pool::BLOCK_BYTES_MAX;
+    use super::super::write::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
     use super::*;
     use crate::clock::{Origin, UnixMs, Version};
+    use crate::hash::KeyHash;
+
+    const NOW: u64 = 1_800_000_000_000;
 
     pub(in super::super) fn add(
         slab: &mut Slab,
         number: u64,
         expires_at: Option<UnixMs>,
     ) -> ItemId {
-        let item = item(slab, number, expires_at);
-        slab.insert(item)
-    }
-
-    fn item(slab: &mut Slab, number: u64, expires_at: Option<UnixMs>) -> ItemBox {
-        let key = number.to_le_bytes();
-        slab.make(NewItem {
-            key: &key,
-            version: Version::default(),
-            origin: Origin(0),
+        slab.insert(&NewItem {
             expires_at,
-            attributes: Attributes::NONE,
-            kept: false,
-            body: Body::Inline(b""),
+            ..plain(&number.to_le_bytes(), b"")
         })
     }
 
-    /// Under Miri every access is checked and slow.
-    const ITEMS: u64 = if cfg!(miri) { 5_000 } else { 50_000 };
+    fn plain<'a>(key: &'a [u8], value: &'a [u8]) -> NewItem<'a> {
+        NewItem {
+            key,
+            version: Version::at(UnixMs(NOW)).next(),
+            origin: Origin(u32::MAX),
+            expires_at: None,
+            attributes: Attributes::NONE,
+            kept: false,
+            body: Body::Inline(value),
+        }
+    }
 
-    #[test]
-    fn ids_stay_good_while_others_come_and_go() {
-        let mut slab = Slab::default();
-        let ids: Vec<_> = (0..ITEMS).map(|n| add(&mut slab, n, None)).collect();
-        for &id in ids.iter().skip(1).step_by(2) {
-            let item = slab.remove(id);
-            slab.free(item);
+    /// Stores an item, sets its links and state, and reads everything back.
+    fn round_trip(slab: &mut Slab, new: &NewItem<'_>, value: &[u8]) {
+        let id = slab.insert(new);
+        let block = &mut slab[id];
+        assert_eq!(block.state(), 0);
+        block.set_state(0xFF);
+        block.set_prev(ItemId(1));
+        block.set_next(ItemId::NONE);
+        if new.expires_at.is_some() {
+            block.set_wheel_prev(ItemId(3));
+            block.set_wheel_next(ItemId::NONE);
+            assert_eq!(block.wheel_links(), (ItemId(3), ItemId::NONE));
         }
-        let again: Vec<_> = (0..ITEMS / 2)
-            .map(|n| add(&mut slab, n + ITEMS, None))
-            .collect();
-        for (n, &id) in ids.iter().enumerate().step_by(2) {
-            assert_eq!(slab[id].key(), (n as u64).to_le_bytes());
-        }
-        for (n, &id) in again.iter().enumerate() {
-            assert_eq!(slab[id].key(), (n as u64 + ITEMS).to_le_bytes());
-        }
+        let (item, view) = (slab.item(id), slab.item(id).view());
         assert_eq!(
-            slab.chunk_count,
-            ITEMS.div_ceil(CHUNK_SLOTS as u64) as usize,
-            "no hole unused"
+            (item.state(), item.prev(), item.next()),
+            (0xFF, ItemId(1), ItemId::NONE)
         );
+        assert_eq!((view.key, view.value.bytes()), (new.key, value));
+        assert_eq!((view.version, view.origin), (new.version, new.origin));
+        assert_eq!(
+            (view.expires_at, item.is_kept()),
+            (new.expires_at, new.kept)
+        );
+        assert_eq!(view.attributes.bytes(), new.attributes.bytes());
+        assert_eq!(item.is_tombstone(), matches!(new.body, Body::Tombstone));
+        let most = new.shape().charge();
+        assert!(item.charge() == most || item.charge() < most && !new.kept);
+        assert_eq!(slab.remove(id).is_some(), new.shape().shared);
     }
 
     #[test]
-    fn an_emptied_slab_keeps_one_chunk_at_most() {
+    fn keys_values_and_attributes_of_any_length_are_read_back() {
         let mut slab = Slab::default();
-        for order in 0..3 {
-            let mut ids: Vec<_> = (0..ITEMS).map(|n| add(&mut slab, n, None)).collect();
-            match order {
-                0 => {}
-                1 => ids.reverse(),
-                // 7919 is prime to the number of items: every id once, scattered.
-                _ => ids = (0..ids.len()).map(|n| ids[n * 7919 % ids.len()]).collect(),
+        let bytes: Vec<u8> = (0..=250).cycle().take(SHARED_VALUE_BYTES).collect();
+        for key_len in [0, 127, 128, KEY_BYTES_MAX] {
+            for value_len in [0, 255, 256, SHARED_VALUE_BYTES - 1] {
+                for attributes_len in [0, 1, ATTRIBUTES_BYTES_MAX] {
+                    let value = &bytes[1..][..value_len];
+                    let mut new = plain(&bytes[2..][..key_len], value);
+                    new.attributes = Attributes::of(&bytes[3..][..attributes_len]);
+                    round_trip(&mut slab, &new, value);
+                    new.expires_at = Some(UnixMs(NOW + 1));
+                    round_trip(&mut slab, &new, value);
+                    new.body = Body::Shared(value.into());
+                    round_trip(&mut slab, &new, value);
+                }
             }
-            for id in ids {
-                let item = slab.remove(id);
-                slab.free(item);
-            }
-            assert_eq!(slab.chunk_count, 1);
         }
-        let vectors = 3 * malloc_charge(64 + 16 * ITEMS as usize / CHUNK_SLOTS);
-        let pool = SPARE_BYTES_MAX + (16 << 10);
-        assert!(slab.bytes() <= CHUNK_CHARGE + vectors + pool);
     }
 
     #[test]
-    fn a_replaced_item_keeps_its_id() {
+    fn any_version_and_expiry_are_read_back_exactly() {
         let mut slab = Slab::default();
-        let id = add(&mut slab, 1, None);
-        let new = item(&mut slab, 2, Some(UnixMs(5)));
-        let old = slab.replace(id, new);
-        assert_eq!(old.key(), 1_u64.to_le_bytes());
-        assert_eq!(slab[id].key(), 2_u64.to_le_bytes());
+        let short_max = NOW + u64::from(u32::MAX);
+        for version in [Version::ZERO, Version::at(UnixMs(NOW)), Version::MAX] {
+            for at in [0, NOW - 1, NOW, short_max, short_max + 1, u64::MAX] {
+                for kept in [false, true] {
+                    let mut new = plain(b"key", b"value");
+                    (new.version, new.expires_at, new.kept) = (version, Some(UnixMs(at)), kept);
+                    round_trip(&mut slab, &new, b"value");
+                    new.body = Body::Tombstone;
+                    round_trip(&mut slab, &new, b"");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn more_origins_than_numbers_are_told_apart_and_numbers_are_used_again() {
+        let mut slab = Slab::default();
+        let from = |origin| NewItem {
+            origin: Origin(origin),
+            ..plain(b"key", b"value")
+        };
+        for origins in [0..500, 500..1000] {
+            let ids: Vec<_> = origins.clone().map(|n| slab.insert(&from(n))).collect();
+            let numbered = ids.iter().filter_map(|&id| slab[id].origin_number());
+            assert_eq!(numbered.count(), 256);
+            for (origin, id) in origins.zip(ids) {
+                assert_eq!(slab.item(id).origin(), Origin(origin));
+                let (id, _) = slab.replace(id, &from(!origin));
+                assert_eq!(slab.item(id).origin(), Origin(!origin));
+                slab.remove(id);
+            }
+        }
+    }
+
+    #[test]
+    fn a_replaced_item_keeps_its_id_unless_its_size_changes() {
+        let mut slab = Slab::default();
+        add(&mut slab, 0, None);
+        let id = slab.insert(&plain(b"key", b"one"));
+        assert_eq!(slab.replace(id, &plain(b"key", b"two")).0, id);
+        assert_eq!(slab[id].inline_value(), b"two");
+        assert_ne!(slab.replace(id, &plain(b"key", &[3; 100])).0, id);
+    }
+
+    #[test]
+    fn a_hash_is_compared_as_far_as_replicas_do() {
+        let mut slab = Slab::default();
+        let id = slab.insert(&plain(b"key", b""));
+        let (item, hash) = (slab.item(id), KeyHash::of(b"key"));
+        assert!(item.has(hash) && item.has(KeyHash(hash.0 ^ 0xFFFF)));
+        assert!(!item.has(KeyHash(hash.0 ^ 1 << 16)));
+    }
+
+    #[test]
+    #[should_panic]
+    fn a_key_that_does_not_fit_its_length_field_is_never_stored() {
+        Slab::default().insert(&plain(&[0; 1 << 13], b""));
+    }
+
+    #[test]
+    #[should_panic]
+    fn a_value_that_fits_no_block_is_never_stored_beside_its_key() {
+        Slab::default().insert(&plain(b"key", &[0; BLOCK_BYTES_MAX]));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::hint::black_box;
 
 use hashbrown::HashTable;
 
-use super::item::ItemId;
+use super::item::{Item, ItemId};
 use super::memory::malloc_charge;
 use super::slab::Slab;
 use crate::hash::KeyHash;
@@ -32,12 +32,28 @@ pub(super) struct Table {
 
 impl Table {
     /// The item of `key`, if it is here.
-    #[inline]
-    pub(super) fn find(&self, slab: &Slab, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
-        self.ids
-            .find(spread(hash), |&id| slab[ItemId(id)].key() == key)
-            .copied()
-            .map(ItemId)
+    #[inline(always)]
+    pub(super) fn find<'a>(
+        &self,
+        slab: &'a Slab,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Option<(ItemId, Item<'a>)> {
+        // The first item with the right tag is nearly always the one, and this much can be inlined.
+        let id = self.guess(hash)?;
+        let item = slab.item(id);
+        if item.key() == key {
+            return Some((id, item));
+        }
+        self.search(slab, hash, key).map(|id| (id, slab.item(id)))
+    }
+
+    #[cold]
+    fn search(&self, slab: &Slab, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
+        let found = self
+            .ids
+            .find(spread(hash), |&id| slab[ItemId(id)].key() == key);
+        found.copied().map(ItemId)
     }
 
     /// What is probably the item of this hash, by its tag alone: no item is looked at.
@@ -50,7 +66,7 @@ impl Table {
     /// The items whose keys have this hash, as far as replicas compare it.
     pub(super) fn with_hash(&self, slab: &Slab, hash: KeyHash) -> impl Iterator<Item = ItemId> {
         let ids = self.ids.iter_hash(spread(hash)).copied().map(ItemId);
-        ids.filter(move |&id| slab[id].has(hash))
+        ids.filter(move |&id| slab.item(id).has(hash))
     }
 
     /// Adds an item whose key, of this hash, is not here yet.
@@ -82,6 +98,14 @@ impl Table {
             self.ids = HashTable::new();
         } else if places > SHRINK_PLACES_MIN && len < places / 8 {
             self.ids.shrink_to(2 * len, hasher);
+        }
+    }
+
+    /// An item that is here has a new id.
+    pub(super) fn moved(&mut self, hash: KeyHash, from: ItemId, to: ItemId) {
+        match self.ids.find_mut(spread(hash), |&id| id == from.0) {
+            Some(id) => *id = to.0,
+            None => unreachable!("an item that is in no table"),
         }
     }
 
@@ -149,12 +173,13 @@ mod tests {
         let hash = KeyHash(42 << 30);
         let ids: Vec<_> = (0..3).map(|n| add(&mut slab, n, None)).collect();
         ids.iter().for_each(|&id| table.insert(&slab, hash, id));
+        let find = |table: &Table, n: u64| Some(table.find(&slab, hash, &n.to_le_bytes())?.0);
         for (n, &id) in (0..3_u64).zip(&ids) {
-            assert_eq!(table.find(&slab, hash, &n.to_le_bytes()), Some(id));
+            assert_eq!(find(&table, n), Some(id));
         }
-        assert_eq!(table.find(&slab, hash, &3_u64.to_le_bytes()), None);
+        assert_eq!(find(&table, 3), None);
         table.remove(&slab, hash, ids[1]);
-        assert_eq!(table.find(&slab, hash, &1_u64.to_le_bytes()), None);
-        assert_eq!(table.find(&slab, hash, &2_u64.to_le_bytes()), Some(ids[2]));
+        assert_eq!(find(&table, 1), None);
+        assert_eq!(find(&table, 2), Some(ids[2]));
     }
 }

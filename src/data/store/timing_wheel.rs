@@ -27,8 +27,9 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// 56 bits of ticks, 6 bits a level.
 const LEVELS: usize = (u64::BITS - TICK_BITS).div_ceil(SLOT_BITS) as usize;
 
-/// In the previous link of a slot's first item: this bit, and the slot.
+/// In the previous link of a slot's first item: this plus the slot.
 const FIRST_IN_SLOT: u32 = ItemId::LIMIT;
+const _: () = assert!(LEVELS * SLOTS <= (u32::MAX - FIRST_IN_SLOT) as usize);
 
 /// What one step of the wheel did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +70,7 @@ impl Wheel {
     }
 
     /// Adds an item that is not in the wheel; nothing if it never expires.
+    #[inline]
     pub(super) fn insert(&mut self, slab: &mut Slab, id: ItemId, now: UnixMs) {
         let Some(at) = slab[id].expires_at() else {
             return;
@@ -82,10 +84,22 @@ impl Wheel {
     }
 
     /// Takes out an item that is in the wheel; nothing if it never expires.
+    #[inline]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         if slab[id].expires_at().is_some() {
             self.len -= 1;
             self.unlink(slab, id);
+        }
+    }
+
+    /// An item in the wheel has moved to `id`, with its links; nothing if it never expires.
+    pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
+        if slab[id].expires_at().is_some() {
+            let (prev, next) = slab[id].wheel_links();
+            if let Some(next) = next.some() {
+                slab[next].set_wheel_prev(id);
+            }
+            self.set_next(slab, prev, id);
         }
     }
 
@@ -157,7 +171,7 @@ impl Wheel {
             slab[next].set_wheel_prev(id);
         }
         let item = &mut slab[id];
-        item.set_wheel_prev(ItemId(FIRST_IN_SLOT | (level * SLOTS + slot) as u32));
+        item.set_wheel_prev(ItemId(FIRST_IN_SLOT + (level * SLOTS + slot) as u32));
         item.set_wheel_next(next);
         self.first[level][slot] = id;
         self.occupied[level] |= 1 << slot;
@@ -168,11 +182,17 @@ impl Wheel {
         if let Some(next) = next.some() {
             slab[next].set_wheel_prev(prev);
         }
-        if prev.0 & FIRST_IN_SLOT == 0 {
+        self.set_next(slab, prev, next);
+    }
+
+    /// Makes `next` follow `prev`, which is an item or a slot.
+    #[inline]
+    fn set_next(&mut self, slab: &mut Slab, prev: ItemId, next: ItemId) {
+        if prev.0 < FIRST_IN_SLOT {
             slab[prev].set_wheel_next(next);
             return;
         }
-        let place = (prev.0 & !FIRST_IN_SLOT) as usize;
+        let place = (prev.0 - FIRST_IN_SLOT) as usize;
         let (level, slot) = (place / SLOTS, place % SLOTS);
         self.first[level][slot] = next;
         if next == ItemId::NONE {
@@ -227,7 +247,8 @@ mod tests {
             for steps in 0.. {
                 match self.wheel.step(&mut self.slab, UnixMs(now)) {
                     Step::Due(id) => {
-                        due.push(self.slab.remove(id).expires_at().unwrap().0);
+                        due.push(self.slab[id].expires_at().unwrap().0);
+                        self.slab.remove(id);
                     }
                     Step::Moved => {}
                     Step::Idle => return (due, steps),
@@ -343,7 +364,8 @@ mod tests {
                     Op::TakeOut { .. } => {}
                     Op::Steps { count } => for _ in 0..count {
                         if let Step::Due(id) = timed.wheel.step(&mut timed.slab, UnixMs(now)) {
-                            let at = timed.slab.remove(id).expires_at().unwrap().0;
+                            let at = timed.slab[id].expires_at().unwrap().0;
+                            timed.slab.remove(id);
                             prop_assert!(at <= now, "{at} handed out at {now}");
                             prop_assert!(model.remove(&(at, id.0)).is_some());
                         }

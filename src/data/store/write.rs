@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
-use super::item::{Body, ItemBox, NewItem, Shape};
-use super::slab::Slab;
+use super::block::Shape;
+use super::item::{Body, NewItem};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 
@@ -134,8 +134,9 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The item this write makes, which has no name yet.
-    pub(super) fn into_item(self, slab: &mut Slab, kept: bool) -> ItemBox {
+    /// The item this write makes.
+    #[inline]
+    pub(super) fn item(&self, kept: bool) -> NewItem<'_> {
         let (body, attributes, expires_at) = match &self.content {
             Content::Tombstone { expires_at, .. } => {
                 // Wherever it goes, it is among those of kept items.
@@ -164,7 +165,7 @@ impl<'a> Write<'a> {
                 (body, *attributes, *expires_at)
             }
         };
-        slab.make(NewItem {
+        NewItem {
             key: self.key,
             version: self.version,
             origin: self.origin,
@@ -172,6 +173,6 @@ impl<'a> Write<'a> {
             attributes,
             kept,
             body,
-        })
+        }
     }
 }

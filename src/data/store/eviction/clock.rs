@@ -38,6 +38,10 @@ impl Policy for Clock {
         self.ring.remove(slab, id);
     }
 
+    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
+        self.ring.moved(slab, to);
+    }
+
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
         for _ in 0..SWEEP_MAX {
             let hand = self.ring.front()?;

@@ -70,6 +70,10 @@ impl Policy for Lfu {
         }
     }
 
+    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
+        self.lists[usize::from(slab[to].state())].moved(slab, to);
+    }
+
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
         let id = self.least_used()?;
         self.remove(slab, id);

@@ -33,6 +33,10 @@ impl Policy for Lru {
         self.recent.remove(slab, id);
     }
 
+    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
+        self.recent.moved(slab, to);
+    }
+
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
         let oldest = self.recent.back()?;
         self.recent.remove(slab, oldest);

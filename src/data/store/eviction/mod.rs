@@ -110,6 +110,9 @@ pub(super) trait Policy {
     /// Lets go of an item it holds, for a reason of the caller's.
     fn remove(&mut self, slab: &mut Slab, id: ItemId);
 
+    /// An item it holds has a new id, and the same links and state. It keeps its place.
+    fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId);
+
     /// Chooses the item to evict and lets go of it; `None` if it holds none.
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId>;
 
@@ -171,6 +174,10 @@ impl Policy for Evictor {
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         dispatch!(self, policy => policy.remove(slab, id));
+    }
+
+    fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId) {
+        dispatch!(self, policy => policy.moved(slab, from, to));
     }
 
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {

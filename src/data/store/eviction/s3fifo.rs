@@ -52,6 +52,14 @@ impl S3Fifo {
         self.main.is_empty() || self.small.len() * SMALL_SHARE >= self.small.len() + self.main.len()
     }
 
+    fn queue_of(&mut self, state: u8) -> &mut List {
+        if state & IN_MAIN != 0 {
+            &mut self.main
+        } else {
+            &mut self.small
+        }
+    }
+
     fn push_main(&mut self, slab: &mut Slab, id: ItemId, uses: u8) {
         slab[id].set_state(IN_MAIN | uses);
         self.main.push_back(slab, id);
@@ -103,11 +111,11 @@ impl Policy for S3Fifo {
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {
-        if slab[id].state() & IN_MAIN != 0 {
-            self.main.remove(slab, id);
-        } else {
-            self.small.remove(slab, id);
-        }
+        self.queue_of(slab[id].state()).remove(slab, id);
+    }
+
+    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
+        self.queue_of(slab[to].state()).moved(slab, to);
     }
 
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
@@ -174,6 +182,10 @@ impl Ghost {
 
     /// Whether `hash` was remembered; it no longer is.
     fn forget(&mut self, hash: KeyHash) -> bool {
+        // A shard that has never been full is spared a cache miss for each new key.
+        if self.touched == 0 {
+            return false;
+        }
         let (set, fingerprint) = self.place(hash);
         let Some(at) = set.iter().position(|&other| other == fingerprint) else {
             return false;

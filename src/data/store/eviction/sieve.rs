@@ -51,6 +51,13 @@ impl Policy for Sieve {
         self.queue.remove(slab, id);
     }
 
+    fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId) {
+        if self.hand == from {
+            self.hand = to;
+        }
+        self.queue.moved(slab, to);
+    }
+
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
         let back = self.queue.back()?;
         let mut at = self.hand.some().unwrap_or(back);

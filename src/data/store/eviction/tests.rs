@@ -264,9 +264,18 @@ impl Policed {
         self.slab.remove(id);
     }
 
+    fn relocate(&mut self, number: u64) {
+        if let Some(id) = self.ids.get_mut(&number) {
+            let from = std::mem::replace(id, self.slab.pool.copy(*id));
+            self.slab.pool.give(from);
+            self.evictor.moved(&mut self.slab, from, *id);
+        }
+    }
+
     fn evict(&mut self) -> Option<u64> {
         let id = self.evictor.evict(&mut self.slab)?;
-        let key = self.slab.remove(id).key().try_into().unwrap();
+        let key = self.slab[id].key().try_into().unwrap();
+        self.slab.remove(id);
         let number = u64::from_le_bytes(key);
         self.ids.remove(&number);
         Some(number)
@@ -277,6 +286,7 @@ impl Policed {
 enum Op {
     Use(u64),
     Remove(u64),
+    Move(u64),
     Evict,
 }
 
@@ -285,6 +295,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     let op = prop_oneof![
         6 => (0_u64..40).prop_map(Op::Use),
         1 => (0_u64..40).prop_map(Op::Remove),
+        3 => (0_u64..40).prop_map(Op::Move),
         3 => Just(Op::Evict),
     ];
     vec(op, 1..400)
@@ -311,6 +322,7 @@ proptest! {
                         model.remove(number);
                     }
                     Op::Remove(_) => {}
+                    Op::Move(number) => policed.relocate(number),
                     Op::Evict => prop_assert_eq!(policed.evict(), model.evict(), "{}", policy),
                 }
             }
