@@ -23,26 +23,49 @@ const KEYS_FROM: usize = 1_000_000_000;
 const KEY_BYTES: f64 = 13.0;
 
 /// What an item may take beyond its key and value.
-const OVERHEAD_MAX: f64 = 48.0;
-
-/// How much more the process may take than its store believes to take, under churn.
-const RESIDENT_MAX: f64 = 1.15;
+const OVERHEAD_MAX: f64 = 32.0;
 
 /// What the idle connections in the clear may take, by default 10,000 of them.
 const IDLE_MIB_MAX: f64 = 100.0;
 
 /// What the store may take under churn.
 const CHURN_LIMIT: &str = "700MiB";
-/// Values of the churn: sizes go through these ranges, each as likely at any magnitude.
-const RANGES: [(f64, f64); 4] = [
-    (16.0, 65536.0),
-    (16.0, 300.0),
-    (300.0, 5000.0),
-    (5000.0, 65536.0),
-];
+
+/// Writes and deletes of values whose sizes change.
+struct Churn {
+    what: &'static str,
+    /// Sizes go through these ranges, each as likely at any magnitude. With each, how many keys it has: more than fit.
+    ranges: [(usize, usize, usize); 4],
+    /// How much more the process may take than its store believes to take.
+    resident_max: f64,
+}
+
+const MIXED: Churn = Churn {
+    what: "resident memory under churn, to what the store believes to take",
+    ranges: [
+        (16, 64 << 10, CHURN_KEYS),
+        (16, 300, CHURN_KEYS),
+        (300, 5000, CHURN_KEYS),
+        (5000, 64 << 10, CHURN_KEYS),
+    ],
+    resident_max: 1.15,
+};
+
+/// About half of the keys fit, so overwrites and deletes leave holes anywhere.
+const LARGE: Churn = Churn {
+    what: "resident memory with large values, to what the store believes to take",
+    ranges: [
+        (16 << 10, 4 << 20, 2_000),
+        (16 << 10, 64 << 10, 40_000),
+        (512 << 10, 4 << 20, 800),
+        (64 << 10, 512 << 10, 6_000),
+    ],
+    resident_max: 1.08,
+};
+
 /// For how long one range lasts.
 const RANGE_S: u64 = 10;
-/// How many keys there are of a range: more than fit.
+/// The most keys that a range has.
 const CHURN_KEYS: usize = 3_000_000;
 /// One in so many operations deletes.
 const DELETE_SHARE: usize = 10;
@@ -58,6 +81,8 @@ enum Part {
     Items,
     /// What the process takes beyond what the store believes, while sizes change
     Churn,
+    /// The same with values from 16 KiB to the limit of 4 MiB
+    Large,
     /// What idle connections take
     Idle,
 }
@@ -71,7 +96,7 @@ pub struct Memory {
     items: usize,
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
-    /// How long the churn lasts
+    /// How long each churn lasts
     #[arg(long, default_value = "120", value_parser = seconds)]
     seconds: Duration,
 }
@@ -83,7 +108,8 @@ impl Memory {
         for part in &self.parts {
             match part {
                 Part::Items => targets.push(self.items(&mut table)?),
-                Part::Churn => targets.push(self.churn()?),
+                Part::Churn => targets.push(self.churn(&MIXED)?),
+                Part::Large => targets.push(self.churn(&LARGE)?),
                 Part::Idle => targets.push(self.idle(&mut table)?),
             }
         }
@@ -132,7 +158,7 @@ impl Memory {
     }
 
     /// Writes and deletes as fast as one connection can.
-    fn churn(&self) -> io::Result<(&'static str, f64, f64)> {
+    fn churn(&self, churn: &Churn) -> io::Result<(&'static str, f64, f64)> {
         let env = [("HYPERCACHE_MEMORY_LIMIT", CHURN_LIMIT)];
         let cluster = Cluster::start(1, &[0], &env)?;
         let limit = cluster.metric(0, "memory_limit_bytes")?;
@@ -141,13 +167,13 @@ impl Memory {
         let (mut random, mut worst) = (Random::new(1), f64::NAN);
         let (started, mut looked) = (Instant::now(), Instant::now());
         while started.elapsed() < self.seconds {
-            let range = (started.elapsed().as_secs() / RANGE_S) as usize % RANGES.len();
-            let (least, greatest) = RANGES[range];
+            let range = (started.elapsed().as_secs() / RANGE_S) as usize % churn.ranges.len();
+            let (least, greatest, keys) = churn.ranges[range];
             let (mut bytes, mut count) = (Vec::new(), 0);
             while bytes.len() < BATCH_BYTES {
-                let key = range * CHURN_KEYS + random.below(CHURN_KEYS);
+                let key = range * CHURN_KEYS + random.below(keys);
                 let at = random.below(1 << 20) as f64 / f64::from(1 << 20);
-                let size = least * (greatest / least).powf(at);
+                let size = least as f64 * (greatest as f64 / least as f64).powf(at);
                 match random.below(DELETE_SHARE) {
                     0 => {
                         let target = format!("/v1/cache/key{key}");
@@ -173,8 +199,7 @@ impl Memory {
                 "the store never got full: give it more seconds",
             ));
         }
-        let what = "resident memory under churn, to what the store believes to take";
-        Ok((what, worst, RESIDENT_MAX))
+        Ok((churn.what, worst, churn.resident_max))
     }
 
     fn idle(&self, table: &mut Table) -> io::Result<(&'static str, f64, f64)> {

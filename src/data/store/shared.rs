@@ -8,11 +8,12 @@
 //! So [`Ended`] counts what malloc was given and was not asked for since. Beyond a small part
 //! of the shard, a value that ends gives its pages back to the system first, the whole ones
 //! within it: malloc writes only to the two ends of a free block, and a page that is used
-//! again comes back filled with zeros. A shard that replaces large values by large ones
-//! stays below that part and pays nothing.
+//! again comes back filled with zeros.
 //!
-//! Which free block malloc takes for a new value is not known: taken is that full and emptied
-//! ones serve in the proportion in which there are some.
+//! Which free block malloc takes for a new value is not known. A value as long as the one that ended
+//! last fits the holes there are, so full and emptied ones are taken to serve it in proportion. A shard
+//! whose large values have one length therefore pays nothing. Any other value is taken to need fresh
+//! pages: it may fit no hole, and holes that were wrongly counted as used add up to half of a shard.
 
 use std::sync::Arc;
 
@@ -73,6 +74,8 @@ impl SharedValues {
 
 /// One part in this many of a shard may be memory of values that ended.
 const KEPT_SHARE: usize = 64;
+/// Two values count as equally long if they differ by one part in this many at most.
+const ALIKE_SHARE: usize = 64;
 
 /// The memory of values that ended.
 pub(super) struct Ended {
@@ -81,6 +84,8 @@ pub(super) struct Ended {
     /// And what was given back to the system.
     emptied_bytes: usize,
     kept_bytes_max: usize,
+    /// The length of the value that ended last.
+    last_len: usize,
 }
 
 impl Ended {
@@ -90,12 +95,17 @@ impl Ended {
             kept_bytes: 0,
             emptied_bytes: 0,
             kept_bytes_max: bytes_max / KEPT_SHARE,
+            last_len: 0,
         }
     }
 
-    /// A value came: malloc presumably had room for it in what it keeps.
+    /// A value came.
     #[inline]
     pub(super) fn made(&mut self, bytes: usize) {
+        if bytes.abs_diff(self.last_len) > bytes / ALIKE_SHARE {
+            self.emptied_bytes = self.emptied_bytes.saturating_sub(bytes);
+            return;
+        }
         let all = self.kept_bytes + self.emptied_bytes;
         let left = all.saturating_sub(bytes);
         if all > 0 {
@@ -115,6 +125,7 @@ impl Ended {
         let Some(bytes) = Arc::get_mut(&mut value) else {
             return Err(value);
         };
+        self.last_len = bytes.len();
         if self.kept_bytes + bytes.len() <= self.kept_bytes_max {
             self.kept_bytes += bytes.len();
         } else {
@@ -172,12 +183,21 @@ mod tests {
             assert!(ended.kept_bytes <= 2 * LEN);
         }
         assert_eq!((ended.kept_bytes, ended.emptied_bytes), (2 * LEN, 2 * LEN));
-        ended.made(2 * LEN);
+        (0..2).for_each(|_| ended.made(LEN));
         assert_eq!((ended.kept_bytes, ended.emptied_bytes), (LEN, LEN));
-        ended.made(3 * LEN);
+        (0..3).for_each(|_| ended.made(LEN));
         assert_eq!((ended.kept_bytes, ended.emptied_bytes), (0, 0));
         ended.made(LEN);
         assert_eq!((ended.kept_bytes, ended.emptied_bytes), (0, 0));
+    }
+
+    #[test]
+    fn a_longer_value_is_not_taken_to_fill_the_holes_of_shorter_ones() {
+        let mut ended = Ended::new(2 * LEN * KEPT_SHARE);
+        (0..2).for_each(|_| assert!(ended.end(value()).is_ok()));
+        ended.made(2 * LEN);
+        assert!(ended.end(value()).is_ok());
+        assert_eq!(ended.emptied_bytes, LEN);
     }
 
     #[test]
