@@ -558,7 +558,7 @@ impl Coordinator {
                 if is.map(|node| node.process) != was.map(|node| node.process) {
                     // It may have missed anything while it was away, or lost what it had. What one missed that was only
                     // suspected is kept as hints.
-                    self.sync.hurry(ix);
+                    self.sync.started(ix);
                     self.sync.retired.forget(ix);
                 }
             }

@@ -18,6 +18,9 @@
 //! hold is exchanged with one, the sessions with others go on with other partitions, and
 //! compare it again afterwards, when most often nothing differs any more.
 //!
+//! A node that has just started copies like this, so the others leave out what it does not hold
+//! yet in their first session with it. Otherwise each of them would send it the same items again.
+//!
 //! What the other node wants in turn is offered meanwhile. Each step stands for itself:
 //! whatever is lost, late or said twice, the next session finds what still differs. Items
 //! go both ways through last writer wins, deletes as tombstones; nothing is concluded from
@@ -156,6 +159,10 @@ struct Session {
     backoff: u64,
     /// Whether the next one is to begin at once.
     hurried: bool,
+    /// Whether no session was completed since the other node started.
+    first: bool,
+    /// Whether the other node has started since this session began.
+    next_is_first: bool,
 }
 
 impl Session {
@@ -264,6 +271,19 @@ impl SyncState {
         session.due = SteadyMs(0);
         session.backoff = 1;
         session.hurried = true;
+    }
+
+    /// A node has started, or started again.
+    pub(super) fn started(&mut self, node: NodeIx) {
+        self.hurry(node);
+        self.session(node).next_is_first = true;
+    }
+
+    /// Whether to leave it to a node that lacks a partition to copy it: this one needs nothing of the exchange.
+    fn leaves_copying_to(&mut self, node: NodeIx, partition: PartitionId) -> bool {
+        self.session(node).first
+            && self.missing[partition.index()].is_none()
+            && !self.retired.contains(partition)
     }
 
     /// Whether so much was transferred that the next request has to wait for a tick.
@@ -579,6 +599,7 @@ impl Coordinator {
             compared: steady,
             due: steady.later(interval),
             backoff: session.backoff.max(1),
+            first: session.first || session.next_is_first,
             ..Session::default()
         };
         self.go_on(node, now);
@@ -605,6 +626,7 @@ impl Coordinator {
         session.stop();
         let told = session.told;
         let (failed, moved, took) = (session.failed, told.moved(), now.since(session.started));
+        session.first &= failed;
         session.backoff = match moved {
             0 if !failed && !session.hurried => (session.backoff * 2).min(BACKOFF_MAX),
             _ => 1,

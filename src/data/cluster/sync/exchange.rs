@@ -103,6 +103,8 @@ impl Coordinator {
                 match *answer {
                     _ if later => session.steps.push_front(Step::Compare(partition)),
                     Answer::Same { holding } => self.in_step(partition, node, holding),
+                    Answer::Differs { holding: false, .. }
+                        if self.sync.leaves_copying_to(node, partition) => {}
                     Answer::Differs { holding, leaves } => {
                         let leaves = leaves.differing(&self.leaf_digests(partition, now));
                         if leaves == 0 {
@@ -112,7 +114,7 @@ impl Coordinator {
                             steps.push_front(Step::Exchange(partition, leaves));
                         }
                     }
-                    _ => session.failed = true,
+                    _ => self.sync.session(node).failed = true,
                 }
             }
             PeerOp::Exchange {
@@ -497,10 +499,11 @@ impl Coordinator {
         mut visit: impl FnMut(Entry, StoredItem<'_>),
     ) {
         self.scan(partition, now, |item| {
-            if leaves & 1 << leaf_of(item.kept_hash()) != 0 {
+            let hash = KeyHash::of(item.key());
+            if leaves & 1 << leaf_of(hash) != 0 {
                 let known = item.resident();
                 let entry = Entry {
-                    hash: KeyHash::of(item.key()),
+                    hash,
                     version: known.version,
                     origin: known.origin,
                 };

@@ -614,3 +614,32 @@ fn a_node_that_waits_for_one_owner_does_not_go_on_asking_all_others() {
     // Ten seconds are 50 times the shortest interval.
     assert!(frames < 10 * usize::from(COUNT), "{frames} frames");
 }
+
+/// Two nodes that were in step, until the second has started again, empty.
+fn restarted(items: usize) -> Pair {
+    let mut pair = Pair::new(0);
+    pair.session(0);
+    for key in keys_of_one_partition(items) {
+        pair.store(0, &key, 0, b"v");
+    }
+    let view = view_where(0, 2, 2, |node| {
+        node.process.0 = u64::from(&*node.id == "n1")
+    });
+    pair.nodes[0].set_view(view, pair.now);
+    pair
+}
+
+#[test]
+fn a_restarted_node_is_not_sent_what_it_copies_itself() {
+    let mut pair = restarted(100);
+    assert_eq!(pair.session(0).items, 0);
+    assert_eq!(pair.session(1).items, 100);
+}
+
+#[test]
+fn a_restarted_node_that_cannot_ask_is_sent_its_items_in_the_second_session() {
+    let mut pair = restarted(100);
+    pair.session(0);
+    pair.session(0);
+    assert!(pair.in_step());
+}
