@@ -12,6 +12,7 @@ mod peers;
 mod profile;
 mod quorum;
 mod rolling_restart;
+mod snapshot;
 mod soak;
 mod stalls;
 mod stampede;
@@ -54,6 +55,7 @@ enum Command {
     AtRest(at_rest::AtRest),
     Memory(memory::Memory),
     RollingRestart(rolling_restart::RollingRestart),
+    Snapshot(snapshot::Snapshot),
     Soak(soak::Soak),
     Cluster(cluster::Cluster),
     Profile(profile::Profile),
@@ -97,6 +99,7 @@ fn run(program: Program) -> io::Result<()> {
         Command::AtRest(command) => command.run(),
         Command::Memory(command) => command.run(),
         Command::RollingRestart(command) => command.run(),
+        Command::Snapshot(command) => command.run(),
         Command::Soak(command) => command.run(),
         Command::Cluster(command) => command.run(),
         Command::Profile(_) | Command::Floor(_) => Ok(()),
