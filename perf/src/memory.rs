@@ -28,7 +28,7 @@ const OVERHEAD_MAX: f64 = 48.0;
 /// How much more the process may take than its store believes to take, under churn.
 const RESIDENT_MAX: f64 = 1.15;
 
-/// What the idle connections in the clear may take, by default 10,000 of them.
+/// What the idle connections may take, by default 10,000 of them.
 const IDLE_MIB_MAX: f64 = 100.0;
 
 /// What the store may take under churn.
@@ -84,7 +84,7 @@ impl Memory {
             match part {
                 Part::Items => targets.push(self.items(&mut table)?),
                 Part::Churn => targets.push(self.churn()?),
-                Part::Idle => targets.push(self.idle(&mut table)?),
+                Part::Idle => targets.extend(self.idle()?),
             }
         }
         print!("{table}");
@@ -177,8 +177,8 @@ impl Memory {
         Ok((what, worst, RESIDENT_MAX))
     }
 
-    fn idle(&self, table: &mut Table) -> io::Result<(&'static str, f64, f64)> {
-        const MIB: &str = "MiB of idle connections";
+    fn idle(&self) -> io::Result<Vec<(&'static str, f64, f64)>> {
+        let mut targets = Vec::new();
         let connections = (self.connections + 100).to_string();
         let env = [
             ("HYPERCACHE_CONNECTIONS", &*connections),
@@ -187,9 +187,9 @@ impl Memory {
         let secured = Secured::start(&env)?;
         let clear = Server::node(&beside("hypercache")?, &[0], &env)?;
         for (name, server, tls) in [
-            ("in the clear", &clear, None),
+            ("MiB of idle connections in the clear", &clear, None),
             (
-                "under TLS",
+                "MiB of idle connections under TLS",
                 &secured.server,
                 Some(secured.client(&TLS13, false)),
             ),
@@ -203,8 +203,8 @@ impl Memory {
             }
             sleep(SETTLED);
             let taken = resident_bytes(server.pid())?.saturating_sub(before) as f64;
-            table.push(name, MIB, taken / f64::from(1 << 20));
+            targets.push((name, taken / f64::from(1 << 20), IDLE_MIB_MAX));
         }
-        Ok((MIB, table.get("in the clear", MIB).median(), IDLE_MIB_MAX))
+        Ok(targets)
     }
 }

@@ -35,7 +35,7 @@ impl Rounds {
     }
 
     /// NaN without any value.
-    fn quantile(&self, share: f64) -> f64 {
+    pub fn quantile(&self, share: f64) -> f64 {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
         let place = (sorted.len().saturating_sub(1) as f64 * share).round();
@@ -139,6 +139,9 @@ pub const P999_US: &str = "p99.9 us";
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
         writeln!(f, "\n| | {} |", self.columns.join(" | "))?;
         writeln!(f, "|{}", "---|".repeat(self.columns.len() + 1))?;
         for (name, figures) in &self.rows {

@@ -198,15 +198,15 @@ impl<F: Format> Shared<F> {
     }
 }
 
-/// Serves one connection until it is closed.
-pub async fn serve<S: Service, P: Protocol<S>>(
+/// Serves one connection until it is closed. Not an `async fn`, which would store its arguments twice.
+pub fn serve<S: Service, P: Protocol<S>>(
     service: Rc<S>,
     state: S::State,
     protocol: P,
     shared: Rc<Shared<S::Format>>,
     stream: impl Transport,
     watch: Watch,
-) {
+) -> impl Future<Output = ()> {
     let mut connection = Connection {
         budget: ConnectionBudget::new(Rc::clone(&shared.budget)),
         service,
@@ -217,7 +217,7 @@ pub async fn serve<S: Service, P: Protocol<S>>(
         watch,
         input: Input::new(),
     };
-    while connection.read_and_respond().await {}
+    async move { while connection.read_and_respond().await {} }
 }
 
 struct Connection<S: Service, P, T> {

@@ -7,7 +7,10 @@
 use crate::budget::ConnectionBudget;
 use crate::runtime::{Transport, Wait, Watch};
 
-/// What an idle connection keeps.
+/// What a connection starts with. Many never send more at once.
+const INPUT_BYTES_FIRST: usize = 2 << 10;
+
+/// What an idle connection keeps once it has needed more. No budget counts it.
 pub(super) const INPUT_BYTES_IDLE: usize = 4 << 10;
 
 /// What a connection keeps while the node has little in flight. If it sends large values again and
@@ -40,7 +43,7 @@ pub struct Input {
 impl Input {
     pub(super) fn new() -> Self {
         Self {
-            buffer: Vec::with_capacity(INPUT_BYTES_IDLE),
+            buffer: Vec::with_capacity(INPUT_BYTES_FIRST),
             ..Self::default()
         }
     }
@@ -99,6 +102,12 @@ impl Input {
         budget: &mut ConnectionBudget,
         parsed: usize,
     ) -> Read {
+        // The first buffer was filled, or holds only a part of a request.
+        let received = self.buffer.len();
+        if received == INPUT_BYTES_FIRST || self.start < received {
+            self.buffer
+                .reserve_exact(INPUT_BYTES_IDLE.saturating_sub(received));
+        }
         self.compact(budget.core().is_roomy());
         budget.hold(self.held() + parsed);
         if self.buffer.is_empty() {

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use hypercache_perf::servers::resident_bytes;
 use rustls::pki_types::ServerName;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -418,4 +419,27 @@ fn handshakes_with_the_management_listener_are_counted() {
     ] {
         assert!(metrics.contains(counted), "{counted}");
     }
+}
+
+#[test]
+fn idle_connections_take_no_more_than_100_mib_for_10_000() {
+    const CONNECTIONS: u64 = 700;
+    let setup = Setup::new();
+    let node = setup.start(
+        &[("API", PAIR)],
+        &[ONE_CORE, ("HYPERCACHE_IDLE_TIMEOUT", "1h")],
+    );
+    let config = setup.trusting();
+    let open = |_| {
+        let mut client = connect(&node.api, &config).unwrap();
+        client.stream.sock.set_nodelay(true).unwrap();
+        assert_eq!(client.get("/healthz").status, 200);
+        client
+    };
+    // The first ones page in the code.
+    let mut clients: Vec<_> = (0..50).map(open).collect();
+    let before = resident_bytes(node.pid()).unwrap();
+    clients.extend((0..CONNECTIONS).map(open));
+    let each = (resident_bytes(node.pid()).unwrap() - before) / CONNECTIONS;
+    assert!(each <= (100 << 20) / 10_000, "{each} bytes each");
 }

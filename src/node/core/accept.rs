@@ -63,7 +63,7 @@ impl Core {
     fn serve_over_limit(self: &Rc<Self>, protocol: ClientProtocol, mut stream: Stream) {
         if protocol == ClientProtocol::Http && self.over_limit.open() < OVER_LIMIT_MAX {
             let watch = self.over_limit.watch(stream.aborter());
-            runtime::spawn(Rc::clone(self).serve(protocol, stream, watch, true));
+            self.serve(protocol, stream, watch, true);
         } else if self.access.security().tls(ListenerKind::Client).is_none() {
             // Without TLS the reason can be sent without waiting.
             stream.discard_now();
@@ -79,12 +79,7 @@ impl Core {
     /// Serves a connection that is counted to this core.
     fn take_in(self: &Rc<Self>, protocol: ClientProtocol, stream: Stream) {
         let watch = self.deadlines.watch(stream.aborter());
-        let core = Rc::clone(self);
-        runtime::spawn(async move {
-            Rc::clone(&core).serve(protocol, stream, watch, false).await;
-            core.end_counted(core.id);
-            core.report_if_drained();
-        });
+        self.serve(protocol, stream, watch, false);
     }
 
     /// Hands a connection to another core, to which it is counted already.
@@ -120,53 +115,75 @@ impl Core {
         self.node.balancer.ended(core);
     }
 
-    async fn serve(
-        self: Rc<Self>,
+    /// A task keeps the memory of its largest state for life. So the handshake has a task of its
+    /// own, and so has each pair of protocol and transport.
+    fn serve(
+        self: &Rc<Self>,
         protocol: ClientProtocol,
         stream: Stream,
         watch: Watch,
         is_over_limit: bool,
     ) {
         let security = self.access.security();
-        match security.tls(ListenerKind::Client) {
-            None => {
-                let session = Session::in_the_clear(ListenerKind::Client);
-                self.speak(protocol, session, stream, watch, is_over_limit)
-                    .await;
-            }
-            Some(tls) => {
-                // `handshakes` counts failures. The futures are boxed, or each connection without
-                // TLS would reserve memory for them.
-                let accepted = Box::pin(tls::accept(stream, tls, &self.handshakes, &watch)).await;
-                if let Ok(stream) = accepted {
-                    let session = Session::over_tls(ListenerKind::Client, &stream, &security);
-                    Box::pin(self.speak(protocol, session, stream, watch, is_over_limit)).await;
-                }
-            }
-        }
+        let Some(tls) = security.tls(ListenerKind::Client).cloned() else {
+            let session = Session::in_the_clear(ListenerKind::Client);
+            return self.speak(protocol, session, stream, watch, is_over_limit);
+        };
+        let core = Rc::clone(self);
+        runtime::spawn(async move {
+            // `handshakes` counts failures.
+            let Ok(stream) = tls::accept(stream, &tls, &core.handshakes, &watch).await else {
+                drop(watch);
+                return core.closed(is_over_limit);
+            };
+            let session = Session::over_tls(ListenerKind::Client, &stream, &security);
+            core.speak(protocol, session, stream, watch, is_over_limit);
+        });
     }
 
-    async fn speak(
-        self: Rc<Self>,
+    fn speak(
+        self: &Rc<Self>,
         protocol: ClientProtocol,
         session: Session,
-        stream: impl Transport,
+        stream: impl Transport + 'static,
         watch: Watch,
         is_over_limit: bool,
     ) {
-        // Boxed, or each HTTP connection would reserve memory for the others.
         match protocol {
-            ClientProtocol::Http => self.serve_http(session, stream, watch, is_over_limit).await,
-            ClientProtocol::Redis => {
-                let shared = Rc::clone(&self.redis);
+            ClientProtocol::Http => self.spawn_connection(is_over_limit, move |core| {
+                core.serve_http(session, stream, watch, is_over_limit)
+            }),
+            ClientProtocol::Redis => self.spawn_connection(is_over_limit, |core| {
+                let shared = Rc::clone(&core.redis);
                 let protocol = redis::Connection::new(&shared.limits);
-                Box::pin(self.serve_keys(protocol, shared, session, stream, watch)).await;
-            }
-            ClientProtocol::Memcached => {
-                let shared = Rc::clone(&self.memcached);
+                core.serve_keys(protocol, shared, session, stream, watch)
+            }),
+            ClientProtocol::Memcached => self.spawn_connection(is_over_limit, |core| {
+                let shared = Rc::clone(&core.memcached);
                 let protocol = memcached::Connection::new(&shared.limits);
-                Box::pin(self.serve_keys(protocol, shared, session, stream, watch)).await;
-            }
+                core.serve_keys(protocol, shared, session, stream, watch)
+            }),
+        }
+    }
+
+    /// The future is made inside the task: one that is moved in would be stored twice.
+    fn spawn_connection<F: Future<Output = ()>>(
+        self: &Rc<Self>,
+        is_over_limit: bool,
+        serve: impl FnOnce(Rc<Self>) -> F + 'static,
+    ) {
+        let core = Rc::clone(self);
+        runtime::spawn(async move {
+            serve(Rc::clone(&core)).await;
+            core.closed(is_over_limit);
+        });
+    }
+
+    /// A connection of this core has ended, and its [`Watch`] is gone.
+    fn closed(&self, is_over_limit: bool) {
+        if !is_over_limit {
+            self.end_counted(self.id);
+            self.report_if_drained();
         }
     }
 

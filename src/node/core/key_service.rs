@@ -147,20 +147,20 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
 
 impl Core {
     /// Serves one connection.
-    pub(super) async fn serve_keys<F: Format, J: Job<F>>(
+    pub(super) fn serve_keys<F: Format, J: Job<F>>(
         self: Rc<Self>,
         protocol: impl KeyProtocol<KeyClients<F, J>>,
         shared: Rc<Shared<F>>,
         session: Session,
         stream: impl Transport,
         watch: Watch,
-    ) {
+    ) -> impl Future<Output = ()> {
         let state = self.connection(session);
         let protocol = Requests::new(&shared.limits, protocol);
         let service = KeyClients {
             core: self,
             protocol: PhantomData,
         };
-        connection::serve(Rc::new(service), state, protocol, shared, stream, watch).await;
+        connection::serve(Rc::new(service), state, protocol, shared, stream, watch)
     }
 }
