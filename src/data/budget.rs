@@ -55,8 +55,9 @@ const CHUNK_SHARE: usize = 256;
 /// What a grant takes from its budget at once.
 const GRANT_BYTES: usize = 64 << 10;
 
-/// A limit that several cores share.
+/// A limit that several cores share. Each request reads it, so it has cache lines of its own.
 #[derive(Debug)]
+#[repr(align(128))]
 pub struct Budget {
     limit: usize,
     taken: AtomicUsize,

@@ -59,6 +59,8 @@ pub fn mailbox<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     )
 }
 
+/// Aligned so that the mailboxes of two cores share no cache line.
+#[repr(align(128))]
 struct Shared {
     receiver: AtomicWaker,
     /// Set by the receiver before it waits; the sender that clears it wakes the receiver.
@@ -70,7 +72,7 @@ impl Shared {
     ///
     /// The fence pairs with the one in `recv_many`: either we see that it waits, or it
     /// sees our change when it looks once more before waiting (store, fence, load on both
-    /// sides).
+    /// sides). `tests/runtime/wake_model.rs` tries every order of these steps.
     #[inline]
     fn wake_receiver(&self) {
         fence(Ordering::SeqCst);

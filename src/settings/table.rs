@@ -217,7 +217,7 @@ settings! {
             "most pipelined requests answered in one write";
         pub mailbox_depth: usize = "HYPERCACHE_MAILBOX_DEPTH", "1024",
             accepts("a whole number from 1 to 65536", |v| number(v, 1..=1 << 16)),
-            "most batches of requests that one core has in flight at another";
+            "most batches of requests that one core has in flight, divided among the other cores; each gets at least a sixteenth";
         pub hot_copies: ByteSize = "HYPERCACHE_HOT_COPIES", "8MiB",
             accepts("bytes such as 8MiB; 0 for none", |v| bytes(v, 0..=1 << 30)),
             "memory of each core for copies of other cores' hot items, at most a sixteenth of its memory";

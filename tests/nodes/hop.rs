@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::UNIX_EPOCH;
 
+use hypercache::hash::{CoreCount, KeyHash};
+use hypercache::node::core::mailbox_capacity;
+
 use crate::support::node::{self, Answer, Client, Node, StopOnDrop, key_on};
 
 /// How many reads make a key hot for certain.
@@ -212,4 +215,32 @@ fn the_example_for_authors_of_clients_is_right() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/clients.md");
     let text = std::fs::read_to_string(path).unwrap();
     assert!(text.contains(&said), "docs/clients.md should say: {said}");
+}
+
+#[test]
+fn a_request_sends_one_batch_to_the_core_of_its_key_however_many_cores_there_are() {
+    for cores in [1, 2, 4, 8, 16] {
+        let node = Node::start(&[("HYPERCACHE_CORES", &cores.to_string())]);
+        let cores = CoreCount::new(cores).unwrap();
+        let mut client = node.connect_to_core(0);
+        let (mut hops, mut together) = (0, Vec::new());
+        for key in (0..100).map(|number| format!("k{number}")) {
+            let owner = KeyHash::of(key.as_bytes()).partition().core(cores);
+            hops += u64::from(owner.index() != 0);
+            assert_eq!(client.put(&format!("/v1/cache/{key}"), b"v").status, 200);
+            together.push(key);
+        }
+        assert_eq!(node.metric("batches_sent_total"), hops, "{cores:?}");
+        let body = serde_json::json!({ "keys": together }).to_string();
+        assert_eq!(client.post("/v1/cache/batch/get", &body).status, 200);
+        let batches = node.metric("batches_sent_total") - hops;
+        assert!(batches < cores.get() as u64, "{batches} on {cores:?}");
+    }
+}
+
+#[test]
+fn a_mailbox_hardly_grows_with_cores() {
+    let slots = |cores| mailbox_capacity(cores, 1024);
+    assert!((3..=16).all(|cores| slots(cores) * 10 <= slots(2) * 11));
+    assert!(slots(64) <= 4 * slots(2));
 }

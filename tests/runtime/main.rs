@@ -11,3 +11,4 @@ mod mailbox;
 mod peer_client;
 mod sockets;
 mod turns;
+mod wake_model;

@@ -27,6 +27,9 @@ pub const COMMANDS_PER_BATCH: usize = 256;
 /// Arenas larger than this are given back to the allocator between uses.
 const ARENA_BYTES_KEPT: usize = 64 << 10;
 
+/// What the batches that a fanout keeps for later may hold together, however many cores there are.
+const SPARE_BYTES_MAX: usize = 256 << 10;
+
 /// Keys and values: small ones copied, large ones by reference.
 #[derive(Debug, Default)]
 struct Arena {
@@ -297,6 +300,8 @@ pub struct Fanout {
     batches: Vec<Option<Box<Batch>>>,
     #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
     spare: Vec<Box<Batch>>,
+    /// What they hold. Each request asks for it, and there may be one for each core.
+    spare_bytes: usize,
     budget: Arc<CopyBudget>,
     /// That of the request in progress, if it has one of its own.
     own_budget: Option<Arc<CopyBudget>>,
@@ -326,6 +331,7 @@ impl Fanout {
             open: vec![None; cores.get()],
             batches: Vec::new(),
             spare: Vec::new(),
+            spare_bytes: 0,
             budget,
             own_budget: None,
             context: None,
@@ -345,8 +351,8 @@ impl Fanout {
 
     /// What it holds, without batches that are away and what was taken for copies.
     pub fn held(&self) -> usize {
-        let here = self.batches.iter().flatten().chain(&self.spare);
-        here.map(|batch| batch.held()).sum()
+        let here = self.batches.iter().flatten();
+        self.spare_bytes + here.map(|batch| batch.held()).sum::<usize>()
     }
 
     #[inline]
@@ -388,7 +394,7 @@ impl Fanout {
         match &command.action {
             Action::Change(..) => self.changing.push(hash),
             _ if self.changing.contains(&hash) => {
-                self.open.fill(None);
+                self.close_batches();
                 self.changing.clear();
                 self.rounds.push(self.batches.len());
             }
@@ -469,6 +475,7 @@ impl Fanout {
         let budget = self.own_budget.as_ref().unwrap_or(&self.budget);
         let batch = match self.spare.pop() {
             Some(mut batch) => {
+                self.spare_bytes -= batch.held();
                 batch.target = core;
                 batch.slot = slot;
                 batch.grant.renew(budget);
@@ -489,6 +496,14 @@ impl Fanout {
         self.batches.push(Some(batch));
         self.open[core.index()] = Some(slot);
         slot
+    }
+
+    /// Lets no more commands into the batches of this round.
+    fn close_batches(&mut self) {
+        let first = self.rounds.last().copied().unwrap_or(0);
+        for batch in self.batches[first..].iter().flatten() {
+            self.open[batch.target.index()] = None;
+        }
     }
 
     /// Takes a batch to be sent: no command can be added to it any more.
@@ -553,7 +568,7 @@ impl Fanout {
 
     /// Forgets all commands; keeps small batches for the next ones.
     pub fn reset(&mut self) {
-        self.open.fill(None);
+        self.close_batches();
         self.own_budget = None;
         self.written.clear();
         self.changing.clear();
@@ -562,8 +577,11 @@ impl Fanout {
         self.asked = RoughCores::default();
         for mut batch in self.batches.drain(..).flatten() {
             batch.clear();
-            let is_small = batch.arena.bytes.capacity() <= ARENA_BYTES_KEPT;
+            let spare_bytes = self.spare_bytes + batch.held();
+            let is_small =
+                batch.arena.bytes.capacity() <= ARENA_BYTES_KEPT && spare_bytes <= SPARE_BYTES_MAX;
             if is_small && self.spare.len() < self.open.len() {
+                self.spare_bytes = spare_bytes;
                 self.spare.push(batch);
             }
         }
@@ -625,5 +643,30 @@ mod tests {
         assert_eq!(add(&mut fanout, b"a", Action::Get), 1);
         assert!(fanout.writes(KeyHash::of(b"a")) && !fanout.writes(KeyHash::of(b"b")));
         assert_eq!((fanout.round(0), fanout.round(1)), (0..1, 1..2));
+    }
+
+    #[test]
+    fn what_is_kept_between_requests_does_not_grow_with_cores() {
+        let key = [b'k'; 8 << 10];
+        for cores in [2, 64, 1024].map(|count| CoreCount::new(count).unwrap()) {
+            let mut fanout = Fanout::new(cores);
+            // The second time, spare batches are used.
+            for _ in 0..2 {
+                for core in cores.cores() {
+                    let read = Command {
+                        hash: KeyHash(0),
+                        key: &key,
+                        action: Action::Get,
+                        consistency: Consistency::One,
+                    };
+                    fanout.add(core, read);
+                }
+                assert_eq!(fanout.batch_count(), cores.get());
+                fanout.reset();
+                let kept: usize = fanout.spare.iter().map(|batch| batch.held()).sum();
+                assert_eq!(fanout.held(), kept);
+                assert!((1..=SPARE_BYTES_MAX).contains(&kept), "{kept}");
+            }
+        }
     }
 }

@@ -3,7 +3,8 @@
 //! The kernel chooses by a hash of the addresses, whatever a core has already: of 64 connections it may
 //! well put 40 on one core of two. So a core that accepts a connection and has clearly more than the
 //! core with the fewest passes it on to that one ([`Balancer::place`]). A connection moves at most
-//! once, before anything is read.
+//! once, before anything is read. On a large node it compares with [`COMPARED_MAX`] cores, different
+//! ones each time: each count that it reads is a cache miss.
 //!
 //! A client that wants a certain core chooses its source port
 //! ([`CHOSEN_PORTS`](crate::runtime::CHOSEN_PORTS)): the kernel then leads it there, and it stays.
@@ -24,6 +25,9 @@ pub(super) const MOVING_MAX: usize = 64;
 /// A core keeps a connection unless it has an eighth more than the core with the fewest.
 const TOLERATED_SHARE: usize = 8;
 
+/// How many other cores are considered for one connection.
+const COMPARED_MAX: usize = 8;
+
 #[derive(Debug)]
 pub struct Balancer {
     cores: Vec<Cells>,
@@ -35,6 +39,8 @@ pub struct Balancer {
 struct Cells {
     open: AtomicUsize,
     moving: AtomicUsize,
+    /// How many cores this one has compared itself with.
+    compared: AtomicUsize,
 }
 
 impl Balancer {
@@ -57,11 +63,9 @@ impl Balancer {
 
     fn choose(&self, here: CoreId) -> CoreId {
         let own = self.cells(here).open.load(Ordering::Relaxed);
-        let count = self.cores.len();
-        // Begins with the next core, so that not all choose the same one of several equals.
-        let others = (1..count).map(|step| (here.index() + step) % count);
         let open = |core: usize| self.cores[core].open.load(Ordering::Relaxed);
-        let Some((least, target)) = others.map(|core| (open(core), core)).min() else {
+        let others = self.candidates(here).map(|core| (open(core), core));
+        let Some((least, target)) = others.min_by_key(|&(open, _)| open) else {
             return here;
         };
         if own <= least + least / TOLERATED_SHARE {
@@ -73,6 +77,18 @@ impl Balancer {
             return here;
         }
         CoreId::new(target as u16)
+    }
+
+    /// The next few other cores. Each core starts behind itself, so that not all choose the same one of
+    /// several equals.
+    fn candidates(&self, here: CoreId) -> impl Iterator<Item = usize> {
+        let (all, others) = (self.cores.len(), self.cores.len() - 1);
+        let count = others.min(COMPARED_MAX);
+        let first = self
+            .cells(here)
+            .compared
+            .fetch_add(count, Ordering::Relaxed);
+        (0..count).map(move |step| (here.index() + 1 + first.wrapping_add(step) % others) % all)
     }
 
     pub(super) fn arrived(&self, core: CoreId) {
@@ -152,5 +168,17 @@ mod tests {
     #[test]
     fn a_core_alone_keeps_everything() {
         assert_eq!(spread(1, 0..10), [10]);
+    }
+
+    #[test]
+    fn of_many_cores_a_few_are_compared_and_connections_still_spread_evenly() {
+        for cores in [16, 64, 65] {
+            let compared = Balancer::new(cores).candidates(CoreId::new(3)).count();
+            assert_eq!(compared, COMPARED_MAX);
+            for kernel in [splitmix64, |_| 0] {
+                let open = spread(cores, (0..16 * cores as u64).map(kernel));
+                assert!(open.iter().all(|&open| open <= 20), "{open:?}");
+            }
+        }
     }
 }

@@ -191,7 +191,7 @@ impl Core {
 
             siblings: cores
                 .cores()
-                .map(|_| Sibling::new(settings.mailbox_depth))
+                .map(|_| Sibling::new(cores.get(), settings.mailbox_depth))
                 .collect(),
             waiting: RefCell::default(),
             finished: Cell::default(),

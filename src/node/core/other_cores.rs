@@ -6,7 +6,8 @@
 //! **Backpressure.** A core holds [`Credits`] for each other core, one for each task that it may have
 //! outstanding there. A connection takes a credit before it sends, or waits for one; the credit returns
 //! with the task. A mailbox has room for the tasks of all credits and for those that return, so no core
-//! ever waits to send. A connection that waits is not read.
+//! ever waits to send. A connection that waits is not read. A core divides its credits among the others
+//! ([`share`]): otherwise each mailbox would grow with the cores, and fall out of the processor's caches.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -35,9 +36,11 @@ use crate::telemetry::work::Work;
 /// peers.
 pub const SCANS_MAX: usize = 2;
 
-/// How many frames of peers one core has outstanding at another. They come back after one turn of
-/// that core.
+/// How many frames of peers one core has outstanding at the others. They come back after one turn.
 const FRAMES_MAX: usize = 64;
+
+/// Credits are divided by at most this, so that each pair of cores has enough to keep busy.
+const SHARES_MAX: usize = 16;
 
 /// When memory is over budget: how many batches wait for their turn, how often each tries again, and
 /// after how long.
@@ -46,10 +49,16 @@ const OVER_BUDGET_TRIES: usize = 5;
 const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
 
 /// How many messages a mailbox must hold on a node of `cores` cores, each of which may have `depth`
-/// batches outstanding at any other (see the module's comment).
+/// batches outstanding at the others (see the module's comment).
 pub fn mailbox_capacity(cores: usize, depth: usize) -> usize {
     const CONTROL: usize = 16 + ADMIN_REQUESTS_MAX;
-    2 * (depth + SCANS_MAX + FRAMES_MAX) * (cores - 1) + MOVING_MAX + CONTROL
+    let credits = share(depth, cores) + SCANS_MAX + share(FRAMES_MAX, cores);
+    2 * credits * (cores - 1) + MOVING_MAX + CONTROL
+}
+
+/// How many of a core's `credits` are for each other core.
+fn share(credits: usize, cores: usize) -> usize {
+    credits.div_ceil((cores - 1).clamp(1, SHARES_MAX))
 }
 
 pub(super) struct Sibling {
@@ -67,11 +76,11 @@ impl Sibling {
         }
     }
 
-    pub(super) fn new(depth: usize) -> Self {
+    pub(super) fn new(cores: usize, depth: usize) -> Self {
         Self {
-            batches: Credits::new(depth),
+            batches: Credits::new(share(depth, cores)),
             scans: Credits::new(SCANS_MAX),
-            frames: Credits::new(FRAMES_MAX),
+            frames: Credits::new(share(FRAMES_MAX, cores)),
         }
     }
 }
