@@ -55,7 +55,7 @@ impl<P: Iterator<Item = usize>> Transport for Wire<'_, P> {
     async fn write_vectored_all(&mut self, parts: Vec<Segment>) -> (io::Result<()>, Vec<Segment>) {
         assert!(!self.is_shut.get());
         for part in &parts {
-            self.sent.borrow_mut().extend_from_slice(part.as_slice());
+            self.sent.borrow_mut().extend_from_slice(part.as_ref());
         }
         (Ok(()), parts)
     }

@@ -14,6 +14,7 @@
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::pin::Pin;
 use std::task::Poll;
@@ -162,9 +163,9 @@ impl RawStream {
     pub(super) async fn write(
         &mut self,
         buf: Vec<u8>,
-        from: usize,
+        range: Range<usize>,
     ) -> (io::Result<usize>, Vec<u8>) {
-        let wrote = self.write_some(&buf[from..]).await;
+        let wrote = self.write_some(&buf[range]).await;
         (wrote, buf)
     }
 
@@ -176,10 +177,11 @@ impl RawStream {
         &mut self,
         parts: Vec<Segment>,
         from: Cursor,
+        bytes: usize,
     ) -> (io::Result<usize>, Vec<Segment>) {
-        let wrote = match self.try_write_vectored(&parts, from) {
+        let wrote = match self.try_write_vectored(&parts, from, bytes) {
             Poll::Ready(wrote) => wrote,
-            Poll::Pending => match from.rest(&parts).next() {
+            Poll::Pending => match from.peek(&parts, bytes).next() {
                 Some(first) => self.write_some(first).await,
                 None => Ok(0),
             },
@@ -188,9 +190,14 @@ impl RawStream {
     }
 
     /// Writes what the socket takes without waiting.
-    fn try_write_vectored(&self, parts: &[Segment], from: Cursor) -> Poll<io::Result<usize>> {
+    fn try_write_vectored(
+        &self,
+        parts: &[Segment],
+        from: Cursor,
+        bytes: usize,
+    ) -> Poll<io::Result<usize>> {
         let views: Vec<IoSlice<'_>> = from
-            .rest(parts)
+            .peek(parts, bytes)
             .take(VECTORED_PARTS_MAX)
             .map(IoSlice::new)
             .collect();

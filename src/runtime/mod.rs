@@ -32,6 +32,7 @@ mod memory;
 mod monoio;
 mod neighbours;
 mod orphans;
+mod pacing;
 mod pending;
 mod process;
 mod resolve;
@@ -64,7 +65,7 @@ pub use self::process::{
     ProcessUsage, Throttling, process_usage, random, thread_cpu, thread_waited, throttling,
 };
 pub use self::resolve::resolve;
-pub use self::segment::Segment;
+pub use self::segment::{Cursor, Segment};
 pub use self::sockets::{
     Aborter, CHOSEN_PORTS, Listener, Steered, Steering, Stream, bind_alone, bind_reuseport,
     connect, steer,

@@ -14,6 +14,7 @@ use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{Shutdown, SocketAddr};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::pin::pin;
 use std::rc::Rc;
@@ -246,10 +247,9 @@ impl RawStream {
     pub(super) async fn write(
         &mut self,
         buf: Vec<u8>,
-        from: usize,
+        range: Range<usize>,
     ) -> (io::Result<usize>, Vec<u8>) {
-        let end = buf.len().min(from.saturating_add(OPERATION_BYTES_MAX));
-        let (wrote, slice) = self.0.write(Slice::new(buf, from, end)).await;
+        let (wrote, slice) = self.0.write(Slice::new(buf, range.start, range.end)).await;
         (wrote, slice.into_inner())
     }
 
@@ -257,8 +257,9 @@ impl RawStream {
         &mut self,
         parts: Vec<Segment>,
         from: Cursor,
+        bytes: usize,
     ) -> (io::Result<usize>, Vec<Segment>) {
-        let (wrote, gather) = self.0.writev(Gather::new(parts, from)).await;
+        let (wrote, gather) = self.0.writev(Gather::new(parts, from, bytes)).await;
         (wrote, gather.parts)
     }
 }
@@ -271,9 +272,9 @@ struct Gather {
 }
 
 impl Gather {
-    fn new(parts: Vec<Segment>, from: Cursor) -> Self {
+    fn new(parts: Vec<Segment>, from: Cursor, bytes: usize) -> Self {
         let views = from
-            .rest(&parts)
+            .peek(&parts, bytes)
             .take(VECTORED_PARTS_MAX)
             .map(|bytes| libc::iovec {
                 iov_base: bytes.as_ptr().cast_mut().cast(),

@@ -54,6 +54,7 @@ impl RunningCore {
 impl Drop for RunningCore {
     fn drop(&mut self) {
         PHASE.set(Phase::Ended);
+        super::pacing::clear();
     }
 }
 

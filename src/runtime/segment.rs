@@ -9,9 +9,9 @@ pub enum Segment {
     Shared(Arc<[u8]>),
 }
 
-impl Segment {
+impl AsRef<[u8]> for Segment {
     #[inline]
-    pub fn as_slice(&self) -> &[u8] {
+    fn as_ref(&self) -> &[u8] {
         match self {
             Self::Owned(bytes) => bytes,
             Self::Shared(bytes) => bytes,
@@ -33,17 +33,17 @@ impl From<Arc<[u8]>> for Segment {
 
 /// Where to go on in a list of segments that was partly sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cursor {
-    pub(super) segment: usize,
-    pub(super) offset: usize,
+pub struct Cursor {
+    segment: usize,
+    offset: usize,
 }
 
 impl Cursor {
     /// Skips `sent` bytes, and empty segments after them.
-    pub(super) fn advance(&mut self, parts: &[Segment], sent: usize) {
+    pub fn advance(&mut self, parts: &[impl AsRef<[u8]>], sent: usize) {
         self.offset += sent;
         while let Some(part) = parts.get(self.segment) {
-            let len = part.as_slice().len();
+            let len = part.as_ref().len();
             if self.offset < len {
                 return;
             }
@@ -52,17 +52,18 @@ impl Cursor {
         }
     }
 
-    pub(super) fn is_at_end(self, parts: &[Segment]) -> bool {
-        self.segment >= parts.len()
-    }
-
-    /// What is left to send, without empty segments.
-    pub(super) fn rest(self, parts: &[Segment]) -> impl Iterator<Item = &[u8]> {
+    /// The next `bytes` to send, without empty segments.
+    pub fn peek(self, parts: &[impl AsRef<[u8]>], bytes: usize) -> impl Iterator<Item = &[u8]> {
         parts[self.segment.min(parts.len())..]
             .iter()
             .enumerate()
-            .map(move |(i, part)| &part.as_slice()[if i == 0 { self.offset } else { 0 }..])
-            .filter(|bytes| !bytes.is_empty())
+            .map(move |(i, part)| &part.as_ref()[if i == 0 { self.offset } else { 0 }..])
+            .filter(|part| !part.is_empty())
+            .scan(bytes, |left, part| {
+                let taken = part.len().min(*left);
+                *left -= taken;
+                (taken > 0).then(|| &part[..taken])
+            })
     }
 }
 
@@ -82,12 +83,11 @@ mod tests {
         for step in 1..=5 {
             let mut cursor = Cursor::default();
             let mut seen = Vec::new();
-            cursor.advance(&parts, 0);
-            while !cursor.is_at_end(&parts) {
-                let rest: Vec<u8> = cursor.rest(&parts).flatten().copied().collect();
-                let sent = step.min(rest.len());
-                seen.extend_from_slice(&rest[..sent]);
-                cursor.advance(&parts, sent);
+            while seen.len() < 5 {
+                let next: Vec<u8> = cursor.peek(&parts, step).flatten().copied().collect();
+                assert_eq!(next.len(), step.min(5 - seen.len()));
+                seen.extend_from_slice(&next);
+                cursor.advance(&parts, next.len());
             }
             assert_eq!(seen, [0, 1, 2, 3, 4], "in steps of {step}");
         }

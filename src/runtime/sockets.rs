@@ -2,7 +2,7 @@
 //!
 //! Promises: a read appends to the buffer it is given and never grows it; a write
 //! either sends everything or fails; buffers always come back. Bytes the kernel has
-//! delivered are never lost.
+//! delivered are never lost. Large writes take turns ([`super::pacing`]).
 //!
 //! Never: cancels or drops a pending operation. To end one early (a timeout, a drain)
 //! shut the socket down through its [`Aborter`] and await the operation: a read then
@@ -24,6 +24,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::backend;
+use super::pacing::Allowance;
 use super::pending::PendingIo;
 use super::segment::{Cursor, Segment};
 use super::transport::Transport;
@@ -270,6 +271,7 @@ pub async fn connect(
 /// A TCP connection of one core. See [`Transport`] for reading and writing.
 pub struct Stream {
     raw: backend::RawStream,
+    allowance: Allowance,
     aborter: Aborter,
 }
 
@@ -278,6 +280,7 @@ impl Stream {
         Self {
             aborter: Aborter::new(raw.fd()),
             raw,
+            allowance: Allowance::FULL,
         }
     }
 
@@ -305,8 +308,17 @@ impl Stream {
         Ok((socket.peek(&mut byte)? > 0).then_some(byte[0]))
     }
 
-    /// Writes as much as the socket takes without waiting: for a last word that is not worth a
-    /// wait.
+    /// Waits until some of `bytes` may be written, and returns how many. For callers of
+    /// [`Stream::write_now`]; other writes pace themselves.
+    #[inline]
+    pub async fn pace(&mut self, bytes: usize) -> usize {
+        match self.allowance.take(bytes) {
+            true => bytes,
+            false => self.allowance.take_queued(bytes).await,
+        }
+    }
+
+    /// Writes as much as the socket takes without waiting.
     pub fn write_now(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
         SockRef::from(&self.fd()).send_with_flags(bytes, flags)
@@ -345,6 +357,7 @@ impl Transport for Stream {
         if buf.len() == buf.capacity() {
             return (Err(io::ErrorKind::InvalidInput.into()), buf);
         }
+        self.allowance = Allowance::FULL;
         let pending = PendingIo::new("read");
         let done = self.raw.read(buf).await;
         pending.finish();
@@ -358,7 +371,8 @@ impl Transport for Stream {
             if sent == buf.len() {
                 break Ok(());
             }
-            let (wrote, back) = self.raw.write(buf, sent).await;
+            let end = sent + self.pace(buf.len() - sent).await;
+            let (wrote, back) = self.raw.write(buf, sent..end).await;
             buf = back;
             match wrote {
                 Ok(0) => break Err(io::ErrorKind::WriteZero.into()),
@@ -376,16 +390,20 @@ impl Transport for Stream {
     ) -> (io::Result<()>, Vec<Segment>) {
         let pending = PendingIo::new("write");
         let mut cursor = Cursor::default();
-        cursor.advance(&parts, 0);
+        let mut left: usize = parts.iter().map(|part| part.as_ref().len()).sum();
         let result = loop {
-            if cursor.is_at_end(&parts) {
+            if left == 0 {
                 break Ok(());
             }
-            let (wrote, back) = self.raw.write_vectored(parts, cursor).await;
+            let bytes = self.pace(left).await;
+            let (wrote, back) = self.raw.write_vectored(parts, cursor, bytes).await;
             parts = back;
             match wrote {
                 Ok(0) => break Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => cursor.advance(&parts, count),
+                Ok(count) => {
+                    cursor.advance(&parts, count);
+                    left -= count;
+                }
                 Err(error) => break Err(error),
             }
         };

@@ -71,6 +71,38 @@ impl From<SessionError> for io::Error {
     }
 }
 
+/// Records to be sent. rustls writes into initialised memory; unlike a `Vec`, this buffer need not be
+/// zeroed again when it is reused.
+#[derive(Default)]
+pub(super) struct Sealed {
+    buffer: Vec<u8>,
+    len: usize,
+}
+
+impl Sealed {
+    pub(super) fn as_slice(&self) -> &[u8] {
+        &self.buffer[..self.len]
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.len = 0;
+    }
+
+    pub(super) fn into_vec(mut self) -> Vec<u8> {
+        self.buffer.truncate(self.len);
+        self.buffer
+    }
+
+    /// `bytes` of room behind the records.
+    fn room(&mut self, bytes: usize) -> &mut [u8] {
+        let end = self.len + bytes;
+        if self.buffer.len() < end {
+            self.buffer.resize(end, 0);
+        }
+        &mut self.buffer[self.len..end]
+    }
+}
+
 enum Side {
     Server(Box<UnbufferedServerConnection>),
     Client(Box<UnbufferedClientConnection>),
@@ -261,20 +293,20 @@ impl Session {
         &mut self,
         plain: &[u8],
         input: &mut [u8],
-        sealed: &mut Vec<u8>,
+        sealed: &mut Sealed,
     ) -> Result<(), SessionError> {
         let records = plain.len().div_ceil(RECORD_DATA_MAX);
         let room = plain.len() + records * RECORD_OVERHEAD_MAX;
         // Twice, because the response to a key update may take the room.
         for _ in 0..2 {
             self.settle(input)?;
-            sealed.append(&mut self.output);
+            let output = self.take_output();
+            sealed.room(output.len()).copy_from_slice(&output);
+            sealed.len += output.len();
             if plain.is_empty() {
                 return Ok(());
             }
-            let begin = sealed.len();
-            sealed.resize(begin + room, 0);
-            let target = &mut sealed[begin..];
+            let target = sealed.room(room);
             let kept = input.get_mut(..self.kept).unwrap_or_default();
             let result = match &mut self.side {
                 Side::Server(connection) => traffic(connection.process_tls_records(kept))
@@ -282,7 +314,7 @@ impl Session {
                 Side::Client(connection) => traffic(connection.process_tls_records(kept))
                     .and_then(|mut traffic| traffic.encrypt(plain, target)),
             };
-            sealed.truncate(begin + *result.as_ref().unwrap_or(&0));
+            sealed.len += result.as_ref().unwrap_or(&0);
             match result {
                 Ok(_) => return Ok(()),
                 Err(EncryptError::InsufficientSize(_)) => {}

@@ -9,8 +9,10 @@
 //! **Turns.** After [`RECORDS_PER_TURN`] records other connections get their turn, whether the records had
 //! data or not.
 //!
-//! **Writing.** A response is encrypted and sent in pieces of about [`PIECE_BYTES`]. Each part is encrypted
-//! from where it lies, into records of its own.
+//! **Writing.** What fits one record is encrypted into a buffer of its own, and sent together with the other
+//! writes of this turn. Anything larger is encrypted piece by piece ([`Stream::pace`]) into one buffer of the
+//! core and sent at once, while it is still in the processor's cache. A connection keeps only what its socket
+//! did not take of the last piece.
 //!
 //! **The end.** A read returns 0 after the peer's close_notify, and also if the socket closes without one:
 //! the reader knows the length of a message and sees that it was cut off ([`TlsStream::ended_in_order`]
@@ -26,11 +28,8 @@ use std::io;
 use rustls::CommonState;
 use rustls::pki_types::CertificateDer;
 
-use super::session::{Next, RECORD_DATA_MAX, Session, SessionError};
-use crate::runtime::{Segment, Stream, Transport, yield_to_io};
-
-/// How much plaintext is encrypted before it is sent.
-const PIECE_BYTES: usize = 4 * RECORD_DATA_MAX;
+use super::session::{Next, RECORD_DATA_MAX, Sealed, Session, SessionError};
+use crate::runtime::{Cursor, Segment, Stream, Transport, yield_to_io};
 
 /// How many records are opened before others have their turn.
 const RECORDS_PER_TURN: usize = 32;
@@ -44,6 +43,8 @@ const SCRATCH_BYTES_KEPT: usize = 64 << 10;
 thread_local! {
     /// Plaintext on its way; used between two awaits only, and empty otherwise.
     static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    /// A piece of a large write; used between two awaits only.
+    static SEALED: RefCell<Sealed> = RefCell::default();
 }
 
 fn with_scratch<T>(work: impl FnOnce(&mut Vec<u8>) -> T) -> T {
@@ -209,24 +210,34 @@ impl TlsStream {
         }
     }
 
-    /// Encrypts `parts` from where they lie, and sends them whenever there are [`PIECE_BYTES`]
-    /// or more.
-    async fn send<'p>(&mut self, parts: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
-        let mut pieces = parts.flat_map(|part| part.chunks(PIECE_BYTES)).peekable();
-        let mut sealed = Vec::new();
-        while let Some(piece) = pieces.next() {
-            self.seal(piece, &mut sealed)?;
-            if sealed.len() >= PIECE_BYTES || pieces.peek().is_none() {
-                let (written, back) = self.stream.write_all(sealed).await;
-                written?;
-                sealed = back;
-                sealed.clear();
-            }
+    /// Sends `parts` piece by piece.
+    async fn send(&mut self, parts: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        let mut cursor = Cursor::default();
+        let mut left: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+        while left > 0 {
+            let bytes = self.stream.pace(left).await;
+            let unsent = self.send_now(cursor.peek(parts, bytes))?;
+            self.stream.write_all(unsent).await.0?;
+            cursor.advance(parts, bytes);
+            left -= bytes;
         }
         Ok(())
     }
 
-    fn seal(&mut self, plain: &[u8], sealed: &mut Vec<u8>) -> io::Result<()> {
+    /// Encrypts each part into records of its own. Returns what the socket did not take at once.
+    fn send_now<'p>(&mut self, mut parts: impl Iterator<Item = &'p [u8]>) -> io::Result<Vec<u8>> {
+        SEALED.with_borrow_mut(|sealed| {
+            sealed.clear();
+            parts.try_for_each(|part| self.seal(part, sealed))?;
+            let sent = match self.stream.write_now(sealed.as_slice()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                sent => sent?,
+            };
+            Ok(sealed.as_slice()[sent..].to_vec())
+        })
+    }
+
+    fn seal(&mut self, plain: &[u8], sealed: &mut Sealed) -> io::Result<()> {
         if let Some(error) = &self.failed {
             return Err(error.clone().into());
         }
@@ -289,12 +300,18 @@ impl Transport for TlsStream {
     }
 
     async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        (self.send(std::iter::once(&buf[..])).await, buf)
+        if buf.len() > RECORD_DATA_MAX {
+            return (self.send(std::slice::from_ref(&buf)).await, buf);
+        }
+        let mut sealed = Sealed::default();
+        if let Err(error) = self.seal(&buf, &mut sealed) {
+            return (Err(error), buf);
+        }
+        (self.stream.write_all(sealed.into_vec()).await.0, buf)
     }
 
     async fn write_vectored_all(&mut self, parts: Vec<Segment>) -> (io::Result<()>, Vec<Segment>) {
-        let sent = self.send(parts.iter().map(Segment::as_slice)).await;
-        (sent, parts)
+        (self.send(&parts).await, parts)
     }
 
     /// Waits until the peer has taken the alert that says so, then shuts the socket.

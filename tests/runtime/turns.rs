@@ -1,6 +1,6 @@
 //! Taking turns: yielding tasks and busy mailboxes starve neither sockets nor timers.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hypercache::runtime::{Transport, mailbox, sleep, spawn, yield_to_io};
 
-use crate::support::{Flag, on_each_driver, pair, read_exactly};
+use crate::support::{Flag, on_each_driver, pair, read_exactly, read_to_end};
 
 #[test]
 fn a_task_that_yields_starves_neither_io_nor_timers_nor_mailboxes() {
@@ -182,5 +182,47 @@ fn a_task_that_goes_on_yielding_does_not_keep_a_core_from_ending() {
             }
         });
         yield_to_io().await;
+    });
+}
+
+/// Linux takes 512 KiB on loopback in one call, so without pacing the large writes would end first.
+#[test]
+fn a_small_write_overtakes_large_ones_that_began_before_it() {
+    const LARGE: usize = 512 << 10;
+    on_each_driver(async || {
+        let mut pairs = Vec::new();
+        for bytes in [LARGE, LARGE + 1, 1] {
+            pairs.push((pair().await, bytes));
+        }
+        let first = Rc::new(OnceCell::new());
+        let mut readers = Vec::new();
+        for ((mut here, there), bytes) in pairs {
+            let first = Rc::clone(&first);
+            spawn(async move {
+                let body = vec![7; bytes];
+                match bytes {
+                    LARGE => here.write_vectored_all(vec![body.into()]).await.0.unwrap(),
+                    _ => here.write_all(body).await.0.unwrap(),
+                }
+                first.get_or_init(|| bytes);
+            });
+            readers.push((there, bytes));
+        }
+        for (mut there, bytes) in readers {
+            assert_eq!(read_to_end(&mut there).await.len(), bytes);
+        }
+        assert_eq!(first.get(), Some(&1));
+    });
+}
+
+#[test]
+fn a_peer_that_does_not_read_holds_up_no_other_large_write() {
+    const LARGE: usize = 16 << 20;
+    on_each_driver(async || {
+        let ((stuck, _unread), (here, mut there)) = (pair().await, pair().await);
+        for mut stream in [stuck, here] {
+            spawn(async move { drop(stream.write_all(vec![7; LARGE]).await) });
+        }
+        assert_eq!(read_to_end(&mut there).await.len(), LARGE);
     });
 }

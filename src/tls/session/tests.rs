@@ -42,11 +42,11 @@ impl End {
     }
 
     fn seal(&mut self, plain: &[u8]) -> Vec<u8> {
-        let mut sealed = Vec::new();
+        let mut sealed = Sealed::default();
         self.session
             .seal(plain, &mut self.input, &mut sealed)
             .unwrap();
-        sealed
+        sealed.into_vec()
     }
 }
 
