@@ -5,8 +5,10 @@ mod at_rest;
 mod cases;
 mod cluster;
 mod compare;
+mod cores;
 mod floor;
 mod hop;
+mod large_answers;
 mod memory;
 mod peers;
 mod profile;
@@ -47,6 +49,7 @@ enum Command {
     Compare(compare::Compare),
     Peers(peers::Peers),
     Hop(hop::Hop),
+    Cores(cores::Cores),
     Quorum(quorum::Quorum),
     Tls(tls::Tls),
     Stalls(stalls::Stalls),
@@ -90,6 +93,7 @@ fn run(program: Program) -> io::Result<()> {
         Command::Compare(command) => command.run(),
         Command::Peers(command) => command.run(),
         Command::Hop(command) => command.run(),
+        Command::Cores(command) => command.run(),
         Command::Quorum(command) => command.run(),
         Command::Tls(command) => command.run(),
         Command::Stalls(command) => command.run(),

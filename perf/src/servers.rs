@@ -312,7 +312,8 @@ pub fn claim_network() -> io::Result<(String, TcpListener)> {
         .ok_or_else(|| io::Error::other("no loopback addresses are free"))
 }
 
-fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+/// Waits until something holds.
+pub fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
     let deadline = Instant::now() + READY_MAX;
     while !holds()? {
         if Instant::now() >= deadline {
@@ -386,7 +387,15 @@ pub fn resident_bytes(pid: u32) -> io::Result<u64> {
     Ok(field(&status, "VmRSS:")? << 10)
 }
 
-/// A number in `/proc/…/status`.
+/// How often a process has called `write` or `writev`.
+pub fn write_calls(pid: u32) -> io::Result<u64> {
+    field(
+        &std::fs::read_to_string(format!("/proc/{pid}/io"))?,
+        "syscw:",
+    )
+}
+
+/// A number in `/proc/…/status` or a file like it.
 fn field(status: &str, name: &str) -> io::Result<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());

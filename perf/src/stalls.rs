@@ -16,6 +16,7 @@ use hypercache_perf::report::Targets;
 use hypercache_perf::servers::{Cluster, pin, samples};
 
 use crate::cases::seconds;
+use crate::large_answers;
 
 /// The longest piece of work that is allowed, as metrics name it.
 const LONGEST: &str = "over=\"2ms\"";
@@ -51,6 +52,8 @@ enum Circumstance {
     Scrape,
     /// One of two nodes leaves and comes back empty
     Transfer,
+    /// Other clients read values of 1 MiB, in the clear and under TLS
+    Large,
 }
 
 /// Measures how long a busy node's cores are held up
@@ -68,15 +71,24 @@ pub struct Stalls {
 impl Stalls {
     pub fn run(self) -> io::Result<()> {
         pin(1)?;
-        println!(
-            "\n| circumstance, node | longest piece, CPU ms | p99.9 quiet, us | p99.9 meanwhile, us |\n\
+        let (large, others): (Vec<_>, Vec<_>) = self
+            .circumstances
+            .iter()
+            .partition(|&&one| one == Circumstance::Large);
+        if !others.is_empty() {
+            println!(
+                "\n| circumstance, node | longest piece, CPU ms | p99.9 quiet, us | p99.9 meanwhile, us |\n\
              |---|---|---|---|"
-        );
+            );
+        }
         let mut all = Vec::new();
-        for &circumstance in &self.circumstances {
+        for circumstance in others {
             all.extend(self.measure(circumstance)?);
         }
         let mut targets = Targets::default();
+        if !large.is_empty() {
+            large_answers::measure(self.seconds, &mut targets)?;
+        }
         for (node, too_long) in all {
             let what = format!("{node}: pieces of more than 2 ms of CPU");
             targets.at_most(&what, too_long, 0.0);
@@ -86,7 +98,7 @@ impl Stalls {
 
     /// Prints what became of each node; how many pieces of work were too long.
     fn measure(&self, circumstance: Circumstance) -> io::Result<Vec<(String, f64)>> {
-        use Circumstance::{Clear, Eviction, Expiry, Growth, Scrape, Transfer};
+        use Circumstance::{Clear, Eviction, Expiry, Growth, Large, Scrape, Transfer};
         let capacity = match circumstance {
             Eviction => self.items.to_string(),
             _ => "0".to_owned(),
@@ -141,7 +153,7 @@ impl Stalls {
             let busy = scope.spawn(|| light.measure(&served));
             match circumstance {
                 Growth => items.store(Some(FILL_RATE))?,
-                Expiry => {}
+                Expiry | Large => {}
                 Eviction => {
                     let more = self.seconds.as_secs() as usize * FILL_RATE as usize;
                     items.keys = items.keys.end..items.keys.end + more;
