@@ -7,8 +7,10 @@ mod chart;
 mod cluster;
 mod compare;
 mod conditional;
+mod cores;
 mod floor;
 mod hop;
+mod large_answers;
 mod members;
 mod memory;
 mod peers;
@@ -51,6 +53,7 @@ enum Command {
     Compare(compare::Compare),
     Peers(peers::Peers),
     Hop(hop::Hop),
+    Cores(cores::Cores),
     Quorum(quorum::Quorum),
     Conditional(conditional::Conditional),
     Members(members::Members),
@@ -97,6 +100,7 @@ fn run(program: Program) -> io::Result<()> {
         Command::Compare(command) => command.run(),
         Command::Peers(command) => command.run(),
         Command::Hop(command) => command.run(),
+        Command::Cores(command) => command.run(),
         Command::Quorum(command) => command.run(),
         Command::Conditional(command) => command.run(),
         Command::Members(command) => command.run(),

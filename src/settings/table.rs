@@ -221,7 +221,7 @@ settings! {
             "maximum pipelined requests answered in one write";
         pub mailbox_depth: usize = "HYPERCACHE_MAILBOX_DEPTH", "1024",
             accepts("a whole number from 1 to 65536", |v| number(v, 1..=1 << 16)),
-            "maximum request batches in flight from one core to another";
+            "maximum request batches in flight from one core, divided among the other cores; each gets at least 1/16";
         pub hot_copies: ByteSize = "HYPERCACHE_HOT_COPIES", "8MiB",
             accepts("bytes such as 8MiB; 0 for none", |v| bytes(v, 0..=1 << 30)),
             "memory per core for copies of other cores' hot items, capped at 1/16 of its item memory";
