@@ -7,6 +7,7 @@ use hypercache::startup;
 use hypercache::telemetry::logs;
 
 fn main() -> ExitCode {
+    resolve_without_nss_modules();
     let hostname = rustix::system::uname()
         .nodename()
         .to_string_lossy()
@@ -59,5 +60,20 @@ fn keep_frees_short() {
     // SAFETY: mallopt takes plain numbers; no other thread runs yet.
     unsafe {
         libc::mallopt(libc::M_MXFAST, 0);
+    }
+}
+
+/// Has a static binary look names up in /etc/hosts and DNS, whatever /etc/nsswitch.conf says.
+/// For any other source glibc loads a shared library of the machine, and some of those, such as
+/// systemd's `myhostname`, crash a static binary.
+fn resolve_without_nss_modules() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    {
+        use std::ffi::{c_char, c_int};
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+        }
+        // SAFETY: declared as in <nss.h>; both strings are static; no other thread runs yet.
+        unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
     }
 }
