@@ -417,6 +417,9 @@ pub const COMMANDS: &[Command] = &[
     reads_key("pttl key", one_key::ttl),
     open("quit", connected::quit).never_queued(),
     reads("randomkey", Database, keyspace::randomkey),
+    // Every node serves reads and writes. valkey-cli sends READONLY before it scans the keys.
+    open("readonly", |call| call.ok()),
+    open("readwrite", |call| call.ok()),
     open("reset", connected::reset).never_queued(),
     reads(
         "scan cursor [MATCH pattern] [COUNT number] [TYPE type]",

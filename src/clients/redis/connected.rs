@@ -198,6 +198,8 @@ fn sections(call: &Call<'_, '_>) -> Vec<(&'static str, Vec<(&'static str, String
             vec![
                 ("connected_clients", count(|core| &core.connections_open)),
                 ("maxclients", settings.connections.to_string()),
+                // There is no BLPOP or the like. `redis-cli --stat` needs the field.
+                ("blocked_clients", "0".to_owned()),
             ],
         ),
         (
