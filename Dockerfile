@@ -32,6 +32,7 @@ RUN find src -name '*.rs' -exec touch {} + \
     && mv "target/$(cat /target)/dist/hypercache" /hypercache \
     && /hypercache --version
 
+# deploy/release/publish builds only this stage, and supplies the files that it copies from `build`.
 FROM scratch
 ARG SOURCE
 ARG REVISION

@@ -5,6 +5,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  # Before a release.
+  workflow_call:
 
 permissions:
   contents: read
