@@ -136,7 +136,7 @@ impl Race {
             for (from, to) in links() {
                 while let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Bulk) {
                     let frame = frame.to_vec();
-                    let answer = self.serve(to, &frame);
+                    let answer = self.handle_frame(to, &frame);
                     self.nodes[from].answered(ix(to), Lane::Bulk, sequence, &answer, self.now);
                 }
             }
@@ -148,7 +148,7 @@ impl Race {
         self.nodes.iter_mut().for_each(|node| node.tick(self.now));
     }
 
-    fn serve(&mut self, node: usize, frame: &[u8]) -> Vec<u8> {
+    fn handle_frame(&mut self, node: usize, frame: &[u8]) -> Vec<u8> {
         let mut answer = Vec::new();
         self.nodes[node]
             .serve(frame, self.now, &mut answer)
@@ -279,7 +279,7 @@ impl Race {
         } else if flight.is_served {
             self.nodes[from].answered(ix(to), Lane::Data, flight.sequence, &flight.bytes, self.now);
         } else {
-            flight.bytes = self.serve(to, &flight.bytes);
+            flight.bytes = self.handle_frame(to, &flight.bytes);
             (flight.is_served, flight.slowness) = (true, 1);
             self.flights.insert((from, to), flight);
         }
@@ -302,7 +302,7 @@ impl Race {
         };
         let mut frame = vec![FORMAT];
         PeerOp::Apply(write).encode(&mut frame);
-        self.serve(to, &frame);
+        self.handle_frame(to, &frame);
     }
 
     /// Has the versions of one node run ahead.
