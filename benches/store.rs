@@ -1,4 +1,4 @@
-//! The shard's own speed: hits, misses, overwrites, writes that evict, and the end of all leases.
+//! The shard's own speed: hits, misses, overwrites, writes that evict, and the end of all permits.
 //!
 //! Hashing a key is part of what is measured; random keys keep caches honest.
 
@@ -9,7 +9,8 @@ use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use hypercache::clock::{Origin, UnixMs, Version};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::store::{
-    Attributes, Content, EvictionPolicy, LEASES_MAX, Lease, Shard, ShardConfig, ValueIn, Write,
+    Attributes, Content, CopyPermit, EvictionPolicy, PERMITS_MAX, Shard, ShardConfig, ValueIn,
+    Write,
 };
 
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
@@ -138,25 +139,25 @@ fn put(criterion: &mut Criterion) {
 }
 
 /// In one piece: nobody else has a turn meanwhile.
-fn leases(criterion: &mut Criterion) {
-    let keys = LEASES_MAX as u64;
+fn permits(criterion: &mut Criterion) {
+    let keys = PERMITS_MAX as u64;
     let mut bench = Bench::new(EvictionPolicy::S3Fifo, 0, keys);
-    let mut group = criterion.benchmark_group("leases");
+    let mut group = criterion.benchmark_group("permits");
     group.sample_size(10);
     group.bench_function(BenchmarkId::new("end all", keys), |b| {
         b.iter_custom(|times| {
             let mut took = Duration::ZERO;
             for _ in 0..times {
-                let held: Vec<Option<Lease>> = (0..keys)
+                let held: Vec<Option<CopyPermit>> = (0..keys)
                     .map(|key| {
                         let key = key.to_le_bytes();
                         bench.shard.lend(KeyHash::of(&key), &key, true, NOW)
                     })
                     .collect();
                 let began = Instant::now();
-                bench.shard.revoke_leases();
+                bench.shard.revoke_permits();
                 took += began.elapsed();
-                assert!(held.iter().flatten().count() == LEASES_MAX);
+                assert!(held.iter().flatten().count() == PERMITS_MAX);
             }
             took
         });
@@ -164,5 +165,5 @@ fn leases(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, get, put, leases);
+criterion_group!(benches, get, put, permits);
 criterion_main!(benches);

@@ -135,8 +135,8 @@ counters! {
     copy_bytes = "hot_copies.size": Gauge "Memory used by copies of other cores' hot items, their table included" in BYTES;
     copy_hits = "hot_copy_hits": Counter "Reads of other cores' keys answered from copies";
     copies_taken = "hot_copies_taken": Counter "Copies made of other cores' hot items";
-    leases = "hot_leases": Gauge "Items that other cores may read copies of";
-    leases_revoked = "hot_leases_revoked": Counter "Items that changed or went away while other cores had copies of them";
+    permits = "hot_leases": Gauge "Items that other cores may read copies of";
+    permits_revoked = "hot_leases_revoked": Counter "Items that changed or went away while other cores had copies of them";
     gets: Counter "Key reads, including those served from hot copies";
     hits: Counter "Reads of keys that found a value";
     stale_answers: Counter "Reads that returned a value flagged as stale";

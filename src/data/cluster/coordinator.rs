@@ -546,7 +546,7 @@ impl Coordinator {
     pub fn set_view(&mut self, view: Arc<View>, now: UnixMs) {
         self.steady.advance(now);
         // By another view this core may not answer alone what it did so far.
-        self.local.shard_mut().revoke_leases();
+        self.local.shard_mut().revoke_permits();
         let old = std::mem::replace(&mut self.view, view);
         self.local.set_number(self.view.number());
         self.follow_clearing(now);
@@ -693,7 +693,7 @@ impl Coordinator {
 
     /// Takes the copies that came home with the outcomes of an exchange.
     pub fn keep_copies(&mut self, fanout: &mut Fanout) {
-        for (command_id, lease) in fanout.take_leases() {
+        for (command_id, permit) in fanout.take_permits() {
             if let Some((key, Outcome::Found(found))) = fanout.outcome(command_id) {
                 let item = ItemView {
                     key,
@@ -703,15 +703,15 @@ impl Coordinator {
                     origin: found.origin,
                     expires_at: found.expires_at,
                 };
-                self.copies.insert(KeyHash::of(key), item, lease);
+                self.copies.insert(KeyHash::of(key), item, permit);
             }
         }
     }
 
-    /// Looks after copies and leases. Call it ten times a second or so.
+    /// Looks after copies and permits. Call it ten times a second or so.
     pub fn tick_copies(&mut self, now: UnixMs) {
         self.copies.tick(now);
-        self.local.sweep_leases();
+        self.local.sweep_permits();
     }
 
     #[inline]
@@ -780,7 +780,7 @@ impl Coordinator {
         None
     }
 
-    /// Gives the lease of what an operation has found just now, if the batch asks for it and this
+    /// Gives the permit of what an operation has found just now, if the batch asks for it and this
     /// core has answered alone. At once: the next operation may write the same key.
     #[inline]
     fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
@@ -794,8 +794,8 @@ impl Coordinator {
         }
         let any_level = self.view.solo();
         let shard = self.local.shard_mut();
-        if let Some(lease) = shard.lend(hash, command.key, any_level, now) {
-            batch.lend(index, lease);
+        if let Some(permit) = shard.lend(hash, command.key, any_level, now) {
+            batch.lend(index, permit);
         }
     }
 

@@ -192,9 +192,9 @@ impl LocalStore {
     }
 
     /// Hears of what other cores have read from their copies.
-    pub fn sweep_leases(&mut self) {
+    pub fn sweep_permits(&mut self) {
         let Self { shard, hot, .. } = self;
-        shard.sweep_leases(|hash, key, uses| hot.add(hash, key, u64::from(uses)));
+        shard.sweep_permits(|hash, key, uses| hot.add(hash, key, u64::from(uses)));
     }
 
     /// What is known of a key, even if it is deleted or expired.

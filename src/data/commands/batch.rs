@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::{Action, Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
 use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
-use crate::store::{Lease, ValueIn, ValueView};
+use crate::store::{CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
 
 /// How many commands one message between cores carries at most: few enough that the owner's loop
@@ -135,8 +135,8 @@ pub struct Batch {
     contexts: Vec<(Range<usize>, Context)>,
     /// Reads whose items the sender would like to keep a copy of.
     copies_wanted: Vec<usize>,
-    /// The leases of copies that it may keep.
-    leases: Vec<(usize, Lease)>,
+    /// The permits of copies that it may keep.
+    permits: Vec<(usize, CopyPermit)>,
 }
 
 impl Batch {
@@ -195,8 +195,8 @@ impl Batch {
     }
 
     /// Lets the sender keep a copy of what this read has found.
-    pub fn lend(&mut self, index: usize, lease: Lease) {
-        self.leases.push((index, lease));
+    pub fn lend(&mut self, index: usize, permit: CopyPermit) {
+        self.permits.push((index, permit));
     }
 
     /// Notes that a command has to wait for other nodes.
@@ -256,7 +256,7 @@ impl Batch {
         self.arena.truncate(self.asked);
         self.arena.bytes.shrink_to_fit();
         self.grant.release();
-        self.leases.clear();
+        self.permits.clear();
         for command in &mut self.commands {
             command.outcome = None;
         }
@@ -266,7 +266,7 @@ impl Batch {
         self.commands.clear();
         self.contexts.clear();
         self.copies_wanted.clear();
-        self.leases.clear();
+        self.permits.clear();
         self.arena.truncate((0, 0));
         self.grant.release();
     }
@@ -457,14 +457,14 @@ impl Fanout {
         }
     }
 
-    /// Takes the leases that came back, each with its read.
-    pub fn take_leases(&mut self) -> Vec<(CommandId, Lease)> {
+    /// Takes the permits that came back, each with its read.
+    pub fn take_permits(&mut self) -> Vec<(CommandId, CopyPermit)> {
         let mut all = Vec::new();
         for (slot, batch) in self.batches.iter_mut().enumerate() {
             let Some(batch) = batch else { continue };
-            for (index, lease) in batch.leases.drain(..) {
+            for (index, permit) in batch.permits.drain(..) {
                 let (slot, index) = (slot as u32, index as u32);
-                all.push((CommandId { slot, index }, lease));
+                all.push((CommandId { slot, index }, permit));
             }
         }
         all
@@ -490,7 +490,7 @@ impl Fanout {
                 grant: CopyGrant::new(Arc::clone(budget)),
                 contexts: Vec::new(),
                 copies_wanted: Vec::new(),
-                leases: Vec::new(),
+                permits: Vec::new(),
             }),
         };
         self.batches.push(Some(batch));

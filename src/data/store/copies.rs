@@ -2,21 +2,21 @@
 //!
 //! A core counts how often its clients read keys of other cores ([`Frequency`]). Of one that is
 //! read often it asks the owner, together with the read itself, for a copy and its
-//! [`Lease`]; from then on it answers alone, until the lease is revoked or the item expires.
-//! What makes that as good as asking the owner is written in [`lease`](super::lease).
+//! [`CopyPermit`]; from then on it answers alone, until the permit is revoked or the item expires.
+//! What makes that as good as asking the owner is written in [`permit`](super::permit).
 //!
 //! ```text
 //!   sets: one line each, WAYS places           cells, numbered, in chunks
 //!   ┌──────┬──────┬─ … ─┬──────┐               ┌──────┬─────┬───────┬───────────── … ┐
-//!   │tag, n│tag, n│     │ -, 0 │  ── n ─────►  │lease │stamp│lengths│key, value      │
+//!   │tag, n│tag, n│     │ -, 0 │  ── n ─────►  │permit│stamp│lengths│key, value      │
 //!   └──────┴──────┴─ … ─┴──────┘               └──┬───┴─────┴───────┴───────────── … ┘
-//!                                                 └► a term, beside those of other leases
+//!                                                 └► a term, beside those of other permits
 //! ```
 //!
 //! A key has one set, of [`WAYS`] places, and the *tag* by which it is found there is the half of
 //! its hash that chooses no set. A copy is a [`Cell`]: what is known of the item, the key and, where
 //! they are small, value and attributes, on adjoining lines. So a read goes to memory for its set, its cell and
-//! the term of its lease, and waits for no more than that. What does not fit into a cell
+//! the term of its permit, and waits for no more than that. What does not fit into a cell
 //! has a block of its own.
 //!
 //! In a full set, or when bytes are short, a copy gives way to a key that was used more than
@@ -41,8 +41,8 @@ use std::sync::Arc;
 use super::attributes::Attributes;
 use super::frequency::Frequency;
 use super::item::{ItemView, ValueView};
-use super::lease::Lease;
 use super::memory::malloc_charge;
+use super::permit::CopyPermit;
 use super::shard::{PREFETCHED_MAX, look_at};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, KeyHash, RoughCores};
@@ -168,7 +168,7 @@ impl Set {
 #[repr(align(64))]
 struct Cell {
     /// None where there is no copy.
-    lease: Option<Lease>,
+    permit: Option<CopyPermit>,
     large: Option<Box<Large>>,
     version: Version,
     expires_at: Option<UnixMs>,
@@ -240,7 +240,7 @@ impl Large {
 
 impl Cell {
     const EMPTY: Self = Self {
-        lease: None,
+        permit: None,
         large: None,
         version: Version::ZERO,
         expires_at: None,
@@ -251,8 +251,8 @@ impl Cell {
         bytes: [0; INLINE_BYTES],
     };
 
-    fn fill(&mut self, item: &ItemView<'_>, large: Option<Box<Large>>, lease: Lease) {
-        self.lease = Some(lease);
+    fn fill(&mut self, item: &ItemView<'_>, large: Option<Box<Large>>, permit: CopyPermit) {
+        self.permit = Some(permit);
         self.version = item.version;
         self.expires_at = item.expires_at;
         self.origin = item.origin;
@@ -302,11 +302,11 @@ impl Cell {
         }
     }
 
-    /// The lease, if the copy may be read.
+    /// The permit, if the copy may be read.
     #[inline]
-    fn good_lease(&self, now: UnixMs) -> Option<&Lease> {
-        let lease = self.lease.as_ref()?;
-        (lease.is_good() && self.expires_at.is_none_or(|at| at > now)).then_some(lease)
+    fn good_permit(&self, now: UnixMs) -> Option<&CopyPermit> {
+        let permit = self.permit.as_ref()?;
+        (permit.is_good() && self.expires_at.is_none_or(|at| at > now)).then_some(permit)
     }
 
     fn charge(&self) -> usize {
@@ -427,7 +427,7 @@ impl Copies {
     ) -> Option<ItemView<'_>> {
         let table = self.table.as_mut()?;
         let (set, way, cell) = table.find(hash, key)?;
-        if table.cells[cell].good_lease(now).is_none() {
+        if table.cells[cell].good_permit(now).is_none() {
             table.remove(set, way);
             self.counts.outdated += 1;
             return None;
@@ -436,15 +436,15 @@ impl Copies {
             table.frequency.touch(hash);
         }
         let copied = &table.cells[cell];
-        let lease = copied.lease.as_ref()?;
-        if any_level && !lease.is_for_any_level() {
+        let permit = copied.permit.as_ref()?;
+        if any_level && !permit.is_for_any_level() {
             return None;
         }
         table.until_told -= 1;
         if table.until_told == 0 {
             // At random, so that regular patterns hide nothing.
             table.until_told = 1 + (table.random >> 16) % (2 * TELL - 1);
-            lease.note_use();
+            permit.note_use();
         }
         self.counts.hits += 1;
         Some(copied.view())
@@ -475,7 +475,7 @@ impl Copies {
                 continue;
             }
             let cell = &table.cells[*cell];
-            let is_good = cell.lease.as_ref().is_some_and(Lease::is_good);
+            let is_good = cell.permit.as_ref().is_some_and(CopyPermit::is_good);
             let item = cell.view();
             seen ^= u64::from(is_good) ^ look_at(item.key, item.value);
         }
@@ -499,13 +499,13 @@ impl Copies {
             && table.has_place_for(hash, uses)
     }
 
-    /// Takes the copy of an item that came with its lease.
-    pub fn insert(&mut self, hash: KeyHash, item: ItemView<'_>, lease: Lease) {
+    /// Takes the copy of an item that came with its permit.
+    pub fn insert(&mut self, hash: KeyHash, item: ItemView<'_>, permit: CopyPermit) {
         let Some(table) = &mut self.table else {
             return;
         };
         // It may come late, and there may be one that is newer.
-        if !lease.is_good() {
+        if !permit.is_good() {
             return;
         }
         let former = table.find(hash, item.key).map(|(set, way, _)| Place {
@@ -541,7 +541,7 @@ impl Copies {
         let Some(cell) = table.cells.take() else {
             return;
         };
-        table.cells[cell as usize].fill(&item, large, lease);
+        table.cells[cell as usize].fill(&item, large, permit);
         let (set, way) = place.at;
         table.sets[set].tags[way] = tag_of(hash);
         table.sets[set].cells[way] = cell + 1;
@@ -562,7 +562,7 @@ impl Copies {
         for set in table.next_swept..end {
             for way in 0..WAYS {
                 let cell = table.sets[set].cell(way);
-                if cell.is_some_and(|cell| table.cells[cell].good_lease(now).is_none()) {
+                if cell.is_some_and(|cell| table.cells[cell].good_permit(now).is_none()) {
                     table.remove(set, way);
                     self.counts.outdated += 1;
                 }
@@ -635,8 +635,8 @@ impl Table {
     fn has_good(&self, hash: KeyHash, uses: u8) -> bool {
         let mut alike = self.sets[self.set_of(hash)].alike(hash);
         alike.next().is_some_and(|(_, cell)| {
-            let lease = self.cells[cell].lease.as_ref();
-            !uses.is_multiple_of(CONSIDER) || lease.is_some_and(Lease::is_good)
+            let permit = self.cells[cell].permit.as_ref();
+            !uses.is_multiple_of(CONSIDER) || permit.is_some_and(CopyPermit::is_good)
         })
     }
 
@@ -728,7 +728,7 @@ impl Table {
         if let Some(cell) = self.sets[set].cell(way) {
             self.sets[set].cells[way] = 0;
             self.bytes -= self.cells[cell].charge();
-            self.cells[cell].lease = None;
+            self.cells[cell].permit = None;
             self.cells[cell].large = None;
             self.cells.free.push(cell as u32);
             self.len -= 1;
@@ -784,8 +784,8 @@ mod tests {
     /// Copies a key as a core does that reads it from its owner.
     fn copy(copies: &mut Copies, shard: &mut Shard, key: &[u8], any_level: bool) {
         let hash = KeyHash::of(key);
-        let lease = shard.lend(hash, key, any_level, NOW).unwrap();
-        copies.insert(hash, shard.peek(hash, key, NOW).unwrap(), lease);
+        let permit = shard.lend(hash, key, any_level, NOW).unwrap();
+        copies.insert(hash, shard.peek(hash, key, NOW).unwrap(), permit);
     }
 
     fn read(copies: &mut Copies, key: &[u8], now: UnixMs) -> Option<Vec<u8>> {
@@ -793,14 +793,14 @@ mod tests {
         Some(item.value.bytes().to_vec())
     }
 
-    /// Whatever happens to a shard, in any order: a lease that is good is that of the item as
+    /// Whatever happens to a shard, in any order: a permit that is good is that of the item as
     /// it was lent.
     #[test]
-    fn a_good_lease_is_that_of_what_the_owner_holds() {
+    fn a_good_permit_is_that_of_what_the_owner_holds() {
         const STEPS: u64 = if cfg!(miri) { 400 } else { 20_000 };
         for eviction in EvictionPolicy::ALL {
             let mut shard = shard(20, eviction);
-            let mut lent: Vec<(Vec<u8>, Version, Lease)> = Vec::new();
+            let mut lent: Vec<(Vec<u8>, Version, CopyPermit)> = Vec::new();
             let mut revoked = 0;
             for step in 1..STEPS {
                 let random = splitmix64(step);
@@ -833,14 +833,14 @@ mod tests {
                         shard.clear_step(2, now);
                     }
                     29 => drop(shard.drop_step(KeyHash::of(&key).partition(), 1)),
-                    30 => shard.sweep_leases(|_, _, _| {}),
+                    30 => shard.sweep_permits(|_, _, _| {}),
                     _ => {
                         let hash = KeyHash::of(&key);
                         let version = shard.peek(hash, &key, now).map(|item| item.version);
-                        let lease = shard.lend(hash, &key, false, now);
-                        assert_eq!(lease.is_some(), version.is_some());
-                        if let (Some(version), Some(lease)) = (version, lease) {
-                            lent.push((key.to_vec(), version, lease));
+                        let permit = shard.lend(hash, &key, false, now);
+                        assert_eq!(permit.is_some(), version.is_some());
+                        if let (Some(version), Some(permit)) = (version, permit) {
+                            lent.push((key.to_vec(), version, permit));
                         }
                     }
                 }
@@ -849,7 +849,7 @@ mod tests {
                     std::array::from_fn(|n| KeyHash::of(&[b'k', n as u8]));
                 shard.prefetch(&hashes);
                 let before = lent.len();
-                lent.retain(|(_, _, lease)| lease.is_good());
+                lent.retain(|(_, _, permit)| permit.is_good());
                 revoked += before - lent.len();
                 for (key, version, _) in &lent {
                     let held = shard.resident(KeyHash::of(key), key);
@@ -900,7 +900,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_nobody_holds_are_taken_back_and_uses_are_told() {
+    fn permits_nobody_holds_are_taken_back_and_uses_are_told() {
         let mut shard = shard(0, EvictionPolicy::default());
         let mut copies = Copies::new(8 << 20);
         put(&mut shard, b"key", 1, b"value", None);
@@ -909,16 +909,16 @@ mod tests {
             read(&mut copies, b"key", NOW).unwrap();
         }
         let mut told = Vec::new();
-        shard.sweep_leases(|_, key, uses| told.push((key.to_vec(), uses)));
+        shard.sweep_permits(|_, key, uses| told.push((key.to_vec(), uses)));
         let [(key, uses)] = &told[..] else {
             panic!("{told:?}")
         };
         assert_eq!(key, b"key");
         assert!((200..400).contains(uses), "{uses}");
-        assert_eq!(shard.leases(), (1, 0));
+        assert_eq!(shard.permits(), (1, 0));
         drop(copies);
-        shard.sweep_leases(|_, _, _| unreachable!("nothing was used since"));
-        assert_eq!(shard.leases(), (0, 0));
+        shard.sweep_permits(|_, _, _| unreachable!("nothing was used since"));
+        assert_eq!(shard.permits(), (0, 0));
     }
 
     #[test]

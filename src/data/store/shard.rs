@@ -21,7 +21,7 @@
 //!   the queue, kept items and their tombstones in [`Kept`]) and, if it expires, in the wheel;
 //! * a partition's digest is the sum over its items;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
-//! * an item whose lease is good is as it was when that was given ([`super::lease`]).
+//! * an item whose permit is good is as it was when that was given ([`super::permit`]).
 //!
 //! Items move, and their ids change then ([`super::slab`]). So no id may be held across a call of
 //! `tidy`, `insert`, `replace` or `settle`. The last three return the id that their item has afterwards.
@@ -44,10 +44,10 @@ use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Policy};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
 use super::kept::Kept;
-use super::lease::{Lease, Leases};
 use super::list::List;
 use super::marks::{Fate, Mark, Marks, Name};
 use super::partition::Partitions;
+use super::permit::{CopyPermit, CopyPermits};
 use super::pool::{Pool, SHARD_BYTES_MAX, Size};
 use super::shared::Ended;
 use super::slab::Slab;
@@ -267,7 +267,7 @@ pub struct Shard {
     /// Values that are gone from here while readers still had a share of them.
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
-    leases: Leases,
+    permits: CopyPermits,
     ended: Ended,
 }
 
@@ -302,7 +302,7 @@ impl Shard {
             rounds: Rounds::default(),
             lent: Vec::new(),
             lent_bytes: 0,
-            leases: Leases::default(),
+            permits: CopyPermits::default(),
             ended: Ended::new(bytes_max),
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
@@ -400,7 +400,7 @@ impl Shard {
         Some(self.stored(id)?.resident())
     }
 
-    /// Gives the lease of a key's item to a core that is about to copy it, if it is visible: for
+    /// Gives the permit of a key's item to a core that is about to copy it, if it is visible: for
     /// reads at any level, or at ONE. None either when too many are given.
     pub fn lend(
         &mut self,
@@ -408,27 +408,27 @@ impl Shard {
         key: &[u8],
         any_level: bool,
         now: UnixMs,
-    ) -> Option<Lease> {
+    ) -> Option<CopyPermit> {
         let id = self.find(hash, key)?;
         self.slab[id].is_visible(now).then_some(())?;
-        self.leases.give(id, any_level)
+        self.permits.give(id, any_level)
     }
 
-    /// Ends all leases: what this core may answer has changed.
-    pub fn revoke_leases(&mut self) {
-        self.leases.revoke_all();
+    /// Ends all permits: what this core may answer has changed.
+    pub fn revoke_permits(&mut self) {
+        self.permits.revoke_all();
     }
 
-    /// Takes back leases that nobody holds. What was read from copies counts as used; `used`
+    /// Takes back permits that nobody holds. What was read from copies counts as used; `used`
     /// is told of it, and how often that was noted.
-    pub fn sweep_leases(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
+    pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
         let Self {
-            leases,
+            permits,
             slab,
             policy,
             ..
         } = self;
-        leases.sweep(|id, uses| {
+        permits.sweep(|id, uses| {
             if !slab[id].is_kept() {
                 policy.access(slab, id);
             }
@@ -437,9 +437,9 @@ impl Shard {
         });
     }
 
-    /// How many leases are given, and how many were revoked so far.
-    pub fn leases(&self) -> (usize, u64) {
-        (self.leases.len(), self.leases.revoked())
+    /// How many permits are given, and how many were revoked so far.
+    pub fn permits(&self) -> (usize, u64) {
+        (self.permits.len(), self.permits.revoked())
     }
 
     /// The item of a key, unless it is cleared and only not gone yet.
@@ -754,7 +754,7 @@ impl Shard {
     }
 
     fn begin_clearing(&mut self, now: UnixMs) {
-        self.leases.revoke_all();
+        self.permits.revoke_all();
         let marks = self.all_marks().into_iter();
         let marks = marks.filter(|marks| !marks.is_empty());
         let newest = marks.map(|marks| marks.newest().next()).max();
@@ -896,7 +896,7 @@ impl Shard {
         self.tombstones.len() + self.kept.tombstones()
     }
 
-    /// What it takes in memory, everything included but leases, of which there are 64 K at most, and
+    /// What it takes in memory, everything included but permits, of which there are 64 K at most, and
     /// values that are lent.
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -934,7 +934,7 @@ impl Shard {
         now: UnixMs,
     ) -> ItemId {
         if !planted(Mutation::KeepLeases) {
-            self.leases.revoke(old_id);
+            self.permits.revoke(old_id);
         }
         let old = self.slab.item(old_id);
         let is_tombstone = matches!(item.body, Body::Tombstone);
@@ -953,7 +953,7 @@ impl Shard {
         if id != old_id {
             if planted(Mutation::KeepLeases) {
                 // The fault is a stale copy, not a dangling id.
-                self.leases.revoke(old_id);
+                self.permits.revoke(old_id);
             }
             self.partitions.moved(hash, old_id, id);
             if keeps_place {
@@ -1067,7 +1067,7 @@ impl Shard {
 
     /// Frees an item that is in no list and not in the wheel; returns its charge.
     fn forget(&mut self, id: ItemId) -> usize {
-        self.leases.revoke(id);
+        self.permits.revoke(id);
         self.partitions.remove(&self.slab, id);
         let charge = self.slab.item(id).charge();
         if let Some(value) = self.slab.remove(id) {
@@ -1104,7 +1104,7 @@ impl Shard {
     fn evacuate(&mut self, size: Size, mut unlisted: Option<&mut ItemId>) {
         let evacuation = self.slab.pool.begin_evacuation(size);
         for &from in &evacuation.used {
-            self.leases.revoke(from);
+            self.permits.revoke(from);
             let to = self.slab.pool.copy(from);
             let item = &self.slab[to];
             self.partitions.moved(item.hash(), from, to);

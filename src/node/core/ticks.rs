@@ -96,7 +96,7 @@ impl Core {
         let is_quiet = !self.is_draining()
             && !self.deadlines.stopping()
             && shard.lent_bytes() == 0
-            && shard.leases().0 == 0
+            && shard.permits().0 == 0
             && cluster.copies().is_empty()
             && !shard.has_expired(UnixMs(now.0 + IDLE_MAX.as_millis() as u64));
         if !is_quiet {
@@ -240,13 +240,13 @@ impl Core {
         counters.kept.set(shard.kept() as u64);
         counters.unkept.set(stats.unkept);
         let copies = cluster.copies();
-        let (leases, leases_revoked) = shard.leases();
+        let (permits, permits_revoked) = shard.permits();
         counters.copies.set(copies.len() as u64);
         counters.copy_bytes.set(copies.bytes() as u64);
         counters.copy_hits.set(copies.counts().hits);
         counters.copies_taken.set(copies.counts().taken);
-        counters.leases.set(leases as u64);
-        counters.leases_revoked.set(leases_revoked);
+        counters.permits.set(permits as u64);
+        counters.permits_revoked.set(permits_revoked);
         counters.gets.set(stats.gets + copies.counts().hits);
         counters.hits.set(stats.hits + copies.counts().hits);
         let stale = [
