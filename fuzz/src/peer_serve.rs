@@ -47,7 +47,7 @@ pub fn law(bytes: &[u8]) {
 /// How many operations were answered, and whether the whole frame was one.
 fn serve(core: &mut Coordinator, frame: &[u8]) -> (usize, bool) {
     let mut reply = Vec::new();
-    let served = core.serve(frame, NOW, &mut reply);
+    let served = core.handle_frame(frame, NOW, &mut reply);
     let (_, bodies) = answers(&reply).expect("answers");
     let mut count = 0;
     for body in bodies {

@@ -209,7 +209,7 @@ pub async fn accept(
     watch: &Watch,
 ) -> Result<TlsStream, HandshakeError> {
     watch.wait_for(Wait::Handshake);
-    let mut accepted = serve(stream, tls, handshakes, watch).await;
+    let mut accepted = server_handshake(stream, tls, handshakes, watch).await;
     if watch.expired() == Some(Wait::Handshake) {
         accepted = Err((HandshakeError::TimedOut, None));
     }
@@ -228,7 +228,7 @@ pub async fn accept(
 /// A failure, and the connection if the peer may still read why.
 type Failure = (HandshakeError, Option<Stream>);
 
-async fn serve(
+async fn server_handshake(
     stream: Stream,
     tls: &ServerTls,
     handshakes: &Rc<Handshakes>,

@@ -151,7 +151,7 @@ impl Race {
     fn handle_frame(&mut self, node: usize, frame: &[u8]) -> Vec<u8> {
         let mut answer = Vec::new();
         self.nodes[node]
-            .serve(frame, self.now, &mut answer)
+            .handle_frame(frame, self.now, &mut answer)
             .unwrap();
         answer
     }

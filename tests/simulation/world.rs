@@ -807,7 +807,7 @@ impl World {
         for (core, part) in &split.parts {
             let mut answer = Vec::new();
             node.cores[core.index()]
-                .serve(part, now, &mut answer)
+                .handle_frame(part, now, &mut answer)
                 .unwrap();
             answers.push((*core, answer));
         }

@@ -358,7 +358,7 @@ impl Coordinator {
     }
 
     /// Tells another node what [`Coordinator::promise`] says.
-    pub(super) fn serve_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
+    pub(super) fn handle_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
         let hash = KeyHash::of(op.key);
         let told = match self.promise(hash, op, now) {
             Ok(told) => told,

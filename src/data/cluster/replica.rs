@@ -89,7 +89,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// [`Malformed`] when it is no frame; operations before the fault were done.
-    pub fn serve(
+    pub fn handle_frame(
         &mut self,
         frame: &[u8],
         now: UnixMs,
@@ -103,7 +103,7 @@ impl Coordinator {
             self.counters.peer_operations_served += 1;
             match PeerOp::decode(body) {
                 Ok(op) if self.admits(&budget, &op, reply) => {
-                    self.serve_one(&op, &mut budget, now, reply);
+                    self.handle_one(&op, &mut budget, now, reply);
                 }
                 Ok(_) => Answer::Refused(Refusal::Later).encode(reply),
                 Err(Malformed) => Answer::Refused(Refusal::Unknown).encode(reply),
@@ -131,7 +131,7 @@ impl Coordinator {
         }
     }
 
-    fn serve_one(
+    fn handle_one(
         &mut self,
         op: &PeerOp<'_>,
         budget: &mut Budget,
@@ -151,7 +151,7 @@ impl Coordinator {
             PeerOp::Write(write) => {
                 let hash = KeyHash::of(write.key);
                 let configuration = self.view.configuration(hash.partition());
-                self.serve_write(hash, &write, now)
+                self.handle_write(hash, &write, now)
                     .encode_with(configuration, reply);
             }
             PeerOp::Apply(write) => {
@@ -162,9 +162,9 @@ impl Coordinator {
                 let hash = KeyHash::of(write.key);
                 self.take_offered(hash, &write, now).encode(reply);
             }
-            PeerOp::Read { key, value } => self.serve_read(key, value, now, reply),
-            PeerOp::Prepare(op) => self.serve_prepare(&op, now, reply),
-            PeerOp::Lease(op) => self.serve_lease(&op, now, reply),
+            PeerOp::Read { key, value } => self.handle_read(key, value, now, reply),
+            PeerOp::Prepare(op) => self.handle_prepare(&op, now, reply),
+            PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
             PeerOp::Accept {
                 configuration,
                 made_from,
@@ -181,7 +181,7 @@ impl Coordinator {
                 Answer::Stored { holding }.encode(reply);
                 self.turns.wake(hash);
             }
-            PeerOp::CompareMany { digests } => self.serve_compare_many(digests, reply),
+            PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),
             PeerOp::Compare { partition, digest } => {
                 let holding = self.sync.holds(partition);
                 if self.local.shard().digest(partition) == digest {
@@ -204,10 +204,10 @@ impl Coordinator {
                     leaves,
                     takes,
                 };
-                self.serve_exchange(&asked, entries, budget, now, reply);
+                self.handle_exchange(&asked, entries, budget, now, reply);
             }
             PeerOp::Fetch { partition, hashes } => {
-                self.serve_fetch(partition, hashes, budget, now, reply);
+                self.handle_fetch(partition, hashes, budget, now, reply);
             }
         }
     }
@@ -223,7 +223,7 @@ impl Coordinator {
         (!is_here || !is_kept).then_some(Refusal::NotOwner)
     }
 
-    fn serve_write(&mut self, hash: KeyHash, write: &WriteOp<'_>, now: UnixMs) -> Answer<'static> {
+    fn handle_write(&mut self, hash: KeyHash, write: &WriteOp<'_>, now: UnixMs) -> Answer<'static> {
         if planted(Mutation::AckBeforeApply)
             || write.value.is_none() && planted(Mutation::DropTombstones)
         {
@@ -294,7 +294,13 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn serve_read(&mut self, key: &[u8], value: bool, now: UnixMs, reply: &mut Vec<u8>) {
+    pub(super) fn handle_read(
+        &mut self,
+        key: &[u8],
+        value: bool,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
         let hash = KeyHash::of(key);
         let holding = self.sync.holds(hash.partition());
         if value && let Some(item) = self.local.get(hash, key, now) {
@@ -318,7 +324,7 @@ impl Coordinator {
         Answer::Read { holding, held }.encode(reply);
     }
 
-    fn serve_compare_many(&self, digests: PartitionDigests<'_>, reply: &mut Vec<u8>) {
+    fn handle_compare_many(&self, digests: PartitionDigests<'_>, reply: &mut Vec<u8>) {
         let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
             if self.refusal(partition).is_some() {
                 Verdict::Refused
@@ -333,7 +339,7 @@ impl Coordinator {
         Answer::Compared { verdicts }.encode(reply);
     }
 
-    fn serve_exchange(
+    fn handle_exchange(
         &mut self,
         asked: &Asked,
         entries: Entries<'_>,
@@ -377,7 +383,7 @@ impl Coordinator {
         answer.encode(reply);
     }
 
-    fn serve_fetch(
+    fn handle_fetch(
         &self,
         partition: PartitionId,
         hashes: Hashes<'_>,

@@ -59,7 +59,7 @@ pub struct PartitionDigest {
 }
 
 impl Core {
-    pub(super) fn serve_admin(self: &Rc<Self>, request: AdminRequest) {
+    pub(super) fn handle_admin(self: &Rc<Self>, request: AdminRequest) {
         let core = Rc::clone(self);
         match request {
             AdminRequest::Evict(done) => runtime::spawn(async move {

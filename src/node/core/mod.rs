@@ -257,7 +257,7 @@ impl Core {
                     CoreMessage::Adopt(protocol, stream) => self.adopt(protocol, stream),
                     CoreMessage::View(view, _) => self.set_view(view),
                     CoreMessage::Security(security, _) => self.set_security(security),
-                    CoreMessage::Admin(request) => self.serve_admin(request),
+                    CoreMessage::Admin(request) => self.handle_admin(request),
                     CoreMessage::Forget(what, told) => {
                         let mut cluster = self.cluster.borrow_mut();
                         let _ = told.send(cluster.local_mut().forget(&what, self.now()));

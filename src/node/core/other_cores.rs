@@ -324,7 +324,7 @@ impl Core {
     }
 
     /// Has frames of a peer carried out by their cores. They come back in no order.
-    pub(super) async fn serve_frames(
+    pub(super) async fn execute_frames(
         &self,
         state: &ConnectionState,
         frames: Vec<PeerFrame>,
@@ -332,7 +332,7 @@ impl Core {
         let mut served = Vec::new();
         for mut frame in frames {
             if frame.core() == self.id {
-                frame.serve(&mut self.cluster.borrow_mut(), self.now());
+                frame.execute(&mut self.cluster.borrow_mut(), self.now());
                 self.after_cluster();
                 served.push(frame);
             } else {
@@ -398,7 +398,7 @@ impl Core {
                 }
             }
             Task::Frame(mut frame) => {
-                frame.serve(&mut self.cluster.borrow_mut(), self.now());
+                frame.execute(&mut self.cluster.borrow_mut(), self.now());
                 Task::Frame(frame)
             }
             Task::Scan(mut scan) => {

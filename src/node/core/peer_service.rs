@@ -70,8 +70,10 @@ impl PeerFrame {
         self.core
     }
 
-    pub fn serve(&mut self, cluster: &mut Coordinator, now: UnixMs) {
-        self.malformed = cluster.serve(&self.bytes, now, &mut self.answer).is_err();
+    pub fn execute(&mut self, cluster: &mut Coordinator, now: UnixMs) {
+        self.malformed = cluster
+            .handle_frame(&self.bytes, now, &mut self.answer)
+            .is_err();
     }
 }
 
@@ -266,7 +268,10 @@ impl PeerService {
         answer.clear();
         let piece = core.meter.begin_lightly(Work::PeerFrames);
         let now = core.meter.began_at(&piece);
-        let served = core.cluster.borrow_mut().serve(&body, now, &mut answer);
+        let served = core
+            .cluster
+            .borrow_mut()
+            .handle_frame(&body, now, &mut answer);
         core.after_cluster();
         let served = served.map_err(|_| malformed());
         let bytes = served.as_ref().map(|()| &answer[..]);
@@ -287,7 +292,7 @@ impl PeerService {
         frames: Vec<PeerFrame>,
     ) -> Result<Vec<PeerFrame>, ApiError> {
         self.core.counters.peer_frames_hopped.add(1);
-        let frames = self.core.serve_frames(state, frames).await;
+        let frames = self.core.execute_frames(state, frames).await;
         match frames.iter().any(|frame| frame.malformed) {
             true => Err(malformed()),
             false => Ok(frames),

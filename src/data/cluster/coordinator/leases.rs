@@ -323,7 +323,7 @@ impl Coordinator {
     }
 
     /// Tells another node what this core holds, and gives it the lease unless somebody has it.
-    pub(in crate::cluster) fn serve_lease(
+    pub(in crate::cluster) fn handle_lease(
         &mut self,
         op: &LeaseOp<'_>,
         now: UnixMs,
@@ -335,7 +335,7 @@ impl Coordinator {
             return Answer::Read { holding, held }.encode(reply);
         }
         let lease = match self.local.ask_lease(hash, op.key, &op.ask, now) {
-            LeaseAnswer::NotDue => return self.serve_read(op.key, op.value, now, reply),
+            LeaseAnswer::NotDue => return self.handle_read(op.key, op.value, now, reply),
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };

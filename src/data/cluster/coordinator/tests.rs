@@ -238,7 +238,7 @@ fn the_answer_to_a_frame_of_large_values_is_bounded_and_the_rest_is_told_to_ask_
         .encode(&mut frame);
     }
     let mut reply = Vec::new();
-    cluster.serve(&frame, NOW, &mut reply).unwrap();
+    cluster.handle_frame(&frame, NOW, &mut reply).unwrap();
     assert!(reply.len() < REPLY_BYTES_MAX + 2 * value.len());
     let later = message::answers(&reply)
         .unwrap()
@@ -361,7 +361,7 @@ fn reference_defect_06_a_node_that_is_no_owner_says_so() {
         let mut frame = vec![FORMAT];
         PeerOp::Write(write).encode(&mut frame);
         let mut reply = Vec::new();
-        cluster.serve(&frame, NOW, &mut reply).unwrap();
+        cluster.handle_frame(&frame, NOW, &mut reply).unwrap();
         let (_, mut bodies) = message::answers(&reply).unwrap();
         let body = bodies.next().unwrap().unwrap();
         let stored = matches!(Answer::decode(body).unwrap(), Answer::Stored { .. });

@@ -54,7 +54,9 @@ impl Nodes {
                     continue;
                 };
                 let (frame, mut reply) = (frame.to_vec(), Vec::new());
-                self.nodes[to].serve(&frame, self.now, &mut reply).unwrap();
+                self.nodes[to]
+                    .handle_frame(&frame, self.now, &mut reply)
+                    .unwrap();
                 self.nodes[from].answered(peer, lane, sequence, &reply, self.now);
                 is_busy = true;
             }
@@ -136,7 +138,7 @@ fn who_is_overtaken_before_it_can_write_begins_anew() {
             };
             let (frame, mut reply) = (frame.to_vec(), Vec::new());
             trio.nodes[peer]
-                .serve(&frame, trio.now, &mut reply)
+                .handle_frame(&frame, trio.now, &mut reply)
                 .unwrap();
             // Before it has heard of that, it promises something newer to others.
             let ballot = Version::at(trio.now).later(round * 10).next();
@@ -152,7 +154,7 @@ fn who_is_overtaken_before_it_can_write_begins_anew() {
             })
             .encode(&mut newer);
             trio.nodes[0]
-                .serve(&newer, trio.now, &mut Vec::new())
+                .handle_frame(&newer, trio.now, &mut Vec::new())
                 .unwrap();
             trio.nodes[0].answered(node, Lane::Data, sequence, &reply, trio.now);
         }
@@ -181,13 +183,13 @@ fn a_change_that_comes_twice_is_not_taken_for_refused_and_done_again() {
     let (sequence, frame) = pair.nodes[asking].poll(owner, Lane::Data).unwrap();
     let frame = frame.to_vec();
     pair.nodes[asked]
-        .serve(&frame, pair.now, &mut reply)
+        .handle_frame(&frame, pair.now, &mut reply)
         .unwrap();
     pair.nodes[asking].answered(owner, Lane::Data, sequence, &reply, pair.now);
     let (sequence, frame) = pair.nodes[asking].poll(owner, Lane::Data).unwrap();
     let frame = frame.to_vec();
     pair.nodes[asked]
-        .serve(&frame, pair.now, &mut Vec::new())
+        .handle_frame(&frame, pair.now, &mut Vec::new())
         .unwrap();
     let others = run(
         &mut pair.nodes[asked],
@@ -198,7 +200,7 @@ fn a_change_that_comes_twice_is_not_taken_for_refused_and_done_again() {
     assert!(others.0.is_some(), "its owner counts at once");
     reply.clear();
     pair.nodes[asked]
-        .serve(&frame, pair.now, &mut reply)
+        .handle_frame(&frame, pair.now, &mut reply)
         .unwrap();
     pair.nodes[asking].answered_again(owner, Lane::Data, sequence, &reply, pair.now);
     pair.pass(20);
@@ -231,7 +233,9 @@ fn no_two_nodes_change_a_key_under_the_same_version() {
         .encode(&mut frame);
     }
     let mut reply = Vec::new();
-    trio.nodes[1].serve(&frame, trio.now, &mut reply).unwrap();
+    trio.nodes[1]
+        .handle_frame(&frame, trio.now, &mut reply)
+        .unwrap();
     let answers = message::answers(&reply).unwrap().1;
     let last = answers.last().unwrap().unwrap();
     let known = Answer::Stale {
@@ -269,7 +273,7 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
     write.encode(&mut frame);
     for node in &mut trio.nodes[1..] {
         let mut reply = Vec::new();
-        node.serve(&frame, trio.now, &mut reply).unwrap();
+        node.handle_frame(&frame, trio.now, &mut reply).unwrap();
         let answers = message::answers(&reply).unwrap().1;
         let last = answers.last().unwrap().unwrap();
         let known = Answer::Stale {
@@ -315,7 +319,9 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
         .encode(&mut frame);
     }
     let mut reply = Vec::new();
-    trio.nodes[1].serve(&frame, trio.now, &mut reply).unwrap();
+    trio.nodes[1]
+        .handle_frame(&frame, trio.now, &mut reply)
+        .unwrap();
     let last = message::answers(&reply).unwrap().1.last().unwrap().unwrap();
     let known = Answer::Stale {
         holding: true,
@@ -513,7 +519,7 @@ fn increments_whose_write_got_no_answer_are_all_unknown_and_not_repeated() {
             let (sequence, frame) = pair.nodes[asking].poll(owner, Lane::Data).unwrap();
             let (frame, mut reply) = (frame.to_vec(), Vec::new());
             pair.nodes[owner.index()]
-                .serve(&frame, pair.now, &mut reply)
+                .handle_frame(&frame, pair.now, &mut reply)
                 .unwrap();
             match is_answered {
                 true => pair.nodes[asking].answered(owner, Lane::Data, sequence, &reply, pair.now),

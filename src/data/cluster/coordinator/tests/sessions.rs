@@ -71,7 +71,7 @@ impl Pair {
             };
             let mut reply = Vec::new();
             let serving = &mut self.nodes[asked.index()];
-            serving.serve(&frame, self.now, &mut reply).unwrap();
+            serving.handle_frame(&frame, self.now, &mut reply).unwrap();
             traffic.frames += 1;
             traffic.bytes += frame.len() + reply.len();
             traffic.count(&frame, &reply);
@@ -186,7 +186,9 @@ fn one_frame_has_few_keys_looked_through_however_much_it_asks() {
         PeerOp::Compare { partition, digest }.encode(&mut frame);
     }
     let mut reply = Vec::new();
-    pair.nodes[1].serve(&frame, pair.now, &mut reply).unwrap();
+    pair.nodes[1]
+        .handle_frame(&frame, pair.now, &mut reply)
+        .unwrap();
     let shard = pair.nodes[1].local().shard();
     let lens = PartitionId::all().map(|partition| shard.stored_len(partition));
     let largest = lens.max().unwrap();
@@ -333,7 +335,7 @@ fn copied_from_two(keys: &[[u8; 8]], gone: Option<(u16, usize)>, sessions: u64) 
             }
             let mut reply = Vec::new();
             let serving = &mut others[usize::from(node) - 1];
-            serving.serve(&frame, now, &mut reply).unwrap();
+            serving.handle_frame(&frame, now, &mut reply).unwrap();
             traffic.frames += 1;
             traffic.bytes += frame.len() + reply.len();
             traffic.count(&frame, &reply);
@@ -388,7 +390,9 @@ fn the_answer_to_a_fetch_says_whether_the_partition_is_held() {
     fetch.encode(&mut frame);
     for held in [false, true] {
         let mut reply = Vec::new();
-        pair.nodes[1].serve(&frame, pair.now, &mut reply).unwrap();
+        pair.nodes[1]
+            .handle_frame(&frame, pair.now, &mut reply)
+            .unwrap();
         let body = message::answers(&reply).unwrap().1.next().unwrap().unwrap();
         let Answer::Fetched {
             holding,
@@ -432,7 +436,7 @@ fn a_node_that_deals_with_nothing_is_not_asked_for_ever() {
             } else {
                 let (mut alone, mut answer) = (vec![FORMAT], Vec::new());
                 op.encode(&mut alone);
-                asked.serve(&alone, pair.now, &mut answer).unwrap();
+                asked.handle_frame(&alone, pair.now, &mut answer).unwrap();
                 reply.extend_from_slice(&answer[head..]);
             }
         }
@@ -577,7 +581,7 @@ fn a_node_that_owns_nothing_there_has_a_verdict_for_each_partition() {
     let mut frame = vec![FORMAT];
     PeerOp::CompareMany { digests }.encode(&mut frame);
     let mut reply = Vec::new();
-    here.serve(&frame, NOW, &mut reply).unwrap();
+    here.handle_frame(&frame, NOW, &mut reply).unwrap();
     let body = message::answers(&reply).unwrap().1.next().unwrap().unwrap();
     let Answer::Compared { verdicts } = Answer::decode(body).unwrap() else {
         panic!("another answer");
@@ -604,7 +608,7 @@ fn a_node_that_waits_for_one_owner_does_not_go_on_asking_all_others() {
                     node.failed(ix, Lane::Bulk, sequence, now);
                     continue;
                 }
-                other.serve(&frame, now, &mut reply).unwrap();
+                other.handle_frame(&frame, now, &mut reply).unwrap();
                 node.answered(ix, Lane::Bulk, sequence, &reply, now);
                 frames += 1;
             }
