@@ -299,7 +299,7 @@ impl Session {
         let room = plain.len() + records * RECORD_OVERHEAD_MAX;
         // Twice, because the response to a key update may take the room.
         for _ in 0..2 {
-            self.settle(input)?;
+            self.flush_pending_records(input)?;
             let output = self.take_output();
             sealed.room(output.len()).copy_from_slice(&output);
             sealed.len += output.len();
@@ -330,7 +330,7 @@ impl Session {
         input: &mut [u8],
         sealed: &mut Vec<u8>,
     ) -> Result<(), SessionError> {
-        self.settle(input)?;
+        self.flush_pending_records(input)?;
         sealed.append(&mut self.output);
         let kept = input.get_mut(..self.kept).unwrap_or_default();
         let mut alert = [0; ALERT_BYTES_MAX];
@@ -346,7 +346,7 @@ impl Session {
     }
 
     /// Lets rustls write its own records to the output first.
-    fn settle(&mut self, input: &mut [u8]) -> Result<(), SessionError> {
+    fn flush_pending_records(&mut self, input: &mut [u8]) -> Result<(), SessionError> {
         let kept = input.get_mut(..self.kept).unwrap_or_default();
         // Nothing is opened: rustls has seen these bytes before.
         self.feed(kept, &mut Vec::new()).map(|_| ())

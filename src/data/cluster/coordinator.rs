@@ -1149,7 +1149,7 @@ impl Coordinator {
             let ask = self.batches[place.0]
                 .as_mut()
                 .and_then(|held| held.finish(place.1, outcome, may_ask, now));
-            self.settle_or_ask(place, ask);
+            self.complete_or_ask_lease(place, ask);
         }
     }
 
@@ -1160,9 +1160,9 @@ impl Coordinator {
         !has_asked && self.knows_leases()
     }
 
-    fn settle_or_ask(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
+    fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
         match ask {
-            None => self.settle(place.0),
+            None => self.count_completed(place.0),
             Some(ask) => self.ask_after_read(place, ask),
         }
     }
@@ -1177,7 +1177,7 @@ impl Coordinator {
                 let outcome = found(self.local.get(command.hash, command.key, now));
                 ask = held.finish(place.1, outcome, may_ask, now);
             }
-            self.settle_or_ask(place, ask);
+            self.complete_or_ask_lease(place, ask);
         }
     }
 
@@ -1197,7 +1197,7 @@ impl Coordinator {
     }
 
     /// One operation of a batch has its outcome.
-    fn settle(&mut self, slot: usize) {
+    fn count_completed(&mut self, slot: usize) {
         let Some(held) = &mut self.batches[slot] else {
             return;
         };

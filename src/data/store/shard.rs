@@ -922,7 +922,7 @@ impl Shard {
     fn insert(&mut self, hash: KeyHash, item: &NewItem<'_>, now: UnixMs) -> ItemId {
         let id = self.slab.insert(item);
         self.partitions.insert(&self.slab, hash, id);
-        self.settle(id, now)
+        self.make_room_and_link(id, now)
     }
 
     fn replace(
@@ -978,11 +978,11 @@ impl Shard {
             }
             self.unlist(id);
         }
-        self.settle(id, now)
+        self.make_room_and_link(id, now)
     }
 
     /// Makes room for an item that is in no list, then puts it in its own.
-    fn settle(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
+    fn make_room_and_link(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
         let item = self.slab.item(id);
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
         match (is_kept, is_tombstone) {

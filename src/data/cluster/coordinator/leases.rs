@@ -206,7 +206,7 @@ impl Coordinator {
         });
         match asked {
             Some(Giver::There) => self.wait((batch, index), Work::Lease(work)),
-            _ => self.settle(batch),
+            _ => self.count_completed(batch),
         }
     }
 
@@ -308,7 +308,7 @@ impl Coordinator {
             return;
         }
         if self.release(slot).is_some() {
-            self.settle(batch);
+            self.count_completed(batch);
         }
     }
 
@@ -318,7 +318,7 @@ impl Coordinator {
             if let Some(held) = &mut self.batches[batch] {
                 held.batch.set_due(index, lease);
             }
-            self.settle(batch);
+            self.count_completed(batch);
         }
     }
 
