@@ -73,7 +73,7 @@
 //! **What a member costs the others** does not grow with their number while nothing happens. Each change costs each
 //! node a few small messages, and the members that start together exchange two with each other. `tests::growth` has the figures.
 //!
-//! **Bounds.** [`MEMBERS_MAX`] members, [`ERRANDS_MAX`] probes on behalf of others,
+//! **Bounds.** [`MEMBERS_MAX`] members, [`RELAYED_PINGS_MAX`] probes on behalf of others,
 //! [`ACTIONS_MAX`] messages waiting to be taken away; what does not fit is refused and
 //! counted. A heartbeat costs at most [`PROBES_PER_ROUND`] × (1 + k) messages of its own, one for each suspect of
 //! its own, [`DEAD_PINGED_MAX`] to the dead, and one for each seed that does not know this node.
@@ -121,7 +121,7 @@ pub const PROBES_PER_ROUND: usize = 3;
 /// The dead that are pinged at a time.
 const DEAD_PINGED_MAX: usize = 5;
 /// Pings on behalf of others whose answer is awaited.
-pub const ERRANDS_MAX: usize = 256;
+pub const RELAYED_PINGS_MAX: usize = 256;
 /// Messages that wait for [`Membership::poll_action`].
 pub const ACTIONS_MAX: usize = 4096;
 /// The length of an id, in bytes.
@@ -354,8 +354,8 @@ pub struct Counters {
     pub id_conflicts: u64,
     /// Updates refused because [`MEMBERS_MAX`] members are known.
     pub members_refused: u64,
-    /// Requests to ping a member refused because [`ERRANDS_MAX`] are in progress.
-    pub errands_refused: u64,
+    /// Requests to ping a member refused because [`RELAYED_PINGS_MAX`] are in progress.
+    pub relayed_pings_refused: u64,
     /// Messages dropped because [`ACTIONS_MAX`] were waiting.
     pub messages_dropped: u64,
     /// Clears and marks refused: their version is nonsense, or there are too many.
@@ -406,7 +406,7 @@ pub struct Membership {
     round: Vec<Probe>,
     /// Whom to probe, last first, until all have been and the order is drawn anew.
     order: Vec<Arc<str>>,
-    errands: Vec<Errand>,
+    relayed_pings: Vec<RelayedPing>,
     rumors: BTreeMap<Arc<str>, Rumor>,
 
     version: u64,
@@ -466,7 +466,7 @@ enum Progress {
 
 /// A ping on behalf of another member.
 #[derive(Debug)]
-struct Errand {
+struct RelayedPing {
     target: Arc<str>,
     asker: Arc<str>,
     until_ms: u64,
@@ -538,7 +538,7 @@ impl Membership {
             round_started_ms: now_ms,
             round: Vec::new(),
             order: Vec::new(),
-            errands: Vec::new(),
+            relayed_pings: Vec::new(),
             rumors: BTreeMap::new(),
             version: 1,
             digest: Cell::default(),
@@ -591,7 +591,7 @@ impl Membership {
         let is_quiet = self.me.state == State::Alive
             && self.joined
             && !self.asks_rival()
-            && self.errands.is_empty()
+            && self.relayed_pings.is_empty()
             && self.round.iter().all(answered)
             && self.others.values().all(alive)
             && self.is_at_ease();
@@ -664,7 +664,7 @@ impl Membership {
                 return Some(self.with_marks(clears_differ, answer));
             }
             Kind::Ack if heard => self.take_ack(&from.id, incarnation),
-            Kind::PingRequest { target } => self.run_errand(target, from.id),
+            Kind::PingRequest { target } => self.relay_ping(target, from.id),
             Kind::IndirectAck {
                 target,
                 incarnation,
@@ -703,7 +703,7 @@ impl Membership {
         self.me.enter(state, self.now_ms);
         self.mark_changed();
         self.round.clear();
-        self.errands.clear();
+        self.relayed_pings.clear();
         for id in self.ids_where(State::is_probed) {
             self.send(&id, self.goodbye(), None);
         }
@@ -791,8 +791,8 @@ impl Membership {
             peer.silent_since_ms = peer.silent_since_ms.saturating_add(late_ms).min(now_ms);
             peer.refutable_until_ms = peer.refutable_until_ms.saturating_add(late_ms);
         }
-        for errand in &mut self.errands {
-            errand.until_ms = errand.until_ms.saturating_add(late_ms);
+        for ping in &mut self.relayed_pings {
+            ping.until_ms = ping.until_ms.saturating_add(late_ms);
         }
     }
 

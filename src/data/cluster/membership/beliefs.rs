@@ -249,7 +249,7 @@ impl Membership {
 
     pub(super) fn run_out_timers(&mut self) {
         let now_ms = self.now_ms;
-        self.errands.retain(|errand| errand.until_ms > now_ms);
+        self.relayed_pings.retain(|ping| ping.until_ms > now_ms);
         let may_remove = self.sees_majority();
         let mut verdicts = Vec::new();
         for (id, peer) in &self.others {

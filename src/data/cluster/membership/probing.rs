@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    DEAD_PING_HEARTBEATS, DEAD_PINGED_MAX, ERRANDS_MAX, Errand, Kind, Membership, PROBES_PER_ROUND,
-    Probe, Progress, SUSPECT_HEARTBEATS, State,
+    DEAD_PING_HEARTBEATS, DEAD_PINGED_MAX, Kind, Membership, PROBES_PER_ROUND, Probe, Progress,
+    RELAYED_PINGS_MAX, RelayedPing, SUSPECT_HEARTBEATS, State,
 };
 use crate::cluster::rng::Rng;
 
@@ -227,22 +227,22 @@ impl Membership {
                 self.counters.heartbeat_success += 1;
             }
         }
-        let (done, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.errands)
+        let (done, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.relayed_pings)
             .into_iter()
-            .partition(|errand| errand.target == *target);
-        self.errands = waiting;
+            .partition(|ping| ping.target == *target);
+        self.relayed_pings = waiting;
         // Who asked to be pinged itself has seen that it was.
-        let done = done.into_iter().filter(|errand| errand.asker != *target);
-        for errand in done {
+        let done = done.into_iter().filter(|ping| ping.asker != *target);
+        for ping in done {
             let kind = Kind::IndirectAck {
                 target: Arc::clone(target),
                 incarnation,
             };
-            self.send(&errand.asker, kind, Some(target));
+            self.send(&ping.asker, kind, Some(target));
         }
     }
 
-    pub(super) fn run_errand(&mut self, target: Arc<str>, asker: Arc<str>) {
+    pub(super) fn relay_ping(&mut self, target: Arc<str>, asker: Arc<str>) {
         if target == self.me.identity.id {
             let incarnation = self.me.incarnation;
             self.send(
@@ -259,17 +259,17 @@ impl Membership {
             return;
         }
         let until_ms = self.heartbeats_from_now(1);
-        let same = |errand: &&mut Errand| errand.target == target && errand.asker == asker;
-        if let Some(errand) = self.errands.iter_mut().find(same) {
-            errand.until_ms = until_ms;
-        } else if self.errands.len() < ERRANDS_MAX {
-            self.errands.push(Errand {
+        let same = |ping: &&mut RelayedPing| ping.target == target && ping.asker == asker;
+        if let Some(ping) = self.relayed_pings.iter_mut().find(same) {
+            ping.until_ms = until_ms;
+        } else if self.relayed_pings.len() < RELAYED_PINGS_MAX {
+            self.relayed_pings.push(RelayedPing {
                 target: Arc::clone(&target),
                 asker,
                 until_ms,
             });
         } else {
-            self.counters.errands_refused += 1;
+            self.counters.relayed_pings_refused += 1;
             return;
         }
         self.send(&target, Kind::Ping, None);

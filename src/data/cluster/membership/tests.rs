@@ -956,7 +956,7 @@ fn a_request_to_ping_tells_what_is_believed_of_the_target() {
 }
 
 #[test]
-fn errands_are_over_after_a_heartbeat() {
+fn relayed_pings_are_over_after_a_heartbeat() {
     let mut machine = lone("a");
     tell(&mut machine, vec![update("b", State::Alive, 5)]);
     let kind = Kind::PingRequest { target: arc("b") };
@@ -967,9 +967,9 @@ fn errands_are_over_after_a_heartbeat() {
             ..ping(identity("teller"), 1)
         },
     );
-    assert_eq!(machine.errands.len(), 1);
+    assert_eq!(machine.relayed_pings.len(), 1);
     wait(&mut machine, &mut Rng::new(1), HEARTBEAT_MS);
-    assert!(machine.errands.is_empty());
+    assert!(machine.relayed_pings.is_empty());
 }
 
 // Beliefs.
@@ -1281,13 +1281,13 @@ fn a_change_rides_on_a_bounded_number_of_messages_and_few_per_message() {
 }
 
 #[test]
-fn errands_and_waiting_messages_are_bounded_and_counted() {
+fn relayed_pings_and_waiting_messages_are_bounded_and_counted() {
     let mut machine = lone("a");
     let updates = (0..1000)
         .map(|n| update(&format!("m{n}"), State::Alive, 1))
         .collect();
     tell(&mut machine, updates);
-    for n in 0..ERRANDS_MAX + 1 {
+    for n in 0..RELAYED_PINGS_MAX + 1 {
         let kind = Kind::PingRequest {
             target: arc(&format!("m{n}")),
         };
@@ -1299,8 +1299,8 @@ fn errands_and_waiting_messages_are_bounded_and_counted() {
             },
         );
     }
-    assert_eq!(machine.errands.len(), ERRANDS_MAX);
-    assert_eq!(machine.counters().errands_refused, 1);
+    assert_eq!(machine.relayed_pings.len(), RELAYED_PINGS_MAX);
+    assert_eq!(machine.counters().relayed_pings_refused, 1);
     for _ in 0..ACTIONS_MAX {
         let kind = Kind::PingRequest { target: arc("a") };
         hear(
@@ -1311,7 +1311,10 @@ fn errands_and_waiting_messages_are_bounded_and_counted() {
             },
         );
     }
-    assert_eq!(machine.counters().messages_dropped, ERRANDS_MAX as u64);
+    assert_eq!(
+        machine.counters().messages_dropped,
+        RELAYED_PINGS_MAX as u64
+    );
     assert_eq!(drain(&mut machine).len(), ACTIONS_MAX + 1);
 }
 
