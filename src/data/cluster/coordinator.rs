@@ -232,7 +232,7 @@ impl Link {
 
 /// The owners that a write goes to, copied out of the view, and whose word it takes.
 #[derive(Clone, Copy, Debug)]
-struct Takers {
+struct Targets {
     /// Those that reads ask come first.
     list: [NodeIx; 2 * OWNERS_MAX],
     len: usize,
@@ -244,9 +244,9 @@ struct Takers {
     joint: bool,
 }
 
-impl Takers {
+impl Targets {
     fn of(view: &View, partition: PartitionId) -> Self {
-        let mut takers = Self {
+        let mut targets = Self {
             list: [NodeIx(0); 2 * OWNERS_MAX],
             len: 0,
             reading: 0,
@@ -254,15 +254,15 @@ impl Takers {
             joint: view.stage().reads_old(),
         };
         for &owner in view.owners(partition).iter().take(OWNERS_MAX) {
-            takers.reading |= takers.add(owner);
+            targets.reading |= targets.add(owner);
         }
         for &owner in view.owners_also(partition).into_iter().flatten() {
-            takers.also |= takers.add(owner);
+            targets.also |= targets.add(owner);
         }
-        if takers.also == takers.reading {
-            takers.also = 0;
+        if targets.also == targets.reading {
+            targets.also = 0;
         }
-        takers
+        targets
     }
 
     /// The bit of an owner, which is new or not.

@@ -35,7 +35,7 @@ use std::collections::{HashMap, VecDeque};
 
 use super::reads::{Best, BestBody};
 use super::writes::attributes_of;
-use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Pending, Takers, Work};
+use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Pending, Targets, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, Refusal, WriteOp};
 use crate::cluster::promises::{Stamp, TURN_MS};
@@ -65,7 +65,7 @@ enum Round {
     Confirm,
 }
 
-/// A conditional write or a linearizable read. Owners are bits, by their places among the takers.
+/// A conditional write or a linearizable read. Owners are bits, by their places among the targets.
 #[derive(Debug)]
 pub(super) struct ChangeWork {
     hash: KeyHash,
@@ -73,7 +73,7 @@ pub(super) struct ChangeWork {
     queued: bool,
     round: Round,
     configuration: Configuration,
-    takers: Takers,
+    targets: Targets,
     ballot: Version,
     /// Those that have yet to answer.
     open: u32,
@@ -130,14 +130,14 @@ impl ChangeWork {
 
     fn suffices(&self, owners: u32) -> bool {
         let level = Consistency::Quorum;
-        self.takers.suffice(level, owners, owners & self.held)
+        self.targets.suffice(level, owners, owners & self.held)
     }
 
     /// The same if those that have yet to answer do so, and hold the partition.
     fn may_suffice(&self, owners: u32) -> bool {
         let more = self.open | self.unasked;
         let held = (owners & self.held) | more;
-        self.takers
+        self.targets
             .suffice(Consistency::Quorum, owners | more, held)
     }
 
@@ -164,7 +164,7 @@ impl ChangeWork {
     fn give_up(&self) -> Outcome<ValueView<'static>> {
         match self.written {
             true => Outcome::Unknown,
-            false => self.takers.shortage(Consistency::Quorum, 0, 0),
+            false => self.targets.shortage(Consistency::Quorum, 0, 0),
         }
     }
 }
@@ -326,26 +326,26 @@ impl Coordinator {
         let shard = self.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
         let partition = command.hash.partition();
-        let takers = Takers::of(&self.view, partition);
+        let targets = Targets::of(&self.view, partition);
         let reads = command.action.reads();
-        if takers.as_slice() == [self.view.me()] && self.sync.holds(partition) {
+        if targets.as_slice() == [self.view.me()] && self.sync.holds(partition) {
             return Some(match reads {
                 true => super::found(self.local.get(command.hash, command.key, now)),
                 false => self.change_alone(command, now),
             });
         }
-        let in_reach = self.in_reach(&takers);
+        let in_reach = self.in_reach(&targets);
         let is_known = self.view.protocol() >= CONDITIONAL;
-        if !is_known || !takers.suffice(Consistency::Quorum, in_reach, in_reach) {
+        if !is_known || !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
             self.counters.changes_refused += 1;
-            return Some(takers.shortage(Consistency::Quorum, 0, 0));
+            return Some(targets.shortage(Consistency::Quorum, 0, 0));
         }
         let work = ChangeWork {
             hash: command.hash,
             queued: !reads,
             round: Round::Start,
             configuration: Configuration::default(),
-            takers,
+            targets,
             ballot: Version::ZERO,
             open: 0,
             done: 0,
@@ -480,7 +480,7 @@ impl Coordinator {
     fn withdraw(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
         let promised = std::mem::take(&mut work.promised);
         let (key, ballot) = (command.key, (work.ballot, self.local.origin()));
-        for (position, &owner) in work.takers.as_slice().iter().enumerate() {
+        for (position, &owner) in work.targets.as_slice().iter().enumerate() {
             if promised & 1 << position == 0 {
                 continue;
             }
@@ -530,12 +530,12 @@ impl Coordinator {
             return self.confirm(slot, command, work, now);
         }
         let partition = command.hash.partition();
-        work.takers = Takers::of(&self.view, partition);
+        work.targets = Targets::of(&self.view, partition);
         work.configuration = self.view.configuration(partition);
         (work.held, work.same, work.absent) = (0, 0, 0);
         self.collected_bytes -= work.newest_bytes();
         work.newest = None;
-        work.unasked = (1_u64 << work.takers.len).wrapping_sub(1) as u32;
+        work.unasked = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
         let mut first = work.unasked;
         if round == Round::Prepare {
             if work.queued {
@@ -543,7 +543,7 @@ impl Coordinator {
             }
             self.stamp_for_followers(work, now);
             work.ballot = self.local.stamp_conditional(now);
-            let in_reach = self.in_reach(&work.takers);
+            let in_reach = self.in_reach(&work.targets);
             first = in_reach & in_reach.wrapping_neg();
         }
         self.ask_to_promise(slot, command, work, first, now);
@@ -561,8 +561,8 @@ impl Coordinator {
         let call = self.call(slot);
         let (hash, key) = (command.hash, command.key);
         let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.local.origin()));
-        let takers = work.takers;
-        let me = takers.bit(self.view.me());
+        let targets = work.targets;
+        let me = targets.bit(self.view.me());
         let needs_value = match &command.action {
             Action::Change(_, change) => change.needs_value(),
             _ => true,
@@ -580,7 +580,7 @@ impl Coordinator {
         if ballot.is_some() {
             work.promised |= whom;
         }
-        for (position, &owner) in takers.as_slice().iter().enumerate() {
+        for (position, &owner) in targets.as_slice().iter().enumerate() {
             let bit = 1 << position;
             if whom & bit == 0 {
                 continue;
@@ -611,7 +611,7 @@ impl Coordinator {
         sure: bool,
         held: Option<Held<'_>>,
     ) {
-        let bit = work.takers.bit(node);
+        let bit = work.targets.bit(node);
         work.done |= bit;
         if holding || planted(Mutation::TrustEmptyReplicas) {
             work.held |= bit;
@@ -975,7 +975,7 @@ impl Coordinator {
             expires_at,
         };
         self.ask(slot, command, work, Round::Accept, now);
-        let all = (1_u64 << work.takers.len).wrapping_sub(1) as u32;
+        let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
         // What was cleared counts as seen, or an own write among it would pass for one that nobody took.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
@@ -1017,7 +1017,7 @@ impl Coordinator {
             value: value.as_deref(),
             attributes: Attributes::of(&attributes),
         };
-        let all = (1_u64 << work.takers.len).wrapping_sub(1) as u32;
+        let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
         let others = all & !work.same;
         self.send_accept(slot, work, None, &write, others, now);
     }
@@ -1032,8 +1032,8 @@ impl Coordinator {
         now: UnixMs,
     ) {
         let (call, configuration) = (self.call(slot), work.configuration);
-        let takers = work.takers;
-        let me = takers.bit(self.view.me()) & whom;
+        let targets = work.targets;
+        let me = targets.bit(self.view.me()) & whom;
         if me != 0 {
             let answer = self.accept(configuration, made_from, write, now);
             self.note_accepted(work, me, &answer, now);
@@ -1048,7 +1048,7 @@ impl Coordinator {
             made_from,
             write: *write,
         };
-        for (position, &owner) in takers.as_slice().iter().enumerate() {
+        for (position, &owner) in targets.as_slice().iter().enumerate() {
             let bit = 1 << position;
             if whom & bit & !me != 0 && self.push(owner, Lane::Data, call, &op) {
                 work.open |= bit;
@@ -1082,7 +1082,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         self.with_change(slot, |this, _, work| {
-            let bit = work.takers.bit(node);
+            let bit = work.targets.bit(node);
             work.open &= !bit;
             work.heard = true;
             match (work.round, *answer) {
@@ -1117,7 +1117,7 @@ impl Coordinator {
     /// An owner did not answer in time: it may have done what it was asked to.
     pub(super) fn change_failed(&mut self, slot: usize, node: NodeIx, now: UnixMs) {
         self.with_change(slot, |_, _, work| {
-            let bit = work.takers.bit(node);
+            let bit = work.targets.bit(node);
             work.open &= !bit;
             work.lost |= bit;
             work.heard = true;

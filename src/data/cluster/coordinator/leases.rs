@@ -13,7 +13,7 @@
 //! is there that does not know leases, nobody gets one: readers are answered as if they had not asked.
 
 use super::reads::visible;
-use super::{Coordinator, Lane, Pending, Takers, Work, found};
+use super::{Coordinator, Lane, Pending, Targets, Work, found};
 use crate::clock::UnixMs;
 use crate::cluster::leases::{LeaseAnswer, Leases};
 use crate::cluster::membership::State;
@@ -159,7 +159,7 @@ impl Coordinator {
         let partition = command.hash.partition();
         let slot = slot.unwrap_or_else(|| self.next_slot());
         let call = self.call(slot);
-        let owners = Takers::of(&self.view, partition);
+        let owners = Targets::of(&self.view, partition);
         let op = PeerOp::Lease(LeaseOp {
             key: command.key,
             value: !work.has_read,

@@ -2,7 +2,7 @@
 //! or compared among as many owners as the consistency level asks for. See the parent
 //! module.
 
-use super::{Call, Coordinator, Pending, Takers, Work, found};
+use super::{Call, Coordinator, Pending, Targets, Work, found};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
@@ -150,7 +150,7 @@ impl Coordinator {
         work: &mut ForwardWork,
         call: Call,
     ) -> bool {
-        let owners = Takers::of(&self.view, partition);
+        let owners = Targets::of(&self.view, partition);
         let me = self.view.me();
         let turn_of = |view: &View, owner: NodeIx| match view.node(owner) {
             Some(node) if node.state == State::Alive && !node.draining => {
@@ -255,8 +255,8 @@ impl Coordinator {
     /// Asks all owners what they hold, this node first, and one of them for the value.
     fn collect(&mut self, command: &Command<'_>, call: Call, patience: SteadyMs) -> CollectWork {
         let partition = command.hash.partition();
-        let takers = Takers::of(&self.view, partition);
-        let (owners, me) = (takers.readers(), self.view.me());
+        let targets = Targets::of(&self.view, partition);
+        let (owners, me) = (targets.readers(), self.view.me());
         let mut work = CollectWork {
             needed: command.consistency.needed(owners.len()),
             got: 0,

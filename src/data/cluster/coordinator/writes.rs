@@ -1,7 +1,7 @@
 //! Writes: stamped, applied here if this node is an owner, sent to all other owners at
 //! once, and answered when enough of them have it. See the parent module.
 
-use super::{Call, Coordinator, PeerView, Pending, Takers, Work};
+use super::{Call, Coordinator, PeerView, Pending, Targets, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
@@ -14,12 +14,12 @@ use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView, Write};
 /// How often one write is stamped anew.
 pub const RESTAMPS_MAX: u32 = 8;
 
-/// A write that waits for owners. Owners are bits, by their places among the takers.
+/// A write that waits for owners. Owners are bits, by their places among the targets.
 #[derive(Debug)]
 pub(super) struct WriteWork {
     version: Version,
     level: Consistency,
-    takers: Takers,
+    targets: Targets,
     answers: Answers,
     /// How often it was stamped anew.
     restamps: u32,
@@ -72,7 +72,7 @@ impl WriteWork {
 
     fn is_met(&self) -> bool {
         let Answers { stored, held, .. } = self.answers;
-        self.takers.suffice(self.level, stored, held)
+        self.targets.suffice(self.level, stored, held)
     }
 
     /// Whether it will be met if all that is open goes well, and so does what is stale.
@@ -91,7 +91,7 @@ impl WriteWork {
             (0, 0)
         };
         let (stored, held) = (stored | stale | open, held | stale_held | open);
-        self.takers.suffice(self.level, stored, held)
+        self.targets.suffice(self.level, stored, held)
     }
 
     /// Whether enough have answered to know how new it must be.
@@ -103,7 +103,7 @@ impl WriteWork {
             stale_held,
             ..
         } = self.answers;
-        self.takers
+        self.targets
             .suffice(self.level, stored | stale, held | stale_held)
     }
 }
@@ -147,21 +147,21 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let partition = command.hash.partition();
-        let takers = Takers::of(&self.view, partition);
+        let targets = Targets::of(&self.view, partition);
         let primary = self.view.owners(partition).first().copied();
         self.counters.write_attempts += 1;
-        if takers.as_slice() == [self.view.me()] && self.sync.holds(partition) {
+        if targets.as_slice() == [self.view.me()] && self.sync.holds(partition) {
             self.counters.write_acks += 1;
             return Some(self.write_alone(command, now));
         }
-        let in_reach = self.in_reach(&takers);
-        if !takers.suffice(command.consistency, in_reach, in_reach) {
+        let in_reach = self.in_reach(&targets);
+        if !targets.suffice(command.consistency, in_reach, in_reach) {
             // It would be refused in the end: nobody is troubled with it.
             self.counters.write_quorum_failures += 1;
-            return Some(takers.shortage(command.consistency, 0, 0));
+            return Some(targets.shortage(command.consistency, 0, 0));
         }
         let deletes = matches!(command.action, Action::Delete);
-        if takers.bit(self.view.me()) == 0 {
+        if targets.bit(self.view.me()) == 0 {
             let counter = match deletes {
                 true => &mut self.counters.forward_remove,
                 false => &mut self.counters.forward_set,
@@ -173,14 +173,14 @@ impl Coordinator {
         }
         let version = self.local.stamp(now);
         let call = self.next_call();
-        let answers = match self.send_write(command, version, &takers, call, now) {
+        let answers = match self.send_write(command, version, &targets, call, now) {
             Ok(answers) => answers,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
         };
         let work = WriteWork {
             version,
             level: command.consistency,
-            takers,
+            targets,
             answers,
             restamps: 0,
             patience: self.patience(),
@@ -195,15 +195,15 @@ impl Coordinator {
         if !work.can_be_met(false) {
             self.abandon_call();
             self.counters.write_quorum_failures += 1;
-            return Some(takers.shortage(work.level, answers.stored, answers.held));
+            return Some(targets.shortage(work.level, answers.stored, answers.held));
         }
         self.wait(place, Work::Write(work));
         None
     }
 
     /// Those that a write can be sent to.
-    pub(super) fn in_reach(&self, takers: &Takers) -> u32 {
-        let owners = takers.as_slice().iter().enumerate();
+    pub(super) fn in_reach(&self, targets: &Targets) -> u32 {
+        let owners = targets.as_slice().iter().enumerate();
         owners.fold(0, |bits, (position, &owner)| {
             let link = self.links.get(owner.index());
             let is_up = link.is_some_and(|link| link.data.is_up());
@@ -221,7 +221,7 @@ impl Coordinator {
         &mut self,
         command: &Command<'_>,
         version: Version,
-        takers: &Takers,
+        targets: &Targets,
         call: Call,
         now: UnixMs,
     ) -> Result<Answers, TooLarge> {
@@ -244,7 +244,7 @@ impl Coordinator {
             },
         };
         let mut answers = Answers::default();
-        let me = takers.bit(self.view.me());
+        let me = targets.bit(self.view.me());
         if me != 0 {
             self.local
                 .apply(hash, key, version, origin, content.clone(), now)?;
@@ -278,12 +278,12 @@ impl Coordinator {
             attributes,
             expires_at,
         };
-        for &owner in takers.as_slice() {
+        for &owner in targets.as_slice() {
             if owner == self.view.me() {
                 continue;
             }
             if self.push(owner, Lane::Data, call, &PeerOp::Write(write)) {
-                answers.open |= takers.bit(owner);
+                answers.open |= targets.bit(owner);
             } else {
                 self.keep_hint(owner, &write);
             }
@@ -344,7 +344,7 @@ impl Coordinator {
         if work.version != version {
             return;
         }
-        let bit = work.takers.bit(node);
+        let bit = work.targets.bit(node);
         let tells_of_restart = peer.configuration.is_some_and(|known| work.learn(known));
         let answers = &mut work.answers;
         answers.open &= !bit;
@@ -408,7 +408,7 @@ impl Coordinator {
         }) = &mut self.pending[slot].1
             && work.version == version
         {
-            work.answers.open &= !work.takers.bit(node);
+            work.answers.open &= !work.targets.bit(node);
             self.check_write(slot, now);
         }
     }
@@ -449,7 +449,7 @@ impl Coordinator {
                 self.wait_for_rosters(slot);
                 return;
             }
-            let outcome = work.takers.shortage(work.level, stored, held);
+            let outcome = work.targets.shortage(work.level, stored, held);
             self.counters.write_quorum_failures += 1;
             self.finish(slot, outcome);
         }
@@ -476,17 +476,17 @@ impl Coordinator {
         };
         let command = held.batch.command(index);
         let partition = command.hash.partition();
-        let takers = Takers::of(&self.view, partition);
+        let targets = Targets::of(&self.view, partition);
         self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
         let call = self.call(slot);
-        let sent = self.send_write(&command, version, &takers, call, now);
+        let sent = self.send_write(&command, version, &targets, call, now);
         self.batches[batch_slot] = Some(held);
         if let Some(Pending {
             work: Work::Write(work),
             ..
         }) = &mut self.pending[slot].1
         {
-            work.takers = takers;
+            work.targets = targets;
             work.configuration = self.view.configuration(partition);
             // It fitted before; if it does not any more, nobody has it under this version.
             work.answers = sent.unwrap_or_default();
