@@ -6,14 +6,14 @@
 //! owner was lost, the second to fill is refused.
 //!
 //! **What a token says.** It must be less than the version of every write that begins after it was given, whichever node stamps that.
-//! A stamp of the giver's own clock is not: another node's clock may be behind. So a token names the newest that its giver knew
+//! A stamp of the grantor's own clock is not: another node's clock may be behind. So a token names the newest that its grantor knew
 //! of the key, if that was written within the last [`APART_MS_MAX`], by which no two nodes differ in cluster time; else the beginning of
 //! that time.
 //!
 //! **Marks** ([`crate::store::Marks`]). While a value is computed, one of its tags may be marked, or its key softly. What the key holds does not
-//! show that. So the version of a token is above all such marks that its giver knew, and a mark above it was made later.
+//! show that. So the version of a token is above all such marks that its grantor knew, and a mark above it was made later.
 //! Marks lie ahead of the time: a node that has yet to hear of one may write the key below its version. To tell such a write from what the
-//! giver knew, the token has a few bits of a hash of the latter.
+//! grantor knew, the token has a few bits of a hash of the latter.
 //!
 //! **How long it is good.** Deletes are remembered for a while. A token that is older than that proves nothing, and is refused.
 
@@ -96,7 +96,7 @@ impl LeaseAsk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseToken(NonZeroU64);
 
-/// What the giver knew of the key.
+/// What the grantor knew of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
     /// Nothing that was written lately: the version is the beginning of that time.
@@ -113,7 +113,7 @@ enum Known {
 const MARK: u64 = 1 << 62;
 const KNOWN_SHIFT: u32 = 53;
 const KNOWN_BITS: u64 = 3;
-/// Whether the giver had a value, which may be forgotten since by a tag.
+/// Whether the grantor had a value, which may be forgotten since by a tag.
 const HAD_VALUE: u64 = 1 << 55;
 /// The bits from here to the mark are those of a hash.
 const TRACE_SHIFT: u32 = 56;
@@ -167,7 +167,7 @@ impl LeaseToken {
         self.0.get()
     }
 
-    /// What is newer was written after it was given, or was unknown to its giver.
+    /// What is newer was written after it was given, or was unknown to its grantor.
     pub fn version(self) -> Version {
         Version::new(self.number() & Version::MAX.get()).unwrap_or_default()
     }
@@ -210,7 +210,7 @@ impl LeaseToken {
             return false;
         }
         if let Some(item) = newer {
-            // Its giver had forgotten this one already, others not yet.
+            // Its grantor had forgotten this one already, others not yet.
             let had_expired = item.expires_at.is_some_and(|at| at.0 <= given_at);
             return known == Known::Nothing && !item.tombstone && had_expired;
         }
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn what_owners_forget_one_after_the_other_voids_no_token() {
         let expired = written(NOW.0 - 2_000, false, Some(NOW.0 - 1_000));
-        // The giver had forgotten it, or the others have since.
+        // The grantor had forgotten it, or the others have since.
         for (known, newest) in [(None, expired), (expired, None)] {
             let token = LeaseToken::new(known, Version::ZERO, Version::ZERO, NOW);
             assert!(token.holds(newest, Version::ZERO, after(200), REMEMBERED_MS));

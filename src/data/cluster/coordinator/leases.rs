@@ -38,7 +38,7 @@ pub(super) struct LeaseWork {
 
 /// Who gives a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Giver {
+enum Grantor {
     /// This core.
     Here,
     /// Another node, which was asked.
@@ -116,14 +116,14 @@ impl Coordinator {
             return Some(found(self.local.get(hash, key, now)));
         }
         let mut work = LeaseWork::default();
-        match self.ask_giver(command, ask, &mut work, None) {
-            Giver::Here => Some(self.lease_here(command, ask, now)),
-            Giver::There => {
+        match self.ask_grantor(command, ask, &mut work, None) {
+            Grantor::Here => Some(self.lease_here(command, ask, now)),
+            Grantor::There => {
                 self.counters.forward_get += 1;
                 self.wait(place, Work::Lease(work));
                 None
             }
-            Giver::Nobody => {
+            Grantor::Nobody => {
                 self.counters.read_quorum_failures += 1;
                 Some(NOBODY)
             }
@@ -149,13 +149,13 @@ impl Coordinator {
 
     /// Asks the first owner that can be reached and was not asked yet. Owners that may be down or about to leave come last. The answer
     /// comes to this slot, or without one to the next that is free.
-    fn ask_giver(
+    fn ask_grantor(
         &mut self,
         command: &Command<'_>,
         ask: LeaseAsk,
         work: &mut LeaseWork,
         slot: Option<usize>,
-    ) -> Giver {
+    ) -> Grantor {
         let partition = command.hash.partition();
         let slot = slot.unwrap_or_else(|| self.next_slot());
         let call = self.call(slot);
@@ -176,14 +176,14 @@ impl Coordinator {
                 if owner == self.view.me() {
                     // A node that came back empty does not know whether the key has a value.
                     if self.sync.holds(partition) {
-                        return Giver::Here;
+                        return Grantor::Here;
                     }
                 } else if self.push(owner, Lane::Data, call, &op) {
-                    return Giver::There;
+                    return Grantor::There;
                 }
             }
         }
-        Giver::Nobody
+        Grantor::Nobody
     }
 
     /// A read has shown that the value is missing or stale: asks for the lease.
@@ -196,16 +196,16 @@ impl Coordinator {
         let asked = self.with_batch(batch, |this, batch| {
             this.context = batch.context(index);
             let command = batch.command(index);
-            let giver = this.ask_giver(&command, ask, &mut work, None);
+            let grantor = this.ask_grantor(&command, ask, &mut work, None);
             this.context = None;
-            if giver == Giver::Here {
+            if grantor == Grantor::Here {
                 let lease = this.lease_after_read(&command, ask, now);
                 batch.set_due(index, lease);
             }
-            giver
+            grantor
         });
         match asked {
-            Some(Giver::There) => self.wait((batch, index), Work::Lease(work)),
+            Some(Grantor::There) => self.wait((batch, index), Work::Lease(work)),
             _ => self.count_completed(batch),
         }
     }
@@ -283,25 +283,25 @@ impl Coordinator {
         };
         let (mut work, batch, index) = (std::mem::take(work), *batch, *index);
         let has_read = work.has_read;
-        let giver = self.with_batch(batch, |this, batch| {
+        let grantor = self.with_batch(batch, |this, batch| {
             let ask = batch.lease_ask(index)?;
             let command = batch.command(index);
-            let giver = this.ask_giver(&command, ask, &mut work, Some(slot));
-            match giver {
-                Giver::Here if has_read => {
+            let grantor = this.ask_grantor(&command, ask, &mut work, Some(slot));
+            match grantor {
+                Grantor::Here if has_read => {
                     let lease = this.lease_after_read(&command, ask, now);
                     batch.set_due(index, lease);
                 }
-                Giver::Here => {
+                Grantor::Here => {
                     let outcome = this.lease_here(&batch.command(index), ask, now);
                     batch.finish(index, outcome);
                 }
-                Giver::Nobody if !has_read => batch.finish(index, NOBODY),
+                Grantor::Nobody if !has_read => batch.finish(index, NOBODY),
                 _ => {}
             }
-            Some(giver)
+            Some(grantor)
         });
-        if giver.flatten() == Some(Giver::There) {
+        if grantor.flatten() == Some(Grantor::There) {
             if let Some(pending) = &mut self.pending[slot].1 {
                 pending.work = Work::Lease(work);
             }
