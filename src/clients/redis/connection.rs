@@ -16,7 +16,7 @@
 use std::borrow::Cow;
 
 use super::commands::{self, Call, Command};
-use super::parser::{Args, Parsed, Parser, keys_ahead};
+use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::{Error, Resp};
 use super::transactions::{Queue, Watched};
 use super::{Job, RedisFormat, login};
@@ -113,7 +113,7 @@ impl Connection {
         let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && length < bytes.len();
         // In other databases keys are stored in another form.
         if may_have_more && session.database == Namespace::DEFAULT {
-            service.prefetch_keys(keys_ahead(&bytes[length..]), pipeline);
+            service.prefetch_keys(keys_to_prefetch(&bytes[length..]), pipeline);
         }
         let args = self.parser.args(bytes);
         if args.len() == 0 {

@@ -372,7 +372,7 @@ impl Parser {
 }
 
 /// For speed only: what look like the first keys of the requests that `bytes` begin with.
-pub fn keys_ahead(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn keys_to_prefetch(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut at, mut unread) = (0, 0);
     std::iter::from_fn(move || {
         let argument = |at: usize| {

@@ -3,7 +3,7 @@
 use super::change::Moment;
 use super::hash;
 use super::one_key::part;
-use super::parser::keys_ahead;
+use super::parser::keys_to_prefetch;
 use super::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_null, push_word,
 };
@@ -110,7 +110,7 @@ impl Format for RedisFormat {
 
     #[inline]
     fn first_key(received: &[u8]) -> Option<&[u8]> {
-        keys_ahead(received).next()
+        keys_to_prefetch(received).next()
     }
 
     fn bytes_put(self) -> Option<usize> {

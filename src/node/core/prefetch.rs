@@ -9,14 +9,14 @@
 //! the others join that became ready in the same turn:
 //!
 //! ```text
-//!   run queue:  A B C                A reads, joins; the gatherer is woken
-//!               B C gatherer         B and C read and join
-//!               gatherer             looks ahead for A, B and C at once, wakes them
+//!   run queue:  A B C                A reads, joins; the prefetcher is woken
+//!               B C prefetcher       B and C read and join
+//!               prefetcher           looks ahead for A, B and C at once, wakes them
 //!               A B C                answer, from the near caches
 //! ```
 //!
 //! This needs tasks to run in the order in which they were woken; otherwise only speed would suffer.
-//! A request waits for the rest of the turn at most: the gatherer is queued as long as one waits.
+//! A request waits for the rest of the turn at most: the prefetcher is queued as long as one waits.
 //!
 //! A request that was alone in its turn has waited in vain: then the next [`ALONE`] do not join, nor
 //! are their keys hashed.
@@ -48,7 +48,7 @@ const TOGETHER_MAX: usize = 512;
 pub(super) struct Prefetcher {
     hashes: RefCell<Vec<KeyHash>>,
     waiting: RefCell<Vec<Waker>>,
-    gatherer: RefCell<Option<Waker>>,
+    prefetch_task: RefCell<Option<Waker>>,
     /// How many more requests do not join.
     alone: Cell<u32>,
 }
@@ -62,7 +62,7 @@ impl Prefetcher {
         alone == 0
     }
 
-    /// Waits until the other requests of this turn have joined and the gatherer has prefetched for
+    /// Waits until the other requests of this turn have joined and the prefetcher has prefetched for
     /// all. Needs [`Prefetcher::run`].
     pub(super) async fn join(&self, hash: KeyHash) {
         let mut joined = false;
@@ -72,18 +72,18 @@ impl Prefetcher {
             }
             self.hashes.borrow_mut().push(hash);
             self.waiting.borrow_mut().push(context.waker().clone());
-            if let Some(gatherer) = self.gatherer.borrow_mut().take() {
-                gatherer.wake();
+            if let Some(prefetch_task) = self.prefetch_task.borrow_mut().take() {
+                prefetch_task.wake();
             }
             Poll::Pending
         })
         .await;
     }
 
-    /// The gatherer: prefetches for all that have joined, and lets them go on.
+    /// The prefetcher: prefetches for all that have joined, and lets them go on.
     pub(super) async fn run(&self, mut prefetch: impl FnMut(&[KeyHash])) -> Infallible {
         poll_fn(|context| {
-            self.gatherer.replace(Some(context.waker().clone()));
+            self.prefetch_task.replace(Some(context.waker().clone()));
             let mut hashes = self.hashes.borrow_mut();
             if hashes.len() == 1 {
                 self.alone.set(ALONE);
@@ -133,13 +133,13 @@ mod tests {
     use super::*;
     use crate::runtime::{self, DriverChoice};
 
-    /// What the gatherer was given while so many tasks that became ready together joined, one after
+    /// What the prefetcher was given while so many tasks that became ready together joined, one after
     /// the other so many times.
-    fn gathered(tasks: u64, times: u64) -> Vec<Vec<u64>> {
+    fn prefetched(tasks: u64, times: u64) -> Vec<Vec<u64>> {
         let seen = runtime::run_core(None, DriverChoice::Auto, |_| async move {
             let prefetcher = Rc::new(Prefetcher::default());
             let seen = Rc::new(RefCell::new(Vec::new()));
-            let gatherer = {
+            let prefetch_task = {
                 let (prefetcher, seen) = (Rc::clone(&prefetcher), Rc::clone(&seen));
                 async move {
                     let look = |hashes: &[KeyHash]| {
@@ -151,7 +151,7 @@ mod tests {
                     prefetcher.run(look).await;
                 }
             };
-            runtime::spawn(gatherer);
+            runtime::spawn(prefetch_task);
             let left = Rc::new(Cell::new(tasks));
             for task in 0..tasks {
                 let (prefetcher, left) = (Rc::clone(&prefetcher), Rc::clone(&left));
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn requests_that_are_ready_together_are_prefetched_together() {
         let expected: [Vec<u64>; 3] = [0, 100, 200].map(|first| (first..first + 40).collect());
-        assert_eq!(gathered(40, 3), expected);
+        assert_eq!(prefetched(40, 3), expected);
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         let expected: Vec<_> = (0..4)
             .map(|n| vec![100 * n * (u64::from(ALONE) + 1)])
             .collect();
-        assert_eq!(gathered(1, 4 * (u64::from(ALONE) + 1)), expected);
+        assert_eq!(prefetched(1, 4 * (u64::from(ALONE) + 1)), expected);
     }
 
     #[test]
@@ -199,8 +199,8 @@ mod tests {
         let mut here = std::pin::pin!(prefetcher.join(KeyHash(2)));
         assert!(here.as_mut().poll(&mut context).is_pending());
         let mut seen = 0;
-        let mut gatherer = std::pin::pin!(prefetcher.run(|hashes| seen += hashes.len()));
-        assert!(gatherer.as_mut().poll(&mut context).is_pending());
+        let mut prefetch_task = std::pin::pin!(prefetcher.run(|hashes| seen += hashes.len()));
+        assert!(prefetch_task.as_mut().poll(&mut context).is_pending());
         assert!(here.as_mut().poll(&mut context).is_ready());
         assert!(prefetcher.waiting.borrow().is_empty());
     }
