@@ -17,7 +17,7 @@ use hypercache::commands::Fanout;
 use hypercache::hash::CoreCount;
 use hypercache::http::{self, Head, Method};
 use hypercache::server::connection::{Limits, Service};
-use hypercache::server::http::{self as server, Admission, Form, Http, HttpService};
+use hypercache::server::http::{self as server, AccessDecision, Form, Http, HttpService};
 use hypercache::server::pipeline::NoFormat;
 use hypercache::server::{ApiError, Pipeline};
 
@@ -146,13 +146,13 @@ impl HttpService for Recorder {
 
     fn route(&self, _method: Method, _path: &[u8]) {}
 
-    fn admit(&self, _state: &(), head: &Head<'_>, _route: ()) -> Admission {
+    fn admit(&self, _state: &(), head: &Head<'_>, _route: ()) -> AccessDecision {
         if head.authorization == Some(b"no") {
-            Admission::Denied(ApiError::unauthorized())
+            AccessDecision::Denied(ApiError::unauthorized())
         } else if self.has_verified(head.authorization) {
-            Admission::Granted
+            AccessDecision::Granted
         } else {
-            Admission::Unknown
+            AccessDecision::Unverified
         }
     }
 

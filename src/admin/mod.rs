@@ -38,7 +38,7 @@ use crate::node::core::admin::AdminRequest;
 use crate::node::{LocalNode, limits};
 use crate::runtime::{self, Listener, Stream, Transport, Watch, oneshot, wall_time};
 use crate::server::connection::{self, Service, Shared};
-use crate::server::http::{Admission, Form, Http, HttpService, Request};
+use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
 use crate::server::pipeline::NoFormat;
 use crate::server::response::{as_text, to_json};
 use crate::server::routes as endpoints;
@@ -459,7 +459,7 @@ impl HttpService for Admin {
         routes::route(method, path)
     }
 
-    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route) -> Admission {
+    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route) -> AccessDecision {
         let access = self.control.access();
         access.set_now(wall_time());
         access.admit(&state.session, head.authorization, route.scope())

@@ -13,7 +13,7 @@ use super::verifying::{Verifiers, Verifying};
 use crate::auth::{Authenticator, Caller, Decision, Identity, Refusal, Scope};
 use crate::clock::UnixMs;
 use crate::server::ApiError;
-use crate::server::http::Admission;
+use crate::server::http::AccessDecision;
 use crate::tls::config::{chain_end, subject_cn};
 use crate::tls::{ClientVerifier, TlsStream};
 
@@ -134,7 +134,7 @@ impl AccessControl {
         session: &Session,
         authorization: Option<&[u8]>,
         scope: Option<Scope>,
-    ) -> Admission {
+    ) -> AccessDecision {
         self.admit_to_keys(session, authorization, scope, |_, _| false)
     }
 
@@ -147,33 +147,33 @@ impl AccessControl {
         authorization: Option<&[u8]>,
         scope: Option<Scope>,
         is_within: impl FnOnce(&Identity, Scope) -> bool,
-    ) -> Admission {
+    ) -> AccessDecision {
         if let Err(expelled) = self.check_certificates(session) {
             return expelled;
         }
         if scope.is_none() {
-            return Admission::Open;
+            return AccessDecision::Open;
         }
         match self
             .authenticator
             .admit(&session.caller, authorization, scope)
         {
-            Decision::Granted => Admission::Granted,
+            Decision::Granted => AccessDecision::Granted,
             Decision::GrantedInPart(scope) => {
                 let caller = session.caller.identity();
                 match caller.is_some_and(|caller| is_within(&caller, scope)) {
-                    true => Admission::Granted,
+                    true => AccessDecision::Granted,
                     false => self.refuse(Refusal::ForbiddenHere(scope)),
                 }
             }
-            Decision::Unverified => Admission::Unknown,
+            Decision::Unverified => AccessDecision::Unverified,
             Decision::Refused(refusal) => self.refuse(refusal),
         }
     }
 
     /// Expels clients whose certificate has expired or is not trusted any more.
     #[inline]
-    pub fn check_certificates(&self, session: &Session) -> Result<(), Admission> {
+    pub fn check_certificates(&self, session: &Session) -> Result<(), AccessDecision> {
         if session.certificates.is_empty() {
             return Ok(());
         }
@@ -191,7 +191,7 @@ impl AccessControl {
     }
 
     #[cold]
-    fn verify_certificates(&self, session: &Session) -> Result<(), Admission> {
+    fn verify_certificates(&self, session: &Session) -> Result<(), AccessDecision> {
         let security = self.security.borrow();
         let clients = security.clients(session.listener);
         let in_time = self.authenticator.now_s() < session.expires_s;
@@ -212,11 +212,13 @@ impl AccessControl {
         let mut refused = self.refused.get();
         refused.unauthorized += 1;
         self.refused.set(refused);
-        Err(Admission::Expelled(ApiError::certificate_no_longer_good()))
+        Err(AccessDecision::DeniedAndClose(
+            ApiError::certificate_no_longer_good(),
+        ))
     }
 
     #[cold]
-    fn refuse(&self, refusal: Refusal) -> Admission {
+    fn refuse(&self, refusal: Refusal) -> AccessDecision {
         let mut refused = self.refused.get();
         match refusal {
             Refusal::Unauthorized { .. } => refused.unauthorized += 1,
@@ -224,7 +226,7 @@ impl AccessControl {
             Refusal::Busy => refused.busy += 1,
         }
         self.refused.set(refused);
-        Admission::Denied(ApiError::refused(refusal))
+        AccessDecision::Denied(ApiError::refused(refusal))
     }
 
     /// Has credentials verified, so that the next [`AccessControl::admit`] knows them.

@@ -18,15 +18,15 @@ use crate::budget::ConnectionBudget;
 use crate::http::{self, BodyFraming, ChunkedDecoder, Head, HeaderCache, Method};
 use crate::store::PREFETCHED_MAX;
 
-pub enum Admission {
+pub enum AccessDecision {
     Granted,
     /// Everybody may, and the body does not matter: it is not waited for.
     Open,
     Denied(ApiError),
     /// This request may not, nor any other on the connection.
-    Expelled(ApiError),
+    DeniedAndClose(ApiError),
     /// Its credentials have to be verified first ([`Service::authenticate`]).
-    Unknown,
+    Unverified,
 }
 
 /// What a request says about the form of its response.
@@ -55,7 +55,8 @@ pub trait HttpService: Service {
 
     fn route<'r>(&self, method: Method, path: &'r [u8]) -> Self::Route<'r>;
 
-    fn admit(&self, state: &Self::State, head: &Head<'_>, route: Self::Route<'_>) -> Admission;
+    fn admit(&self, state: &Self::State, head: &Head<'_>, route: Self::Route<'_>)
+    -> AccessDecision;
 
     /// Whether connections close after the next response.
     fn closes_connections(&self) -> bool {
@@ -138,8 +139,8 @@ impl<S: HttpService> Protocol<S> for Http {
             };
             let route = service.route(head.method, head.path);
             let decision = match service.admit(state, &head, route) {
-                Admission::Expelled(error) => return Next::Refuse(error),
-                Admission::Unknown => {
+                AccessDecision::DeniedAndClose(error) => return Next::Refuse(error),
+                AccessDecision::Unverified => {
                     let shown = head.authorization.unwrap_or_default();
                     return Next::Authenticate(shown.to_vec());
                 }
@@ -149,8 +150,8 @@ impl<S: HttpService> Protocol<S> for Http {
             let (body, consumed, keep_alive) = match (body, &decision) {
                 (Some((body, consumed)), _) => (body, consumed, head.keep_alive),
                 // The body of a refused request is not waited for.
-                (None, Admission::Denied(error)) => return Next::Refuse(error.clone()),
-                (None, Admission::Open) => (Cow::default(), head.len, false),
+                (None, AccessDecision::Denied(error)) => return Next::Refuse(error.clone()),
+                (None, AccessDecision::Open) => (Cow::default(), head.len, false),
                 (None, _) => {
                     let (head_len, body) = (head.len, head.body);
                     let asks = head.expects_continue;
@@ -177,7 +178,7 @@ impl<S: HttpService> Protocol<S> for Http {
                 service.prefetch_pipelined(&input.unread()[consumed..], pipeline);
             }
             let job = match decision {
-                Admission::Denied(error) => {
+                AccessDecision::Denied(error) => {
                     service.deny(&request, &error, pipeline);
                     drop(request);
                     None

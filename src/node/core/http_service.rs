@@ -29,7 +29,7 @@ use crate::node::control::Cleared;
 use crate::node::messages::Task;
 use crate::runtime;
 use crate::server::connection::Service;
-use crate::server::http::{Admission, Form, HttpService};
+use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::{Name, SHARED_VALUE_BYTES};
@@ -113,10 +113,10 @@ impl HttpService for Core {
     }
 
     #[inline]
-    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> Admission {
+    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> AccessDecision {
         self.note_activity();
         if state.is_over_limit && !http::is_liveness(route) {
-            return Admission::Expelled(ApiError::too_many_connections());
+            return AccessDecision::DeniedAndClose(ApiError::too_many_connections());
         }
         let checks_keys =
             matches!(route, Route::Found(endpoint, _) if endpoint.operation.checks_keys());
@@ -128,7 +128,7 @@ impl HttpService for Core {
         };
         if http::takes_lease(head, route) {
             match admit(Some(Scope::Write)) {
-                Admission::Granted => {}
+                AccessDecision::Granted => {}
                 refused => return refused,
             }
         }

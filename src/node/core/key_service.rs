@@ -15,7 +15,7 @@ use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
 use crate::runtime::{Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
-use crate::server::http::Admission;
+use crate::server::http::AccessDecision;
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
@@ -109,10 +109,12 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
         self.core.note_activity();
         let access = &self.core.access;
         match access.admit_to_keys(&state.session, shown, scope, is_within) {
-            Admission::Granted | Admission::Open => Ok(None),
-            Admission::Denied(error) => Err(error),
-            Admission::Expelled(error) => Ok(Some(Next::Refuse(error))),
-            Admission::Unknown => Ok(Some(Next::Authenticate(shown.unwrap_or_default().to_vec()))),
+            AccessDecision::Granted | AccessDecision::Open => Ok(None),
+            AccessDecision::Denied(error) => Err(error),
+            AccessDecision::DeniedAndClose(error) => Ok(Some(Next::Refuse(error))),
+            AccessDecision::Unverified => {
+                Ok(Some(Next::Authenticate(shown.unwrap_or_default().to_vec())))
+            }
         }
     }
 

@@ -28,7 +28,7 @@ use crate::peers::{
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
-use crate::server::http::{Admission, Form, Http, HttpService, Request};
+use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
 use crate::server::pipeline::NoFormat;
 use crate::server::{self, ApiError, Pipeline, ResponseWriter, checks};
 use crate::telemetry::trace::ActiveSpan;
@@ -426,7 +426,7 @@ impl HttpService for PeerService {
     }
 
     /// Nodes show the peer token or a certificate. People may drain with credentials of their own.
-    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: PeerRoute) -> Admission {
+    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: PeerRoute) -> AccessDecision {
         let core = &self.core;
         if !matches!(route, PeerRoute::Membership) {
             core.note_activity();
@@ -435,7 +435,7 @@ impl HttpService for PeerService {
             return expelled;
         }
         if matches!(route, PeerRoute::Health) {
-            return Admission::Open;
+            return AccessDecision::Open;
         }
         let token = &core.dialing.auth.borrow().token;
         let is_peer = match token.is_set() {
@@ -447,14 +447,14 @@ impl HttpService for PeerService {
         };
         let drains = matches!(route, PeerRoute::Drain);
         if is_peer && (token.is_set() || !drains) {
-            return Admission::Granted;
+            return AccessDecision::Granted;
         }
         if drains {
             let admin = Some(Scope::Admin);
             return core.access.admit(&state.session, head.authorization, admin);
         }
         core.counters.peer_unauthorized.add(1);
-        Admission::Denied(ApiError::unauthorized())
+        AccessDecision::Denied(ApiError::unauthorized())
     }
 
     fn handle(
