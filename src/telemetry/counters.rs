@@ -118,7 +118,7 @@ counters! {
     connections_expired_request: Counter "Client connections closed by the read timeout during an incomplete request";
     connections_expired_write: Counter "Client connections closed because the client did not read its responses in time";
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
-    requests_crowded: Counter "Client requests refused because requests in flight were over the memory budget";
+    requests_over_budget = "requests_crowded": Counter "Client requests refused because requests in flight were over the memory budget";
     batches_sent: Counter "Batches of operations sent to other cores";
     operations_for_others: Counter "Operations executed for other cores";
     peer_frames: Counter "Frames of operations received from other nodes";

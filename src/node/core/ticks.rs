@@ -218,7 +218,7 @@ impl Core {
         let budget = &self.clients.budget;
         budget.set_lent(shard.lent_bytes());
         counters.buffered_bytes.set(budget.held() as u64);
-        counters.requests_crowded.set(budget.refused());
+        counters.requests_over_budget.set(budget.refused());
         let refused = self.access.refused();
         counters.requests_unauthorized.set(refused.unauthorized);
         counters.requests_forbidden.set(refused.forbidden);

@@ -880,7 +880,7 @@ impl Membership {
         let leaves = |member: &Member| member.state.is_probed() && drains(member);
         let takes_over =
             |member: &Member| member.state == State::Alive && serves(member) && !drains(member);
-        let crowded = self.members().filter(away).count() > spare
+        let too_many_away = self.members().filter(away).count() > spare
             && self.members().any(leaves)
             && self.members().any(takes_over)
             && self.sees_majority();
@@ -888,7 +888,7 @@ impl Membership {
             State::Left => false,
             // Without a goodbye it is only away for now.
             State::Dead if !member.said_goodbye() => has_place(member),
-            _ if drains(member) => has_place(member) && !crowded,
+            _ if drains(member) => has_place(member) && !too_many_away,
             State::Dead => has_place(member),
             State::Alive | State::Suspect => has_place(member) || serves(member),
         };
