@@ -127,40 +127,40 @@ impl Default for Namespace {
 /// How long items live, by namespace: `shop=1h/24h` gives those of `shop` an hour if their write names no end, and a day at
 /// most. Either may be left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lives(Vec<Life>);
+pub struct NamespaceTtls(Vec<NamespaceTtl>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Life {
+struct NamespaceTtl {
     namespace: Namespace,
     default_ms: Option<u64>,
     greatest_ms: Option<u64>,
 }
 
-impl Lives {
+impl NamespaceTtls {
     /// What a comma list says; none if it is malformed, or names a namespace twice.
     pub fn parse(text: &str) -> Option<Self> {
         let entries = text.split(',').map(str::trim);
-        let mut lives: Vec<Life> = Vec::new();
+        let mut ttls: Vec<NamespaceTtl> = Vec::new();
         for entry in entries.filter(|entry| !entry.is_empty()) {
-            let (name, life) = entry.split_once('=')?;
+            let (name, entry) = entry.split_once('=')?;
             let namespace = Namespace::parse(name.as_bytes())?;
-            let (default, greatest) = life.split_once('/').unwrap_or((life, ""));
-            let life = Life {
+            let (default, greatest) = entry.split_once('/').unwrap_or((entry, ""));
+            let entry = NamespaceTtl {
                 namespace,
                 default_ms: milliseconds(default)?,
                 greatest_ms: milliseconds(greatest)?,
             };
-            let is_named = lives.iter().any(|other| other.namespace == namespace);
-            let says_nothing = life.default_ms.or(life.greatest_ms).is_none();
-            let contradicts = life
+            let is_named = ttls.iter().any(|other| other.namespace == namespace);
+            let says_nothing = entry.default_ms.or(entry.greatest_ms).is_none();
+            let contradicts = entry
                 .greatest_ms
-                .is_some_and(|most| life.default_ms > Some(most));
+                .is_some_and(|most| entry.default_ms > Some(most));
             if is_named || says_nothing || contradicts {
                 return None;
             }
-            lives.push(life);
+            ttls.push(entry);
         }
-        Some(Self(lives))
+        Some(Self(ttls))
     }
 
     /// Whether nothing is said of any namespace.
@@ -172,13 +172,13 @@ impl Lives {
     /// How long an item under this stored key lives whose write asks for `ttl_ms`; 0 stands for no end.
     pub fn of(&self, stored_key: &[u8], ttl_ms: u64) -> u64 {
         let (name, _) = split(stored_key);
-        let mut lives = self.0.iter();
-        let Some(life) = lives.find(|life| life.namespace.as_bytes() == name) else {
+        let mut ttls = self.0.iter();
+        let Some(entry) = ttls.find(|entry| entry.namespace.as_bytes() == name) else {
             return ttl_ms;
         };
-        match (ttl_ms, life.default_ms.or(life.greatest_ms)) {
+        match (ttl_ms, entry.default_ms.or(entry.greatest_ms)) {
             (0, default_ms) => default_ms.unwrap_or(0),
-            (ttl_ms, _) => ttl_ms.min(life.greatest_ms.unwrap_or(u64::MAX)),
+            (ttl_ms, _) => ttl_ms.min(entry.greatest_ms.unwrap_or(u64::MAX)),
         }
     }
 }
@@ -267,8 +267,8 @@ mod tests {
     #[test]
     fn an_item_lives_as_long_as_its_namespace_allows() {
         const HOUR_MS: u64 = 3_600_000;
-        let lives = Lives::parse("shop=1h/24h, 0=/2h, logs=10m").unwrap();
-        let ttl = |name: &str, ttl_ms| lives.of(&namespace(name).stored(b"k"), ttl_ms);
+        let ttls = NamespaceTtls::parse("shop=1h/24h, 0=/2h, logs=10m").unwrap();
+        let ttl = |name: &str, ttl_ms| ttls.of(&namespace(name).stored(b"k"), ttl_ms);
         assert_eq!(
             [0, 5, 30 * HOUR_MS].map(|ms| ttl("shop", ms)),
             [HOUR_MS, 5, 24 * HOUR_MS]
@@ -282,7 +282,7 @@ mod tests {
             [HOUR_MS / 6, 30 * HOUR_MS]
         );
         assert_eq!([0, 5].map(|ms| ttl("other", ms)), [0, 5]);
-        assert_eq!(Lives::parse(""), Some(Lives::default()));
+        assert_eq!(NamespaceTtls::parse(""), Some(NamespaceTtls::default()));
         for wrong in [
             "shop",
             "shop=",
@@ -293,7 +293,7 @@ mod tests {
             "a b=1h",
             "a=1h,a=2h",
         ] {
-            assert_eq!(Lives::parse(wrong), None, "{wrong}");
+            assert_eq!(NamespaceTtls::parse(wrong), None, "{wrong}");
         }
     }
 

@@ -15,7 +15,7 @@ use super::value::*;
 use crate::auth::oidc::{self, Issuer, Scheme};
 use crate::cluster::zone::Zone;
 use crate::commands::Consistency;
-use crate::namespace::Lives;
+use crate::namespace::NamespaceTtls;
 use crate::runtime::DriverChoice;
 use crate::store::{EvictionPolicy, MARKS_MAX};
 use crate::telemetry::otlp;
@@ -139,8 +139,8 @@ settings! {
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
             accepts("the path of a folder", |v| none_if("", v, |v| Some(PathBuf::from(v)))),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
-        pub namespace_ttl: Lives = "HYPERCACHE_NAMESPACE_TTL", "",
-            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", Lives::parse),
+        pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
+            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse),
             "default and maximum TTL per namespace; use the same value on every node";
         pub tombstones: usize = "HYPERCACHE_TOMBSTONES", "100000", COUNT,
             "maximum tombstones (records of deleted keys) on this node";

@@ -145,7 +145,7 @@ pub(super) fn coordinators(
             runtime::random(),
             now,
         );
-        coordinator.set_lives(settings.namespace_ttl.clone());
+        coordinator.set_namespace_ttls(settings.namespace_ttl.clone());
         Ok(coordinator)
     };
     cores.cores().map(coordinator).collect()

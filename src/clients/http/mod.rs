@@ -195,9 +195,9 @@ fn respond_on_key(
     key_requests::note_attributes(operation, namespace, request, life, now, &mut attributes)?;
     let (action, mut body) =
         key_requests::action(operation, request, life, attributes.as_ref(), now)?;
-    let lives = &context.settings.namespace_ttl;
-    if !lives.is_empty() {
-        body = body.with_ttl(|ttl_ms| lives.of(key, ttl_ms));
+    let namespace_ttls = &context.settings.namespace_ttl;
+    if !namespace_ttls.is_empty() {
+        body = body.with_ttl(|ttl_ms| namespace_ttls.of(key, ttl_ms));
     }
     let mut command = Command {
         hash,

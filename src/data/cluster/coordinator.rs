@@ -69,7 +69,7 @@ use crate::clock::{SteadyClock, SteadyMs, UnixMs, Version};
 use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome, ReplyTo};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
 use crate::mutation::{Mutation, planted};
-use crate::namespace::Lives;
+use crate::namespace::NamespaceTtls;
 use crate::store::{
     Attributes, Copies, Fate, ItemView, NewAttributes, PREFETCHED_MAX, ShardStats, ValueView,
 };
@@ -390,7 +390,7 @@ pub struct Coordinator {
     /// Of items that belong to other cores of this node.
     copies: Copies,
     /// How long what clients write may live.
-    lives: Lives,
+    namespace_ttls: NamespaceTtls,
     /// With which this node came back, until it knows its cluster: a frame, or nothing.
     pub(super) tombstones: Vec<u8>,
 }
@@ -415,7 +415,7 @@ impl Coordinator {
             promises: Promises::default(),
             turns: Turns::default(),
             copies: Copies::new(config.copies_bytes_max),
-            lives: Lives::default(),
+            namespace_ttls: NamespaceTtls::default(),
             tombstones: Vec::new(),
             config,
             local,
@@ -524,19 +524,19 @@ impl Coordinator {
     }
 
     /// From now on gives what clients write an end as these say.
-    pub fn set_lives(&mut self, lives: Lives) {
-        self.lives = lives;
+    pub fn set_namespace_ttls(&mut self, namespace_ttls: NamespaceTtls) {
+        self.namespace_ttls = namespace_ttls;
     }
 
     /// When an item ends that a client writes, where it asks for this.
     #[inline]
     fn end_of(&self, key: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> Option<UnixMs> {
-        if self.lives.is_empty() {
+        if self.namespace_ttls.is_empty() {
             return expires_at;
         }
         // One that has ended stays so.
         let asked_ms = expires_at.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
-        match self.lives.of(key, asked_ms) {
+        match self.namespace_ttls.of(key, asked_ms) {
             ttl_ms if ttl_ms == asked_ms => expires_at,
             ttl_ms => Some(UnixMs(now.0.saturating_add(ttl_ms))),
         }
