@@ -40,7 +40,10 @@ impl Allowance {
     pub(super) async fn take_queued(&mut self, bytes: usize) -> usize {
         let mut ticket = None;
         poll_fn(|context| {
-            let ticket = *ticket.get_or_insert_with(|| enqueue(context.waker()));
+            let Some(ticket) = ticket else {
+                ticket = Some(enqueue(context.waker()));
+                return Poll::Pending;
+            };
             match QUEUE.with_borrow(|queue| ticket < queue.released) {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
