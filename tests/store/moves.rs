@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use hypercache_data::clock::{UnixMs, Version};
 use hypercache_data::hash::{KeyHash, splitmix64};
 use hypercache_data::namespace::Namespace;
-use hypercache_data::store::{EvictionPolicy, Lease, Mark, Name, Shard, ShardConfig};
+use hypercache_data::store::{CopyPermit, EvictionPolicy, Mark, Name, Shard, ShardConfig};
 
 use crate::support::*;
 
@@ -17,7 +17,7 @@ fn drift(config: ShardConfig) {
     let evicts = config.bytes_max < roomy().bytes_max;
     let mut shard = Shard::new(config).unwrap();
     let mut values: HashMap<[u8; 8], Vec<u8>> = HashMap::new();
-    let mut leases: HashMap<[u8; 8], Lease> = HashMap::new();
+    let mut permits: HashMap<[u8; 8], CopyPermit> = HashMap::new();
     let mut at = Version::at(NOW).get();
     for len in [0, 230, 100, 900, 20, 400] {
         for _ in 0..STEPS_PER_SIZE {
@@ -35,10 +35,10 @@ fn drift(config: ShardConfig) {
             };
             shard.apply(write(&key, at, 1, content), NOW).unwrap();
             assert_eq!(read(&shard, &key), (kind > 0).then_some(&bytes[..]));
-            assert!(!leases.remove(&key).is_some_and(|lease| lease.is_good()));
+            assert!(!permits.remove(&key).is_some_and(|permit| permit.is_good()));
             values.remove(&key);
-            if let Some(lease) = shard.lend(KeyHash::of(&key), &key, true, NOW) {
-                leases.insert(key, lease);
+            if let Some(permit) = shard.lend(KeyHash::of(&key), &key, true, NOW) {
+                permits.insert(key, permit);
                 values.insert(key, bytes);
             }
         }

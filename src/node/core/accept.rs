@@ -51,7 +51,7 @@ impl Core {
             self.counters.connections_accepted.add(1);
             let is_chosen = CHOSEN_PORTS.contains(&from.port());
             match self.node.balancer.place(self.id, is_chosen) {
-                core if core == self.id => self.spawn_connection(protocol, stream),
+                core if core == self.id => self.open_connection(protocol, stream),
                 core => self.pass_on(protocol, stream, core),
             }
         })
@@ -77,7 +77,7 @@ impl Core {
     }
 
     /// Serves a connection that is counted to this core.
-    fn spawn_connection(self: &Rc<Self>, protocol: ClientProtocol, stream: Stream) {
+    fn open_connection(self: &Rc<Self>, protocol: ClientProtocol, stream: Stream) {
         let watch = self.deadlines.watch(stream.aborter());
         self.serve(protocol, stream, watch, false);
     }
@@ -103,7 +103,7 @@ impl Core {
         self.node.balancer.arrived(self.id);
         match Stream::from_std(stream) {
             // Unless the listener has closed meanwhile.
-            Ok(stream) if !self.deadlines.stopping() => self.spawn_connection(protocol, stream),
+            Ok(stream) if !self.deadlines.stopping() => self.open_connection(protocol, stream),
             _ => self.end_counted(self.id),
         }
     }
