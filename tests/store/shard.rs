@@ -751,3 +751,30 @@ fn tombstones_of_kept_items_have_their_own_room() {
     assert_eq!(shard.tombstones(), tombstones + 10, "nor do kept items");
     assert!(shard.bytes() <= config.bytes_max);
 }
+
+#[test]
+fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
+    let mut shard = Shard::new(ShardConfig {
+        bytes_max: 16 << 20,
+        ..roomy()
+    })
+    .unwrap();
+    let keys: Vec<_> = (0..20_000_u64).map(u64::to_le_bytes).collect();
+    for key in &keys {
+        shard
+            .apply(write(key, 1, 1, kept(&[7; 64], None)), NOW)
+            .unwrap();
+    }
+    let full = shard.kept();
+    let mut marks = Marks::default();
+    let soft = Name::namespace(&Namespace::DEFAULT).soft().unwrap();
+    marks.add(soft, mark_up_to(2));
+    shard.follow_marks(&Arc::new(marks), NOW);
+    for key in &keys {
+        assert!(shard.get(KeyHash::of(key), key, NOW).is_some());
+    }
+    shard
+        .apply(write(b"more", 3, 1, kept(b"", None)), NOW)
+        .unwrap();
+    assert_eq!(shard.kept(), full);
+}

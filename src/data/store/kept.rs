@@ -58,7 +58,10 @@ impl Kept {
     pub(super) fn has_room(&self, charge: usize, replaced: Option<Item<'_>>) -> bool {
         let replaced = replaced.filter(|item| item.is_kept() && !item.is_tombstone());
         let (freed, freed_bytes) = replaced.map_or((0, 0), |item| (1, item.charge()));
-        let bytes_left = self.bytes_max - (self.items.bytes - freed_bytes);
+        // Items grow when they are made stale, which can take them beyond the bound.
+        let bytes_left = self
+            .bytes_max
+            .saturating_sub(self.items.bytes - freed_bytes);
         self.len() - freed < self.items_max && charge <= bytes_left
     }
 
