@@ -163,6 +163,8 @@ struct Session {
     first: bool,
     /// Whether the other node has started since this session began.
     next_is_first: bool,
+    /// Whether this session left a partition for the other node to copy.
+    skipped: bool,
 }
 
 impl Session {
@@ -627,13 +629,16 @@ impl Coordinator {
         let told = session.told;
         let (failed, moved, took) = (session.failed, told.moved(), now.since(session.started));
         session.first &= failed;
+        let skipped = session.skipped;
         session.backoff = match moved {
-            0 if !failed && !session.hurried => (session.backoff * 2).min(BACKOFF_MAX),
+            0 if !failed && !skipped && !session.hurried => (session.backoff * 2).min(BACKOFF_MAX),
             _ => 1,
         };
         session.due = now.later(match session.hurried {
             _ if failed || awaited => self.config.rebalance_interval_ms * session.backoff,
             true => 0,
+            // If the node cannot copy by itself, it must get its items before it gives up on them.
+            false if skipped => interval.min(self.config.bootstrap_timeout_ms / 3),
             false => (interval * session.backoff).min(longest.max(interval)) + jitter,
         });
         self.activities.add(Activity {
@@ -650,7 +655,7 @@ impl Coordinator {
                 self.sync.last_failed = None;
             }
             self.sync.counters.syncs += 1;
-            self.sync.counters.clean += u64::from(moved == 0);
+            self.sync.counters.clean += u64::from(moved == 0 && !skipped);
             self.sync.counters.last_ms = took;
             self.sync.counters.last_compare_ms = compared.since(started);
             self.sync.counters.last_exchange_ms = now.since(compared);

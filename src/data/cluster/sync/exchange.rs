@@ -104,7 +104,10 @@ impl Coordinator {
                     _ if later => session.steps.push_front(Step::Compare(partition)),
                     Answer::Same { holding } => self.in_step(partition, node, holding),
                     Answer::Differs { holding: false, .. }
-                        if self.sync.leaves_copying_to(node, partition) => {}
+                        if self.sync.leaves_copying_to(node, partition) =>
+                    {
+                        self.sync.session(node).skipped = true;
+                    }
                     Answer::Differs { holding, leaves } => {
                         let leaves = leaves.differing(&self.leaf_digests(partition, now));
                         if leaves == 0 {

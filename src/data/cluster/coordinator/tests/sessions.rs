@@ -644,6 +644,7 @@ fn a_restarted_node_is_not_sent_what_it_copies_itself() {
 fn a_restarted_node_that_cannot_ask_is_sent_its_items_in_the_second_session() {
     let mut pair = restarted(100);
     pair.session(0);
+    assert_eq!(pair.nodes[0].sync().backoff(), 1);
     pair.session(0);
     assert!(pair.in_step());
 }
