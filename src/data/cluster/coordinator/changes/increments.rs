@@ -66,9 +66,13 @@ impl Coordinator {
     /// Call it before a ballot is stamped.
     pub(super) fn stamp_for_followers(&mut self, work: &mut ChangeWork, now: UnixMs) {
         let count = self.followers(work).len();
-        work.increments.versions = (0..count)
-            .map(|_| self.local.stamp_conditional(now))
-            .collect();
+        // Neighbouring versions: a stamp for each would use up those of a millisecond after a clear.
+        let first = (count > 0).then(|| self.local.stamp_conditional(now));
+        let versions = std::iter::successors(first, |version| Some(version.next().conditional()));
+        work.increments.versions = versions.take(count).collect();
+        if let Some(&last) = work.increments.versions.last() {
+            self.local.observe(last);
+        }
         work.increments.sums.clear();
     }
 
