@@ -1,4 +1,4 @@
-"""Hit ratios of the store beside those of libCacheSim, as the tables of perf/README.md.
+"""Hit ratios of the store beside those of libCacheSim, as the tables of perf/method.md.
 
     compare.py PROGRAM [TRACE...]     PROGRAM is the bench hit_ratio; by default all its traces
 
