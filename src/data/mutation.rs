@@ -82,12 +82,11 @@ pub enum Mutation {
 impl Mutation {
     /// Those that the simulation finds by chance. The others need circumstances so rare
     /// that a scenario makes them.
-    pub const BY_CHANCE: [Self; 13] = [
+    pub const BY_CHANCE: [Self; 12] = [
         Self::SkipHints,
         Self::KeepFirstHint,
         Self::AckBeforeApply,
         Self::DropTombstones,
-        Self::IgnoreOrigin,
         Self::ForgetRefutation,
         Self::TrustEmptyReplicas,
         Self::AcceptStaleWrites,

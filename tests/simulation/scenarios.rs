@@ -1,6 +1,7 @@
 //! Rare circumstances, made on purpose: each is a promise that chance would test once in
 //! thousands of seeds.
 
+use hypercache_data::clock::Version;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
@@ -616,4 +617,30 @@ fn changes_over_slow_links_learn_their_outcome() {
         unknown += lost.iter().sum::<usize>();
     }
     assert!(unknown * 1_000 <= all, "{unknown} of {all}");
+}
+
+/// Nodes stamp different versions unless these are far ahead of time. Here they are, and two nodes write at once.
+fn replicas_agree_after_two_writes_of_one_version() -> bool {
+    let mut world = start(SETTINGS);
+    let ahead = Version::at(world.time_of(0)).later(5_000);
+    let versions = [0, 1].map(|node| {
+        for core in &mut world.nodes[node].cores {
+            core.local_mut().observe(ahead);
+        }
+        world.request(node, 0, put(&format!("from {node}")), Consistency::One);
+        world.resident(node, 0).unwrap().version
+    });
+    assert_eq!(versions[0], versions[1]);
+    settle(&mut world, 20_000).unwrap();
+    agreement(&world).is_ok()
+}
+
+#[test]
+fn the_origin_decides_between_equal_versions() {
+    use hypercache_data::mutation::{Mutation, plant};
+    assert!(replicas_agree_after_two_writes_of_one_version());
+    plant(Some(Mutation::IgnoreOrigin));
+    let agree = replicas_agree_after_two_writes_of_one_version();
+    plant(None);
+    assert!(!agree);
 }
