@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strconv"
 	"strings"
@@ -36,6 +37,9 @@ const (
 	patience = 2 * time.Second
 	// How long porcupine may search for an order at once. It takes milliseconds if there is one.
 	search = 20 * time.Second
+
+	// Values are this far apart, so that a sum still names the write it grew from.
+	apart = 1_000_000
 
 	nothing   = 0  // what a key holds that holds no value
 	something = -1 // a value of which nobody has been told
@@ -154,8 +158,7 @@ var (
 // Asks for one thing and says what came of it.
 func (c *client) operate(round, key int) operation {
 	o := operation{client: c.number, key: key, node: c.nodes[c.turn%len(c.nodes)]}
-	// Far enough apart to be added to.
-	o.value = values.Add(1) * 1_000_000
+	o.value = values.Add(1) * apart
 	method, query, header, tag := "PUT", "", "If-None-Match", "*"
 	switch chance := rand.Intn(100); {
 	case chance < 25:
@@ -318,24 +321,40 @@ func order(history []operation, times int) (porcupine.CheckResult, porcupine.Lin
 	return porcupine.CheckOperationsVerbose(register, operations, search)
 }
 
+// Leaves out the plain writes of unknown outcome that nobody saw. A partition makes many, and each doubles the
+// search. An order of the rest is one of the whole history, with these at its end.
+func withoutUnseen(history []operation) []operation {
+	wasSeen := map[int64]bool{}
+	for _, o := range history {
+		wasSeen[o.sum/apart] = true
+		if o.came == seen {
+			wasSeen[o.value/apart] = true
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(history), func(o operation) bool {
+		return o.kind == put && o.came == unknown && !wasSeen[o.value/apart]
+	})
+}
+
 // Says what is wrong with the history of a key, if anything is.
 func check(history []operation) (string, porcupine.LinearizationInfo) {
 	resolve(history)
-	result, info := order(history, 1)
-	// It takes longer, and is seldom needed.
-	for times := 2; result != porcupine.Ok && times <= 4; times++ {
-		var more porcupine.LinearizationInfo
-		if result, more = order(history, times); result != porcupine.Unknown {
-			info = more
+	var furthest porcupine.LinearizationInfo
+	wrong := "no order explains what was answered"
+	// Each search takes longer than the one before, and is less often needed.
+	for _, operations := range [][]operation{withoutUnseen(history), history} {
+		for times := 1; times <= 4; times++ {
+			switch result, info := order(operations, times); result {
+			case porcupine.Ok:
+				return versions(history), info
+			case porcupine.Illegal:
+				furthest = info
+			default:
+				wrong = "no order was found before the search timed out"
+			}
 		}
 	}
-	if result != porcupine.Ok {
-		return "no order explains what was answered", info
-	}
-	if wrong := versions(history); wrong != "" {
-		return wrong, info
-	}
-	return "", info
+	return wrong, furthest
 }
 
 // Says which version of a conditional write is not greater than all before it, or is that of another one too.
