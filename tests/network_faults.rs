@@ -49,6 +49,7 @@ const CASES: &[(&str, fn())] = cases![
     no_promise_is_broken_by_loss_and_delay,
     a_partition_is_served_where_a_majority_is_and_heals,
     a_link_that_is_cut_one_way_costs_no_request_and_no_member,
+    a_replica_that_missed_a_delete_does_not_get_its_key_listed,
     a_node_with_a_slow_link_serves_while_it_catches_up,
     a_node_that_nothing_reaches_is_found_dead_and_gets_what_it_missed,
     a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was,
@@ -279,6 +280,18 @@ fn put_on_both_sides(majority: &mut Client, minority: &mut Client, key: &str) ->
     done(at(majority, ONE, "PUT", key, b"majority's"));
     done(at(minority, ONE, "PUT", key, b"minority's"));
     &[Some(b"majority's"), Some(b"minority's")]
+}
+
+fn a_replica_that_missed_a_delete_does_not_get_its_key_listed() {
+    let (network, cluster) = start(3, &[("HYPERCACHE_SYNC_INTERVAL", "2m")]);
+    let client = &mut cluster.connect(0);
+    for key in ["deleted", "stays"] {
+        done(at(client, ALL, "PUT", key, b"v"));
+    }
+    network.set_between(&[0], &[2], CUT);
+    done(at(client, QUORUM, "DELETE", "deleted", b""));
+    let listed = cluster.connect(1).get("/v1/cache/keys").json();
+    assert_eq!(listed["keys"], serde_json::json!(["stays"]));
 }
 
 fn a_link_that_is_cut_one_way_costs_no_request_and_no_member() {

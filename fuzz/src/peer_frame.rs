@@ -191,12 +191,13 @@ fn echo(frame: &[u8]) -> Vec<u8> {
 }
 
 fn listing(bytes: &[u8]) {
-    let Some((truncated, listed)) = keys::decode(bytes) else {
-        return;
-    };
-    let mut again = Vec::new();
-    let borrowed = listed.iter().map(|key| &**key);
-    keys::encode(truncated, borrowed, usize::MAX, &mut again);
-    assert_eq!(again[1..], bytes[1..]);
-    assert_eq!(keys::decode(&again), Some((truncated, listed)));
+    for format in [keys::Format::Keys, keys::Format::Versions] {
+        let Some((truncated, listed)) = keys::decode(format, bytes) else {
+            continue;
+        };
+        let mut again = Vec::new();
+        keys::encode(format, truncated, &listed, usize::MAX, &mut again);
+        assert_eq!(again.len(), bytes.len());
+        assert_eq!(keys::decode(format, &again), Some((truncated, listed)));
+    }
 }

@@ -33,7 +33,7 @@ pub const RECEIVER: &str = "to=";
 pub const SENDER: &str = "from=";
 pub const MEMBERSHIP_PATH: &str = "/peer/v1/membership";
 pub const KEYS_PATH: &str = "/peer/v1/keys";
-pub const KEYS_PARAMETERS: &[&str] = &["q", "match", "from", "to", "max", "namespace"];
+pub const KEYS_PARAMETERS: &[&str] = &["q", "match", "from", "to", "max", "namespace", "versions"];
 
 pub const DRAIN_PATH: &str = "/dist/drain";
 

@@ -8,8 +8,13 @@
 //!
 //! Other protocols scan by partition range ([`Request::of_partitions`]), which returns every key
 //! that exists throughout the scan.
+//!
+//! A replica may lag behind a delete or a clear that was acknowledged. So scans report versions and
+//! their newest deletes, and the last write of each key wins, as in a read. That happens after each
+//! scan has applied its limits, so a truncated listing can have fewer than `max` keys.
 
 use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,13 +23,14 @@ use serde::Serialize;
 
 use super::glob::KeyFilter;
 use super::key_requests;
-use crate::clock::UnixMs;
+use crate::clock::{UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
 use crate::http::{Query, Status};
 use crate::namespace::Namespace;
+use crate::peers::keys::{Entry, Format};
 use crate::server::response::as_text;
 use crate::server::{ApiError, ResponseWriter};
-use crate::store::Shard;
+use crate::store::{Resident, Shard};
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 500;
@@ -39,7 +45,10 @@ pub const SCAN_BYTES_MAX: usize = 16 << 20;
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 
 /// What a key takes in a scan beside its bytes.
-const KEY_OVERHEAD: usize = 32;
+const KEY_OVERHEAD: usize = size_of::<Entry>() + 16;
+
+/// How many deletes of matching keys a scan reports.
+const DELETES_MAX: usize = 1024;
 
 /// What a key of usual length takes in a scan.
 const KEY_BYTES_GUESS: usize = 128;
@@ -59,6 +68,8 @@ pub struct Request {
     matches_max: usize,
     /// In which partitions to look.
     partitions: Range<usize>,
+    /// How another node sends its keys.
+    pub format: Format,
 }
 
 fn number(name: &str, value: &[u8], least: usize) -> Result<usize, ApiError> {
@@ -96,8 +107,10 @@ pub struct KeyScan {
     /// Where it has yet to look.
     partitions: Range<usize>,
     /// The smallest matching keys, largest on top.
-    found: BinaryHeap<Box<[u8]>>,
+    found: BinaryHeap<Entry>,
     found_bytes: usize,
+    /// The newest deletes of matching keys, oldest on top.
+    deletes: BinaryHeap<Reverse<(Version, Entry)>>,
     /// Whether matching keys were left out.
     truncated: bool,
 }
@@ -111,12 +124,12 @@ impl KeyScan {
         {
             if partition.core(cores) == core {
                 looked_at += 1;
-                shard.scan(partition, now, |item| {
+                shard.scan_stored(partition, |item| {
                     looked_at += 1;
-                    if let Some(key) = self.namespace.key(item.key)
+                    if let Some(key) = self.namespace.key(item.key())
                         && self.filter.matches(key)
                     {
-                        self.keep(key);
+                        self.add(key, item.resident(), now);
                     }
                 });
             }
@@ -124,20 +137,48 @@ impl KeyScan {
         !self.partitions.is_empty()
     }
 
-    fn keep(&mut self, key: &[u8]) {
+    /// Drops the keys that `shard` knows to be cleared. The node that found them may not know yet.
+    pub fn drop_cleared(&mut self, shard: &Shard) {
+        self.found
+            .retain(|entry| shard.keeps(&self.namespace.stored(&entry.key), entry.version));
+    }
+
+    fn add(&mut self, key: &[u8], write: Resident, now: UnixMs) {
+        let deleted = write.tombstone || write.expires_at.is_some_and(|at| at <= now);
+        let entry = || Entry {
+            key: key.into(),
+            version: write.version,
+            origin: write.origin,
+            deleted,
+        };
+        if deleted {
+            if self.deletes.len() < DELETES_MAX {
+                self.deletes.push(Reverse((write.version, entry())));
+            } else if let Some(mut oldest) = self.deletes.peek_mut()
+                && oldest.0.0 < write.version
+            {
+                *oldest = Reverse((write.version, entry()));
+            }
+            return;
+        }
         let is_full = self.found.len() >= self.matches_max || self.found_bytes >= SCAN_BYTES_MAX;
         self.truncated |= is_full;
-        if is_full && self.found.peek().is_some_and(|largest| *key >= **largest) {
+        if is_full
+            && self
+                .found
+                .peek()
+                .is_some_and(|largest| *key >= *largest.key)
+        {
             return;
         }
         self.found_bytes += key.len() + KEY_OVERHEAD;
-        self.found.push(Box::from(key));
+        self.found.push(entry());
         while self.found.len() > self.matches_max || self.found_bytes > SCAN_BYTES_MAX {
             self.truncated = true;
             let Some(largest) = self.found.pop() else {
                 break;
             };
-            self.found_bytes -= largest.len() + KEY_OVERHEAD;
+            self.found_bytes -= largest.key.len() + KEY_OVERHEAD;
         }
     }
 }
@@ -169,6 +210,7 @@ impl Request {
             limit: LIMIT_DEFAULT,
             matches_max: MATCHES_DEFAULT,
             partitions: 0..PARTITION_COUNT,
+            format: Format::Keys,
         };
         for (name, value) in Query::new(query.unwrap_or_default()).flatten() {
             match name.as_ref() {
@@ -191,6 +233,7 @@ impl Request {
                 }
                 b"from" => request.partitions.start = number("from", &value, 0)?,
                 b"to" => request.partitions.end = number("to", &value, 0)?.min(PARTITION_COUNT),
+                b"versions" => request.format = Format::Versions,
                 _ => {}
             }
         }
@@ -207,6 +250,7 @@ impl Request {
             limit: MATCHES_MAX,
             matches_max: MATCHES_MAX,
             partitions,
+            format: Format::Keys,
         }
     }
 
@@ -218,7 +262,7 @@ impl Request {
 
     /// How much memory it takes, for each core and node that is asked.
     pub fn weight(&self) -> usize {
-        (self.matches_max * KEY_BYTES_GUESS).min(SCAN_BYTES_MAX)
+        ((self.matches_max + DELETES_MAX) * KEY_BYTES_GUESS).min(SCAN_BYTES_MAX)
     }
 
     /// The scan each core is to carry out.
@@ -230,6 +274,7 @@ impl Request {
             partitions: self.partitions.clone(),
             found: BinaryHeap::new(),
             found_bytes: 0,
+            deletes: BinaryHeap::new(),
             truncated: false,
         }
     }
@@ -243,7 +288,10 @@ impl Request {
             KeyFilter::Redis(_) => format!("match={pattern}&from={start}&to={end}"),
             _ => format!("q={pattern}"),
         };
-        let query = format!("{query}&max={}", self.matches_max);
+        let mut query = format!("{query}&max={}", self.matches_max);
+        if self.format == Format::Versions {
+            query.push_str("&versions=1");
+        }
         match self.namespace {
             // Releases that know no namespaces refuse to be asked for one.
             Namespace::DEFAULT => query,
@@ -252,23 +300,39 @@ impl Request {
     }
 
     /// What another node has found.
-    pub fn found_elsewhere(&self, keys: Vec<Box<[u8]>>, truncated: bool) -> KeyScan {
+    pub fn found_elsewhere(&self, entries: Vec<Entry>, truncated: bool) -> KeyScan {
         KeyScan {
-            found: keys.into(),
+            found: entries.into(),
             truncated,
             ..self.scan()
         }
     }
 
-    /// Merges finished scans: the smallest keys, in order, and whether some were left out.
+    /// Merges finished scans: the smallest keys that exist, in order, and whether some were left out.
     pub fn merge(&self, scans: Vec<KeyScan>) -> (Vec<Box<[u8]>>, bool) {
-        let mut truncated = scans.iter().any(|scan| scan.truncated);
-        let mut keys: Vec<Box<[u8]>> = scans.into_iter().flat_map(|scan| scan.found).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        truncated |= keys.len() > self.matches_max;
-        keys.truncate(self.matches_max);
-        (keys, truncated)
+        let (entries, truncated) = self.last_writes(scans);
+        let existing = entries.into_iter().filter(|entry| !entry.deleted);
+        (existing.map(|entry| entry.key).collect(), truncated)
+    }
+
+    /// Like [`Request::merge`], but with versions and deletes.
+    pub fn last_writes(&self, scans: Vec<KeyScan>) -> (Vec<Entry>, bool) {
+        let truncated = scans.iter().any(|scan| scan.truncated);
+        let mut entries = Vec::new();
+        for scan in scans {
+            entries.extend(scan.found);
+            entries.extend(scan.deletes.into_iter().map(|Reverse((_, entry))| entry));
+        }
+        // Descending, because the first of equal keys stays.
+        entries.sort_unstable_by(|one, other| other.cmp(one));
+        entries.dedup_by(|one, other| one.key == other.key);
+        entries.reverse();
+        let mut existing = 0;
+        entries.retain(|entry| {
+            existing += usize::from(!entry.deleted);
+            existing <= self.matches_max
+        });
+        (entries, truncated || existing > self.matches_max)
     }
 
     /// Merges the finished scans of all cores and nodes and writes the page; `silent`
@@ -303,6 +367,25 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::Origin;
+
+    const NOW: UnixMs = UnixMs(1_000);
+
+    fn put(version: usize) -> Resident {
+        Resident {
+            version: Version::new(version as u64).unwrap(),
+            origin: Origin(1),
+            tombstone: false,
+            expires_at: None,
+        }
+    }
+
+    fn delete(version: usize) -> Resident {
+        Resident {
+            tombstone: true,
+            ..put(version)
+        }
+    }
 
     fn request(query: &str) -> Result<Request, ApiError> {
         Request::parse(Some(query.as_bytes()))
@@ -360,16 +443,20 @@ mod tests {
         for number in 0..20_000_u32 {
             let mut key = vec![b'k'; 1000];
             key.extend(number.to_be_bytes());
-            scan.keep(&key);
+            scan.add(&key, put(1), NOW);
         }
-        let bytes: usize = scan.found.iter().map(|key| key.len() + KEY_OVERHEAD).sum();
+        let bytes: usize = scan
+            .found
+            .iter()
+            .map(|entry| entry.key.len() + KEY_OVERHEAD)
+            .sum();
         assert_eq!(bytes, scan.found_bytes);
         assert!(bytes <= SCAN_BYTES_MAX && bytes > SCAN_BYTES_MAX / 2);
         assert!(scan.truncated);
         let kept = scan.found.len();
         let largest = scan.found.into_iter().max().unwrap();
         assert_eq!(
-            largest[1000..],
+            largest.key[1000..],
             (kept as u32 - 1).to_be_bytes(),
             "the smallest"
         );
@@ -377,16 +464,47 @@ mod tests {
 
     #[test]
     fn a_scan_keeps_the_smallest_keys() {
-        let mut scan = request("max=2").unwrap().scan();
+        let request = request("max=2").unwrap();
+        let mut scan = request.scan();
         for key in [b"c", b"a", b"d", b"b"] {
-            scan.keep(key);
+            scan.add(key, put(1), NOW);
         }
-        assert!(scan.truncated);
-        let mut kept: Vec<_> = scan.found.into_vec();
-        kept.sort();
-        assert_eq!(
-            kept,
-            [Box::from(b"a".as_slice()), Box::from(b"b".as_slice())]
-        );
+        let (keys, truncated) = request.merge(vec![scan]);
+        assert_eq!((keys.concat(), truncated), (b"ab".to_vec(), true));
+    }
+
+    #[test]
+    fn the_last_write_among_the_replicas_decides_whether_a_key_is_listed() {
+        let request = request("").unwrap();
+        let expired = Resident {
+            expires_at: Some(NOW),
+            ..put(2)
+        };
+        for (writes, listed) in [
+            ([put(1), delete(2)], 0),
+            ([put(1), expired], 0),
+            ([put(3), delete(2)], 1),
+            ([put(1), put(2)], 1),
+        ] {
+            let scans = writes.map(|write| {
+                let mut scan = request.scan();
+                scan.add(b"key", write, NOW);
+                scan
+            });
+            assert_eq!(request.merge(scans.into()).0.len(), listed, "{writes:?}");
+        }
+    }
+
+    #[test]
+    fn a_scan_keeps_the_newest_deletes_and_they_displace_no_key() {
+        let request = request("max=1").unwrap();
+        let mut scan = request.scan();
+        for number in 0..DELETES_MAX + 5 {
+            scan.add(&number.to_be_bytes(), delete(number), NOW);
+        }
+        scan.add(b"key", put(1), NOW);
+        let (entries, truncated) = request.last_writes(vec![scan]);
+        assert_eq!((entries.len(), truncated), (DELETES_MAX + 1, false));
+        assert_eq!(entries[0].version, delete(5).version);
     }
 }

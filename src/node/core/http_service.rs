@@ -27,6 +27,7 @@ use crate::hash::{CoreCount, RoughCores};
 use crate::http::{Head, Method, Status};
 use crate::node::control::Cleared;
 use crate::node::messages::Task;
+use crate::peers::keys;
 use crate::runtime;
 use crate::server::connection::Service;
 use crate::server::http::{AccessDecision, Form, HttpService};
@@ -382,7 +383,8 @@ impl Core {
             }
             state.answers.expect_one();
             let answers = Rc::clone(&state.answers);
-            let (dialing, request) = (self.bulk_dialing.clone(), request.clone());
+            let (dialing, mut request) = (self.bulk_dialing.clone(), request.clone());
+            request.format = keys::Format::of_protocol(view.protocol());
             runtime::spawn(async move {
                 let scan = keys_of(dialing, address, &request).await;
                 if scan.is_none() {
@@ -392,8 +394,11 @@ impl Core {
             });
         }
         // Also waits for the other nodes: their scans arrive in the same place.
-        let scans = self.list_here(state, request).await;
+        let mut scans = self.list_here(state, request).await;
         self.listings.release();
+        for scan in &mut scans {
+            scan.drop_cleared(self.cluster.borrow().local().shard());
+        }
         (scans, silent.take())
     }
 }

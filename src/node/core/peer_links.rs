@@ -182,6 +182,6 @@ pub async fn keys_of(
     let target = format!("{KEYS_PATH}?{}", request.query());
     let head = client.head("GET", &target, 0);
     let body = client.exchange(head).await.ok()?;
-    let (truncated, keys) = keys::decode(&body)?;
-    Some(request.found_elsewhere(keys, truncated))
+    let (truncated, entries) = keys::decode(request.format, &body)?;
+    Some(request.found_elsewhere(entries, truncated))
 }

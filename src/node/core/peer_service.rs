@@ -331,11 +331,16 @@ impl PeerService {
             PeerJob::Keys(request) => {
                 core.peer_listings.acquire().await;
                 let scans = core.list_here(state, &request).await;
-                let (keys, truncated) = request.merge(scans);
+                let (entries, truncated) = request.last_writes(scans);
                 core.peer_listings.release();
                 let mut body = Vec::new();
-                let listed = keys.iter().map(|key| &**key);
-                keys::encode(truncated, listed, KEYS_BYTES_MAX, &mut body);
+                keys::encode(
+                    request.format,
+                    truncated,
+                    &entries,
+                    KEYS_BYTES_MAX,
+                    &mut body,
+                );
                 Ok(body)
             }
         }

@@ -184,7 +184,8 @@ impl Stage {
 /// | 4 | leases |
 /// | 5 | soft marks: what is stale by name |
 /// | 6 | zones |
-pub const PROTOCOL: u8 = 6;
+/// | 7 | versions in key listings |
+pub const PROTOCOL: u8 = 7;
 
 /// The [`PROTOCOL`] from which on nodes know zones.
 const KNOWS_ZONES: u8 = 6;
