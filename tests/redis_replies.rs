@@ -286,7 +286,7 @@ fn all_keys_can_be_told() {
         ),
         ("DEL user:1 user:2", ":2"),
         ("RANDOMKEY", "$9 session/1"),
-        ("MEMORY USAGE session/1", ":66"),
+        ("MEMORY USAGE session/1", ":40"),
         ("OBJECT ENCODING session/1", "$3 raw"),
     ]);
 }

@@ -95,8 +95,8 @@ impl ExpiryUnit {
     }
 }
 
-/// What an item takes beside key and value.
-const ITEM_OVERHEAD: usize = 56;
+/// What a small item takes on average beyond its key and value (docs/memory.md).
+const ITEM_OVERHEAD: usize = 30;
 
 impl Format for RedisFormat {
     #[inline]
