@@ -4,7 +4,11 @@ use std::process::ExitCode;
 
 use hypercache::settings::{Invocation, Settings};
 use hypercache::startup;
+use hypercache::store::Allocator;
 use hypercache::telemetry::logs;
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     resolve_without_nss_modules();

@@ -50,3 +50,8 @@ pub fn timeouts(settings: &Settings) -> Timeouts {
         exchange: settings.peer_timeout,
     }
 }
+
+/// How many bytes of freed large blocks a core keeps for reuse.
+pub fn allocator_cache(shard_bytes: usize) -> usize {
+    (shard_bytes / 32).clamp(4 << 20, 32 << 20)
+}

@@ -21,13 +21,17 @@ use crate::cluster::membership::Membership;
 use crate::cluster::view::Views;
 use crate::cluster::{Coordinator, View};
 use crate::hash::CoreCount;
-use crate::node::LocalNode;
 use crate::node::control::Control;
 use crate::node::core::Core;
 use crate::node::messages::{ControlMessage, CoreMessage, Event, Thread};
 use crate::node::security::Security;
+use crate::node::{LocalNode, limits};
 use crate::runtime::{self, CorePlan, DriverReport, Listener, Receiver};
+use crate::store::Allocator;
 use crate::telemetry::snapshot::Sources;
+
+/// Enough freed blocks for a scrape. Giving pages back to the system interrupts the data cores.
+const CONTROL_CACHE_BYTES: usize = 1 << 20;
 
 pub(super) fn not_started(error: io::Error) -> StartError {
     StartError(format!("cannot start a thread: {error}"))
@@ -82,6 +86,8 @@ pub(super) fn start_cores(
         let snapshot = snapshot.cloned();
         let (clients, peers): (Vec<(ClientProtocol, TcpListener)>, TcpListener) = listeners;
         start(format!("core-{}", core.index()), move || {
+            let shard_bytes = coordinator.local().shard().bytes_max();
+            Allocator::cache_on_this_thread(limits::allocator_cache(shard_bytes));
             let events = node.events.clone();
             run(Thread::Core(core), &events, || {
                 runtime::run_core(cpu, node.settings.io_driver, |report| async move {
@@ -116,6 +122,7 @@ pub(super) fn start_control(
     inbox: Receiver<ControlMessage>,
 ) -> Result<(), StartError> {
     start("control".to_owned(), move || {
+        Allocator::cache_on_this_thread(CONTROL_CACHE_BYTES);
         let events = node.events.clone();
         run(Thread::Control, &events, || {
             runtime::run_core(None, node.settings.io_driver, |_| async move {

@@ -42,7 +42,15 @@ fn the_largest_legal_value_fits_whatever_was_there_before() {
                 ..roomy()
             };
             let mut shard = Shard::new(config).unwrap();
-            let largest = vec![7; bytes_max / 2 - 1024];
+            // An item may take half of the shard, after rounding.
+            let mut largest = vec![7; bytes_max / 2];
+            while shard
+                .accepts(&write(&[0; 8], 1, 1, value(&largest)))
+                .is_err()
+            {
+                largest.pop();
+            }
+            assert!(largest.len() > bytes_max / 2 * 15 / 16);
             for round in 0..3_u64 {
                 for n in 0..30_000_u64 {
                     let content = match n % 4 {

@@ -3,7 +3,10 @@
 //! The byte bound is worth something only if it counts what the process takes
 //! from the system, so every block is charged as glibc's malloc lays it out: the
 //! request plus 8 bytes of bookkeeping, in steps of 16, never below 32. Other
-//! allocators differ by a few bytes per block, not by kind.
+//! allocators differ by a few bytes per block, not by kind. Large values are charged
+//! as the node's [allocator](super::allocator) rounds them.
+
+use super::allocator::large_charge;
 
 /// What malloc takes for a request of `size` bytes; nothing for no request.
 #[inline]
@@ -17,8 +20,9 @@ pub(super) const fn malloc_charge(size: usize) -> usize {
 
 /// What an `Arc<[u8]>` of `len` bytes takes: two counters, then the bytes.
 #[inline]
-pub(super) const fn shared_charge(len: usize) -> usize {
-    malloc_charge(len.saturating_add(16 + 7) & !7)
+pub(super) fn shared_charge(len: usize) -> usize {
+    let size = len.saturating_add(16 + 7) & !7;
+    large_charge(size).unwrap_or(malloc_charge(size))
 }
 
 #[cfg(test)]

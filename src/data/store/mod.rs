@@ -27,6 +27,7 @@
 //!                                       timing wheel are threaded through items
 //! ```
 
+mod allocator;
 mod attributes;
 mod block;
 mod copies;
@@ -50,6 +51,7 @@ mod table;
 mod timing_wheel;
 mod write;
 
+pub use allocator::Allocator;
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
     NewAttributes, TAGS_MAX,

@@ -49,7 +49,6 @@ use super::marks::{Fate, Mark, Marks, Name};
 use super::partition::Partitions;
 use super::permit::{CopyPermit, CopyPermits};
 use super::pool::{Pool, SHARD_BYTES_MAX, Size};
-use super::shared::Ended;
 use super::slab::Slab;
 use super::timing_wheel::{Step, Wheel};
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
@@ -268,7 +267,6 @@ pub struct Shard {
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
     permits: CopyPermits,
-    ended: Ended,
 }
 
 impl Shard {
@@ -303,7 +301,6 @@ impl Shard {
             lent: Vec::new(),
             lent_bytes: 0,
             permits: CopyPermits::default(),
-            ended: Ended::new(bytes_max),
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let mut bytes_min = needs(shard.bytes());
@@ -573,9 +570,6 @@ impl Shard {
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
         let item = write.item(kept);
-        if let Body::Shared(value) = &item.body {
-            self.ended.made(value.len());
-        }
         match found {
             Some((id, _)) => self.replace(id, hash, &item, Replaces::Another, now),
             None => self.insert(hash, &item, now),
@@ -919,6 +913,11 @@ impl Shard {
         &self.stats
     }
 
+    /// The bound on [`Shard::bytes`].
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
     fn insert(&mut self, hash: KeyHash, item: &NewItem<'_>, now: UnixMs) -> ItemId {
         let id = self.slab.insert(item);
         self.partitions.insert(&self.slab, hash, id);
@@ -1124,7 +1123,7 @@ impl Shard {
 
     /// Ends a shared value, or remembers it while readers still have a share.
     fn let_go(&mut self, value: Arc<[u8]>) {
-        if let Err(value) = self.ended.end(value) {
+        if Arc::strong_count(&value) > 1 {
             self.lent_bytes += value.len();
             self.lent.push(value);
         }
@@ -1138,9 +1137,7 @@ impl Shard {
 
     /// Forgets the values that readers are done with.
     pub fn collect_lent(&mut self) {
-        let lent = std::mem::take(&mut self.lent);
-        let ended = lent.into_iter().map(|value| self.ended.end(value));
-        self.lent = ended.filter_map(Result::err).collect();
+        self.lent.retain(|value| Arc::strong_count(value) > 1);
         self.lent_bytes = self.lent.iter().map(|value| value.len()).sum();
         if self.lent.is_empty() {
             self.lent = Vec::new();
@@ -1170,48 +1167,6 @@ mod tests {
     use super::super::write::{SHARED_VALUE_BYTES, ValueIn};
     use super::*;
     use crate::clock::{Origin, Version};
-
-    #[test]
-    #[cfg_attr(miri, ignore = "slow")]
-    fn large_values_that_give_way_to_small_ones_give_their_memory_back() {
-        const BYTES_MAX: usize = 4 << 20;
-        let mut shard = Shard::new(ShardConfig {
-            cores: CoreCount::ONE,
-            core: CoreId::new(0),
-            items_max: 0,
-            bytes_max: BYTES_MAX,
-            value_bytes_max: 1 << 18,
-            tombstones_max: 4,
-            tombstone_ttl_ms: 1_000,
-            eviction: EvictionPolicy::Sieve,
-        })
-        .unwrap();
-        let mut version = 0_u64;
-        let mut put = |shard: &mut Shard, value: &[u8]| {
-            version += 1;
-            let key = version.to_le_bytes();
-            let write = Write {
-                hash: KeyHash::of(&key),
-                key: &key,
-                version: Version::new(version).unwrap(),
-                origin: Origin(1),
-                content: Content::Value {
-                    value: ValueIn::Bytes(value),
-                    attributes: Attributes::NONE,
-                    expires_at: None,
-                },
-            };
-            assert_eq!(shard.apply(write, UnixMs(0)), Ok(Applied::Stored));
-        };
-        let large = vec![7; 2 * SHARED_VALUE_BYTES];
-        let count = if cfg!(miri) { 150 } else { 1_000 };
-        (0..count).for_each(|_| put(&mut shard, &large));
-        assert_eq!(shard.ended.emptied_bytes(), 0, "large ones use it again");
-        while shard.stats.evicted_items < count {
-            put(&mut shard, b"small");
-        }
-        assert!(shard.ended.emptied_bytes() > BYTES_MAX / 2);
-    }
 
     /// Small enough for Miri, and through every state an item can be in.
     #[test]

@@ -1,0 +1,318 @@
+//! The node's allocator: large blocks in whole pages, everything else from malloc.
+//!
+//! Large values cannot live in the [pool](super::pool), because a response may hold one for longer than its shard. In
+//! malloc they share a heap with the buffers that carry them, and the holes that both leave stay resident: a third of
+//! the store when sizes drift. Here a large block has a *slot* of address space to itself.
+//!
+//! ```text
+//!              allocate            free
+//!   vacant ─────────────► in use ◄──────► in a thread's cache
+//!     ▲                     │    allocate        │
+//!     └─────────────────────┴────────────────────┘
+//!        no room in the cache: the pages go back to the system
+//! ```
+//!
+//! * Sizes are rounded up to a [`Class`]: whole pages, in 16 steps per doubling. A slot is the next power of two. Its
+//!   tail is never touched and takes no memory.
+//! * **A vacant slot takes no memory and reads as zeros.** Address space is never unmapped, so holes do not split
+//!   mappings. Page tables stay too: at most 0.4 % of the peak of each slot size.
+//! * **Only the caches hold unused memory**, and each has a [bound](Allocator::cache_on_this_thread). They save page
+//!   faults and the lock on vacant slots. Any thread may free any block.
+//! * The layout alone decides where a block belongs, so blocks have no header.
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::collections::LinkedList;
+use std::ptr::{self, NonNull};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
+
+/// Blocks up to this size come from malloc: rounding them to pages would waste too much.
+const SMALL_PAGES_MAX: usize = 4;
+/// So do blocks above this size, which malloc maps and unmaps one by one. Slots are mapped in regions of this size.
+const LARGE_PAGES_MAX: usize = 8192;
+const PAGE_BYTES_MIN: usize = 4096;
+const STEPS_PER_DOUBLING: usize = 16;
+const CLASSES: usize = Class::of_pages(LARGE_PAGES_MAX).0 + 1;
+const SLOT_SIZES: usize = LARGE_PAGES_MAX.ilog2() as usize + 1;
+
+/// For `#[global_allocator]`. A shard counts its large values as this allocator rounds them.
+pub struct Allocator;
+
+impl Allocator {
+    /// Lets this thread keep up to `bytes` of freed blocks for reuse. Threads start with 0. A thread that ends
+    /// leaks what it keeps.
+    pub fn cache_on_this_thread(bytes: usize) {
+        CACHE.with(|cache| {
+            cache.bytes_max.set(bytes);
+            cache.shrink_to(bytes);
+        });
+    }
+}
+
+/// What a block of `size` bytes takes, unless it comes from malloc.
+#[inline]
+pub(super) fn large_charge(size: usize) -> Option<usize> {
+    Class::of(size, 1).map(Class::bytes)
+}
+
+// SAFETY: a slot is aligned to a page, holds its class, and is in exactly one of the three states. Callers free a
+// block with the layout it was allocated with, so it returns to where it came from.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        match Class::of(layout.size(), layout.align()) {
+            Some(class) => allocate(class, 0),
+            // SAFETY: the caller's promise is the one that `System` needs.
+            None => unsafe { System.alloc(layout) },
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        match Class::of(layout.size(), layout.align()) {
+            Some(class) => allocate(class, layout.size()),
+            // SAFETY: as in `alloc`.
+            None => unsafe { System.alloc_zeroed(layout) },
+        }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
+        match Class::of(layout.size(), layout.align()).zip(NonNull::new(start)) {
+            Some((class, start)) => free(Block { start, class }),
+            // SAFETY: a block with this layout came from `System`.
+            None => unsafe { System.dealloc(start, layout) },
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
+            // SAFETY: the block came from `System` and stays there.
+            [None, None] => unsafe { System.realloc(old, layout, size) },
+            [from, to] if from == to => old,
+            // SAFETY: the caller promises that `size` makes a layout. The blocks are distinct, and both hold the bytes copied.
+            _ => unsafe {
+                let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+                if !new.is_null() {
+                    new.copy_from_nonoverlapping(old, layout.size().min(size));
+                    self.dealloc(old, layout);
+                }
+                new
+            },
+        }
+    }
+}
+
+/// A block that begins with `zeros` zero bytes; null if the system has no address space left.
+#[inline(never)]
+fn allocate(class: Class, zeros: usize) -> *mut u8 {
+    if let Some(block) = CACHE.with(|cache| cache.pop(class)) {
+        block.zero(zeros);
+        return block.start.as_ptr();
+    }
+    Block::vacant(class).map_or(ptr::null_mut(), |block| block.start.as_ptr())
+}
+
+#[inline(never)]
+fn free(block: Block) {
+    CACHE.with(|cache| cache.push(block));
+}
+
+fn page_bytes() -> usize {
+    match cfg!(miri) {
+        true => PAGE_BYTES_MIN,
+        false => rustix::param::page_size(),
+    }
+}
+
+/// A size of large blocks. Up to 32 pages, its number is the number of pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Class(usize);
+
+impl Class {
+    #[inline]
+    fn of(size: usize, align: usize) -> Option<Self> {
+        // Nearly every allocation ends at this comparison.
+        if size <= SMALL_PAGES_MAX * PAGE_BYTES_MIN {
+            return None;
+        }
+        Self::of_large(size, align)
+    }
+
+    #[cold]
+    fn of_large(size: usize, align: usize) -> Option<Self> {
+        let pages = size.div_ceil(page_bytes());
+        let fits = pages > SMALL_PAGES_MAX && pages <= LARGE_PAGES_MAX && align <= PAGE_BYTES_MIN;
+        fits.then(|| Self::of_pages(pages))
+    }
+
+    const fn of_pages(pages: usize) -> Self {
+        let doublings = pages.ilog2().saturating_sub(STEPS_PER_DOUBLING.ilog2()) as usize;
+        Self(doublings * STEPS_PER_DOUBLING + pages.div_ceil(1 << doublings))
+    }
+
+    fn pages(self) -> usize {
+        let doublings = (self.0 / STEPS_PER_DOUBLING).saturating_sub(1);
+        (self.0 - doublings * STEPS_PER_DOUBLING) << doublings
+    }
+
+    fn bytes(self) -> usize {
+        self.pages() * page_bytes()
+    }
+
+    fn slot_pages(self) -> usize {
+        self.pages().next_power_of_two()
+    }
+
+    fn vacant_slots(self) -> MutexGuard<'static, LinkedList<Slots>> {
+        // Linked lists, because their nodes are small: a growing `Vec` would call this allocator under its own lock.
+        static VACANT: [Mutex<LinkedList<Slots>>; SLOT_SIZES] =
+            [const { Mutex::new(LinkedList::new()) }; _];
+        let slots = &VACANT[self.slot_pages().ilog2() as usize];
+        slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Adjacent vacant slots; at least one.
+struct Slots {
+    address: usize,
+    count: usize,
+}
+
+impl Slots {
+    fn map(class: Class) -> Option<Self> {
+        let bytes = LARGE_PAGES_MAX * page_bytes();
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        // SAFETY: a new mapping at any address changes none that exists, and the advice changes no bytes.
+        let start = unsafe {
+            let start = mmap_anonymous(ptr::null_mut(), bytes, access, flags).ok()?;
+            // Huge pages would make the tails of slots resident. A kernel without them refuses the advice.
+            let _ = madvise(start, bytes, Advice::LinuxNoHugepage);
+            start
+        };
+        Some(Self {
+            address: start.expose_provenance(),
+            count: LARGE_PAGES_MAX / class.slot_pages(),
+        })
+    }
+}
+
+/// Owns the memory of a block that is not in use.
+struct Block {
+    start: NonNull<u8>,
+    class: Class,
+}
+
+impl Block {
+    fn vacant(class: Class) -> Option<Self> {
+        let mut vacant = class.vacant_slots();
+        let mut slots = vacant.pop_front().or_else(|| Slots::map(class))?;
+        slots.count -= 1;
+        let address = slots.address + slots.count * class.slot_pages() * page_bytes();
+        if slots.count > 0 {
+            vacant.push_front(slots);
+        }
+        let start = NonNull::new(ptr::with_exposed_provenance_mut(address))?;
+        Some(Self { start, class })
+    }
+
+    fn vacate(self) {
+        let (start, bytes) = (self.start.as_ptr(), self.class.bytes());
+        // SAFETY: these whole pages belong to this block alone.
+        if unsafe { madvise(start.cast(), bytes, Advice::LinuxDontNeed) }.is_err() {
+            // Locked memory cannot be given back.
+            self.zero(bytes);
+        }
+        self.class.vacant_slots().push_front(Slots {
+            address: start.addr(),
+            count: 1,
+        });
+    }
+
+    fn zero(&self, bytes: usize) {
+        // SAFETY: within this block.
+        unsafe { self.start.write_bytes(0, bytes.min(self.class.bytes())) }
+    }
+}
+
+/// The start of a cached block, which holds the link to the next one of its class.
+type Link = Option<NonNull<u8>>;
+
+/// Freed blocks that are still resident: a stack for each class.
+struct Cache {
+    stacks: [Cell<Link>; CLASSES],
+    bytes: Cell<usize>,
+    bytes_max: Cell<usize>,
+    /// The class that gave up a block last. Classes take turns, so one that is no longer used drains.
+    victim: Cell<usize>,
+}
+
+thread_local! {
+    // It has no destructor, so the allocator can use it at any point in a thread's life.
+    static CACHE: Cache = const {
+        Cache {
+            stacks: [const { Cell::new(None) }; _],
+            bytes: Cell::new(0),
+            bytes_max: Cell::new(0),
+            victim: Cell::new(0),
+        }
+    };
+}
+
+impl Cache {
+    fn push(&self, block: Block) {
+        let bytes = block.class.bytes();
+        let Some(others_max) = self.bytes_max.get().checked_sub(bytes) else {
+            return block.vacate();
+        };
+        self.shrink_to(others_max);
+        let next = self.stacks[block.class.0].replace(Some(block.start));
+        // SAFETY: the block is ours, and aligned to a page.
+        unsafe { block.start.cast::<Link>().write(next) };
+        self.bytes.set(self.bytes.get() + bytes);
+    }
+
+    fn pop(&self, class: Class) -> Option<Block> {
+        let start = self.stacks[class.0].get()?;
+        // SAFETY: `push` wrote a link there, and the block was not used since.
+        self.stacks[class.0].set(unsafe { start.cast::<Link>().read() });
+        self.bytes.set(self.bytes.get() - class.bytes());
+        Some(Block { start, class })
+    }
+
+    fn shrink_to(&self, bytes: usize) {
+        while self.bytes.get() > bytes {
+            self.victim.set((self.victim.get() + 1) % CLASSES);
+            if let Some(block) = self.pop(Class(self.victim.get())) {
+                block.vacate();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_holds_its_sizes_and_adds_at_most_a_sixteenth() {
+        for pages in SMALL_PAGES_MAX + 1..=LARGE_PAGES_MAX {
+            let class = Class::of_pages(pages);
+            assert!((pages..=pages + pages / 16).contains(&class.pages()));
+            assert_eq!(Class::of_pages(class.pages()), class);
+            assert!(class.0 < CLASSES && class.slot_pages() <= LARGE_PAGES_MAX);
+        }
+    }
+
+    #[test]
+    fn small_huge_and_overaligned_blocks_are_left_to_malloc() {
+        let [small, large] = [SMALL_PAGES_MAX, LARGE_PAGES_MAX].map(|pages| pages * page_bytes());
+        let is_ours = [small, small + 1, large, large + 1].map(|size| Class::of(size, 8).is_some());
+        assert_eq!(is_ours, [false, true, true, false]);
+        assert_eq!(Class::of(large, 2 * PAGE_BYTES_MIN), None);
+    }
+}
