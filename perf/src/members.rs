@@ -13,6 +13,9 @@ const READY: &str = "all ready after, s";
 const DEAD: &str = "declared dead";
 const IDLE: &str = "idle, % of a core each";
 
+/// After this time the news of the start have died down.
+const WARM_UP: Duration = Duration::from_secs(30);
+
 /// Measures how clusters of several sizes form, and what an idle member costs
 #[derive(clap::Args)]
 pub struct Members {
@@ -21,8 +24,8 @@ pub struct Members {
     nodes: Vec<u8>,
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// How long to measure idle nodes, and to wait before that
-    #[arg(long, default_value = "30", value_parser = seconds)]
+    /// How long to measure idle nodes. By default every node compares its replicas with every other in that time
+    #[arg(long, default_value = "155", value_parser = seconds)]
     seconds: Duration,
 }
 
@@ -68,7 +71,7 @@ impl Members {
         let pids = cluster.pids();
         let each_s = |ns: u64| ns as f64 / 1e9 / nodes as f64;
         table.push(row, "CPU until then, s each", each_s(usage(&pids)?.ran_ns));
-        sleep(self.seconds);
+        sleep(WARM_UP);
         let of_cores =
             || io::Result::Ok(usage_by_thread(&pids)?.remove("core-0").unwrap_or_default());
         let (all, cores, began) = (usage(&pids)?, of_cores()?, Instant::now());

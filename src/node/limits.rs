@@ -14,6 +14,10 @@ const HEADERS_MAX: usize = 64;
 /// takes to carry it to other cores.
 const PEER_FRAMES_BUFFERED: usize = 5;
 
+/// Peers may be idle this many times as long as clients. By default that outlasts the longest pause between two
+/// comparisons of replicas, so an idle cluster does not keep reconnecting.
+const PEER_IDLE_FACTOR: u32 = 3;
+
 pub fn clients(settings: &Settings) -> Limits {
     Limits {
         request: http::Limits {
@@ -48,6 +52,13 @@ pub fn timeouts(settings: &Settings) -> Timeouts {
         write: settings.write_timeout,
         idle: settings.idle_timeout,
         exchange: settings.peer_timeout,
+    }
+}
+
+pub fn peer_timeouts(settings: &Settings) -> Timeouts {
+    Timeouts {
+        idle: settings.idle_timeout * PEER_IDLE_FACTOR,
+        ..timeouts(settings)
     }
 }
 

@@ -40,7 +40,8 @@
 //! were known to write to it as well does not count.
 //!
 //! **When.** Each co-owner has its own interval, which doubles, up to
-//! [`BACKOFF_MAX`] times, while sessions find nothing to hand over. A session begins at
+//! [`BACKOFF_MAX`] times, while sessions find nothing to hand over. In a large cluster it then
+//! grows with the number of members too ([`PEERS_PER_INTERVAL`]). A session begins at
 //! once with a node that is back and with one for which hints were lost. No interval is
 //! longer than half the life of a tombstone: a delete is known to all before it is
 //! forgotten. While this node lacks something it asks those again that can still help, first soon and then less and
@@ -69,6 +70,9 @@ use exchange::{Fetching, Step};
 const CREDIT_MS_MAX: i64 = 100;
 /// How far the interval is stretched while there is nothing to hand over.
 pub const BACKOFF_MAX: u64 = 8;
+/// With how many peers a core compares in one interval while nothing differs. With more peers, each gets its turn less
+/// often, up to half the life of a tombstone. Beyond that bound, a core's sessions grow with the number of members.
+const PEERS_PER_INTERVAL: u64 = 4;
 
 /// What was counted since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -621,6 +625,7 @@ impl Coordinator {
         let longest = self.config.sync_interval_ms_max;
         let jitter = self.rng.below(interval as usize / 4 + 1) as u64;
         let awaited = self.is_awaited(node);
+        let peers = self.view.nodes().skip(1).count() as u64;
         self.sync.copy_no_more_from(node);
         let session = self.sync.session(node);
         session.active = false;
@@ -634,12 +639,16 @@ impl Coordinator {
             0 if !failed && !skipped && !session.hurried => (session.backoff * 2).min(BACKOFF_MAX),
             _ => 1,
         };
+        let stretch = match session.backoff {
+            1 => 1,
+            backoff => backoff * (peers / PEERS_PER_INTERVAL).max(1),
+        };
         session.due = now.later(match session.hurried {
             _ if failed || awaited => self.config.rebalance_interval_ms * session.backoff,
             true => 0,
             // If the node cannot copy by itself, it must get its items before it gives up on them.
             false if skipped => interval.min(self.config.bootstrap_timeout_ms / 3),
-            false => (interval * session.backoff).min(longest.max(interval)) + jitter,
+            false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
         self.activities.add(Activity {
             node: Some(node),

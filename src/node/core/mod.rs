@@ -216,7 +216,7 @@ impl Core {
                 limits::peers(settings),
                 Rc::new(CoreBudget::new(peer_buffers)),
             ),
-            peer_connections: Deadlines::new(timeouts),
+            peer_connections: Deadlines::new(limits::peer_timeouts(settings)),
             peer_handshakes: Handshakes::new(handshakes_max),
 
             idle: Idle::default(),

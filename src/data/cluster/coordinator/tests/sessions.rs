@@ -648,3 +648,32 @@ fn a_restarted_node_that_cannot_ask_is_sent_its_items_in_the_second_session() {
     pair.session(0);
     assert!(pair.in_step());
 }
+
+#[test]
+fn more_members_mean_more_idle_sessions_only_where_tombstones_demand_them() {
+    let sessions = |members: u16, interval_ms_max| {
+        let node = |me| coordinator(&format!("n{me}"), &view_of(me, members, 3));
+        let (mut asking, mut peers) = (node(0), (1..members).map(node).collect::<Vec<_>>());
+        asking.config.sync_interval_ms = 1_000;
+        asking.config.sync_interval_ms_max = interval_ms_max;
+        let mut at_start = 0;
+        for second in 0..200 {
+            let now = UnixMs(NOW.0 + second * 1_000);
+            asking.tick(now);
+            for (ix, peer) in (1..).map(NodeIx).zip(&mut peers) {
+                while let Some((sequence, frame)) = asking.poll(ix, Lane::Bulk) {
+                    let mut reply = Vec::new();
+                    peer.handle_frame(frame, now, &mut reply).unwrap();
+                    asking.answered(ix, Lane::Bulk, sequence, &reply, now);
+                }
+            }
+            if second == 50 {
+                at_start = asking.sync().counters().syncs;
+            }
+        }
+        asking.sync().counters().syncs - at_start
+    };
+    let (few, many) = (sessions(5, u64::MAX), sessions(17, u64::MAX));
+    assert!(many > 0 && many < few * 3 / 2, "{few} and {many} sessions");
+    assert!(sessions(17, 8_000) > 3 * few);
+}
