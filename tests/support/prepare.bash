@@ -75,7 +75,8 @@ fetch_source() {
 
 # Installs packages of Debian that are missing.
 install_debian() {
-    dpkg --status "$@" >/dev/null 2>&1 || alone install_debian_now "$@" || true
+    # One lock for all suites: apt runs only once at a time.
+    dpkg --status "$@" >/dev/null 2>&1 || kept=$target alone install_debian_now "$@" || true
     dpkg --status "$@" >/dev/null 2>&1 ||
         fail "install what is missing of: $* (Debian's packages)"
 }
