@@ -1,77 +1,77 @@
-//! What a core has done by itself: plain records, from which logs and events are made.
+//! Records of a core's background work, used for logs and events.
 //!
-//! They are made whether anybody takes them or not; only the first [`ACTIVITIES_MAX`] since
-//! the last look are kept.
+//! They are recorded even without a consumer. Only the first [`ACTIVITIES_MAX`] since the last
+//! drain are retained.
 
 use super::view::NodeIx;
 
-/// How many are kept until they are taken.
+/// Maximum buffered activities.
 pub const ACTIVITIES_MAX: usize = 64;
 
-/// Something that has ended just now.
+/// A finished background task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity {
-    /// With which node, where it is one.
+    /// The peer, if there was a single one.
     pub node: Option<NodeIx>,
     /// How long it took.
     pub took_ms: u64,
-    /// Whether it came to no good end.
+    /// Whether it failed.
     pub failed: bool,
-    /// What it was.
+    /// Its kind and results.
     pub done: Done,
 }
 
-/// What was done.
+/// The kind and results of an activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Done {
-    /// Writes that a node had not taken were sent to it.
+    /// Hints were replayed to a node.
     HintReplay {
-        /// How many were sent.
+        /// Hints sent.
         sent: u64,
-        /// How many of them it has taken.
+        /// Hints the node accepted.
         taken: u64,
     },
-    /// What is held here was compared with another owner.
+    /// An anti-entropy session with another owner.
     Sync(Told),
-    /// All that is owned here has come, for the first time.
+    /// The initial copy of all owned partitions finished.
     Bootstrap {
-        /// Items that were copied for it.
+        /// Items copied.
         keys: u64,
-        /// Their bytes.
+        /// Bytes copied.
         bytes: u64,
     },
 }
 
-/// What one comparison with another owner did.
+/// Statistics of one anti-entropy session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Told {
-    /// Partitions that were to be compared.
+    /// Partitions scheduled for comparison.
     pub partitions: u64,
-    /// Items taken over.
+    /// Items pulled.
     pub pulled: u64,
     /// Items sent.
     pub pushed: u64,
-    /// Items taken over of partitions that were lacking.
+    /// Items pulled for missing partitions.
     pub copied: u64,
-    /// Bytes of the answers that brought them.
+    /// Encoded bytes received for missing partitions.
     pub copied_bytes: u64,
-    /// Items sent of partitions that have other owners now.
+    /// Items sent from retired partitions.
     pub handed_over: u64,
 }
 
 impl Told {
-    /// Items that went either way.
+    /// Items pulled or pushed.
     pub fn moved(&self) -> u64 {
         self.pulled + self.pushed
     }
 
-    /// Whether data went to where it belongs, beyond what differed.
+    /// Whether the session copied or handed over partition data, beyond routine repair.
     pub fn has_transfer(&self) -> bool {
         self.copied > 0 || self.handed_over > 0
     }
 }
 
-/// Those that were not taken yet.
+/// Activities not yet drained.
 #[derive(Debug, Default)]
 pub(super) struct Activities(Vec<Activity>);
 

@@ -82,70 +82,69 @@ use writes::WriteWork;
 pub use reads::COLLECTED_BYTES_MAX;
 pub use writes::RESTAMPS_MAX;
 
-/// From one try to the next of operations that wait for owners to change rosters.
+/// Retry interval for operations that wait for owners to agree on the roster.
 const ROSTER_RETRY_MS: u64 = 50;
 
-/// Hints for one node that one tick drops for their age at most.
+/// Maximum hints expired per node and tick.
 const EXPIRE_STEPS: usize = 256;
 
-/// Promises that one tick looks at, to forget them.
+/// Maximum promises checked for removal per tick.
 const FORGET_STEPS: usize = 256;
 
-/// Items that were cleared and that one tick removes at most: few, for a tick is not cut by
-/// the clock. A core that has time goes on between ticks.
+/// Maximum cleared items removed per tick. Small, because a tick has no time limit. An idle core
+/// removes more between ticks.
 const CLEAR_STEPS: usize = 16;
 
-/// The most that one call moves the time of timeouts on.
+/// The most that one call advances the timeout clock.
 const STEADY_STEP_MS_MAX: u64 = 1_000;
 
-/// What is fixed while a node runs.
+/// Settings that are fixed while a node runs.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This core.
     pub core: CoreId,
     /// How many cores this node runs.
     pub cores: CoreCount,
-    /// How much is kept for owners that are away, on this core.
+    /// This core's limits for hinted handoff.
     pub hints: HintLimits,
     /// How often hints are replayed.
     pub hint_replay_ms: u64,
     /// How often replicas are compared.
     pub sync_interval_ms: u64,
-    /// The same while this node lacks something that it owns, or a comparison has failed.
+    /// The sync interval while this node lacks data it owns, or after a failed sync.
     pub rebalance_interval_ms: u64,
-    /// What that may be stretched to while nothing differs.
+    /// The longest sync interval, reached by backing off while replicas agree.
     pub sync_interval_ms_max: u64,
-    /// How long an operation waits for owners that go by another roster than this node.
+    /// How long an operation may be retried, such as while owners use a different roster.
     pub patience_ms: u64,
     /// Beyond this many promises, settled ones are forgotten early. Nodes use
     /// [`PROMISES_KEPT`](super::promises::PROMISES_KEPT); the simulation tries less.
     pub promises_kept: usize,
-    /// Bytes of items that this core hands over and takes over in a second; 0 for no bound.
+    /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,
-    /// How long a partition is kept that has other owners now.
+    /// How long to retain a partition that has moved to other owners.
     pub drop_grace_ms: u64,
-    /// How long a node may lack the data of its partitions before its answers count
-    /// all the same.
+    /// How long a node may lack its partitions' data before its responses count anyway.
     pub bootstrap_timeout_ms: u64,
-    /// What copies of other cores' items may take on this core.
+    /// This core's memory limit for copies of other cores' items.
     pub copies_bytes_max: usize,
 }
 
-/// Which of the connections to a peer.
+/// One of the two connections to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// What clients wait for, and what repairs the owners they have just read from.
+    /// Client operations and read repair.
     Data,
-    /// Hints and the comparison of replicas, which may take long.
+    /// Hint replay and anti-entropy, which may be slow.
     Bulk,
 }
 
 impl Lane {
-    /// Both of them.
+    /// Both lanes.
     pub const ALL: [Self; 2] = [Self::Data, Self::Bulk];
 }
 
-/// What a core's part of the cluster has counted. Cumulative.
+/// One core's cumulative cluster counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(
     missing_docs,
@@ -185,25 +184,25 @@ pub struct Counters {
     pub changes_refused: u64,
 }
 
-/// The caller's note on an operation in an outbox.
+/// Routes the response to an operation in an outbox.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Call {
-    /// Somebody waits for it.
+    /// The operation in `slot` awaits the response, unless the slot's generation has changed.
     Pending { slot: u32, generation: u32 },
-    /// Nobody does.
+    /// Fire and forget: a read repair or a Withdraw.
     Repair,
     /// The replay of a hint.
     Hint { number: u64 },
-    /// Part of the sync session of this number.
+    /// Part of a sync session.
     Sync { session: u32 },
 }
 
-/// What the node that answers knows of the cluster.
+/// The responding peer's view of the cluster.
 #[derive(Clone, Copy, Debug)]
 struct PeerView {
-    /// Whether each of the two nodes writes where the other reads. If not, their quorums may not overlap.
+    /// Whether each node writes where the other reads. If not, their quorums may not overlap.
     agrees: bool,
-    /// Which processes it takes for the owners. Only answers to writes say so, and not those of older releases.
+    /// Only present in responses to writes, and not from older releases.
     configuration: Option<Configuration>,
 }
 
@@ -211,13 +210,12 @@ struct PeerView {
 pub(super) struct Link {
     pub(super) data: Outbox<Call>,
     pub(super) bulk: Outbox<Call>,
-    /// Hints that were sent and are not answered yet.
+    /// Hints in the current replay that still await a response.
     replaying: usize,
-    /// How many were sent with them.
+    /// Hints sent in the current replay.
     replay_sent: u64,
-    /// How many of those were taken.
+    /// Hints accepted in the current replay.
     replay_taken: u64,
-    /// When they were sent.
     replay_began: SteadyMs,
 }
 
@@ -230,17 +228,17 @@ impl Link {
     }
 }
 
-/// The owners that a write goes to, copied out of the view, and whose word it takes.
+/// A write's target owners, copied from the view, and the quorums they form.
 #[derive(Clone, Copy, Debug)]
 struct Targets {
-    /// Those that reads ask come first.
+    /// The owners that serve reads come first.
     list: [NodeIx; 2 * OWNERS_MAX],
     len: usize,
-    /// Those that reads ask, as bits.
+    /// Bitmask of the owners that serve reads.
     reading: u32,
-    /// Those by the roster that is written to besides; none where they are the same.
+    /// Bitmask of the owners in a rebalance's other roster; 0 if equal to `reading`.
     also: u32,
-    /// Whether reads do not ask the latter yet: then it is enough that they store a write.
+    /// Whether `also` serves no reads yet, so its owners count without holding the partition.
     joint: bool,
 }
 
@@ -265,7 +263,7 @@ impl Targets {
         targets
     }
 
-    /// The bit of an owner, which is new or not.
+    /// Adds an owner if it is not listed yet, and returns its bit.
     fn add(&mut self, owner: NodeIx) -> u32 {
         let bit = self.bit(owner);
         if bit != 0 || self.len == self.list.len() {
@@ -285,12 +283,12 @@ impl Targets {
         &self.list[..self.len]
     }
 
-    /// Those that reads ask, the primary first.
+    /// The owners that serve reads, primary first.
     fn readers(&self) -> &[NodeIx] {
         &self.list[..self.reading.count_ones() as usize]
     }
 
-    /// Whether it is enough that these stored a write, of which the second hold the partition.
+    /// Whether the owners in `stored` satisfy `level`. Those in `held` also hold the partition.
     fn suffice(&self, level: Consistency, stored: u32, held: u32) -> bool {
         if level == Consistency::One {
             return stored != 0;
@@ -302,7 +300,7 @@ impl Targets {
         enough(self.reading, held) && (self.also == 0 || enough(self.also, also))
     }
 
-    /// How many of those that are lacking most took a write, and how many it needs.
+    /// The `TooFewOwners` outcome for the first roster that lacks a quorum.
     fn shortage(&self, level: Consistency, stored: u32, held: u32) -> Outcome<ValueView<'static>> {
         let count = |of: u32, have: u32| {
             let needed = level.needed(of.count_ones() as usize);
@@ -326,7 +324,7 @@ struct HeldBatch {
 }
 
 impl HeldBatch {
-    /// Notes what has become of an operation, and says whether it goes on by asking for a lease.
+    /// Records an operation's outcome. Returns the lease to request next, if any.
     fn finish(
         &mut self,
         index: usize,
@@ -375,39 +373,39 @@ pub struct Coordinator {
     pending: Vec<(u32, Option<Pending>)>,
     pending_free: Vec<usize>,
     finished: Vec<(Box<Batch>, ReplyTo)>,
-    /// Operations that owners refused because they go by another roster, to be tried again.
+    /// Operations to retry: those refused over a roster mismatch, and paused changes.
     refused: Vec<Call>,
     /// Outboxes that had nothing in flight when something was pushed.
     dirty: Vec<(NodeIx, Lane)>,
-    /// Bytes of values that wait for the answers of other owners.
+    /// Bytes of values buffered while waiting for other owners.
     collected_bytes: usize,
     pub(super) steady: SteadyClock,
     next_replay: SteadyMs,
     next_retry: SteadyMs,
-    /// The recorded request to which the operation belongs that is being started.
+    /// Trace context of the current operation.
     context: Option<Context>,
     pub(super) activities: Activities,
-    /// Of items that belong to other cores of this node.
+    /// Copies of other cores' hot items.
     copies: Copies,
-    /// How long what clients write may live.
+    /// TTL rules for client writes.
     namespace_ttls: NamespaceTtls,
-    /// With which this node came back, until it knows its cluster: a frame, or nothing.
+    /// A frame of restored tombstones, applied once this node has joined. Empty if there are none.
     pub(super) tombstones: Vec<u8>,
 }
 
-/// A frame on its way to another node.
+/// A frame in flight to a peer.
 #[derive(Clone, Copy, Debug)]
 pub struct Travelling<'a> {
-    /// Its bytes.
+    /// The encoded frame.
     pub bytes: &'a [u8],
     /// How many operations it carries.
     pub operations: usize,
-    /// Some of the recorded requests to which they belong.
+    /// Trace contexts of some of its operations.
     pub contexts: &'a [Context],
 }
 
 impl Coordinator {
-    /// A core that knows of no other node until it is given a view.
+    /// Creates a coordinator with its initial view.
     pub fn new(config: Config, local: LocalStore, view: Arc<View>, seed: u64, now: UnixMs) -> Self {
         let mut coordinator = Self {
             hints: Hints::new(config.hints),
@@ -441,7 +439,7 @@ impl Coordinator {
         coordinator
     }
 
-    /// What is fixed while the node runs.
+    /// The fixed settings.
     #[inline]
     pub fn config(&self) -> &Config {
         &self.config
@@ -468,7 +466,7 @@ impl Coordinator {
         &self.copies
     }
 
-    /// What was counted.
+    /// The cumulative counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -478,12 +476,12 @@ impl Coordinator {
         &self.hints
     }
 
-    /// Repair and bootstrap of this core.
+    /// This core's anti-entropy and bootstrap state.
     pub fn sync(&self) -> &SyncState {
         &self.sync
     }
 
-    /// What the store has counted.
+    /// The shard's statistics.
     pub fn stats(&self) -> &ShardStats {
         self.local.shard().stats()
     }
@@ -499,13 +497,13 @@ impl Coordinator {
         })
     }
 
-    /// Operations that wait for other nodes.
+    /// The number of operations waiting for other nodes.
     pub fn waiting(&self) -> usize {
         self.pending.len() - self.pending_free.len()
     }
 
-    /// What other nodes that can be reached have yet to be sent by this core: hints,
-    /// operations that clients wait for, and, when this node drains, what it had as an owner.
+    /// Counts the work this core still owes live peers: hints, pending client operations and, while
+    /// this node drains, partitions not yet handed over.
     pub fn unsent(&self) -> usize {
         let nodes = self.view.nodes();
         let hints = nodes
@@ -523,18 +521,18 @@ impl Coordinator {
         self.waiting() + hints.sum::<usize>() + offers
     }
 
-    /// From now on gives what clients write an end as these say.
+    /// Sets the TTL rules for future client writes.
     pub fn set_namespace_ttls(&mut self, namespace_ttls: NamespaceTtls) {
         self.namespace_ttls = namespace_ttls;
     }
 
-    /// When an item ends that a client writes, where it asks for this.
+    /// Applies the namespace's TTL rules to the expiry that a client requested.
     #[inline]
     fn end_of(&self, key: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> Option<UnixMs> {
         if self.namespace_ttls.is_empty() {
             return expires_at;
         }
-        // One that has ended stays so.
+        // 0 means no expiry, so an expiry in the past counts as 1 ms.
         let asked_ms = expires_at.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
         match self.namespace_ttls.of(key, asked_ms) {
             ttl_ms if ttl_ms == asked_ms => expires_at,
@@ -542,10 +540,10 @@ impl Coordinator {
         }
     }
 
-    /// Goes over to another view.
+    /// Switches to a new view.
     pub fn set_view(&mut self, view: Arc<View>, now: UnixMs) {
         self.steady.advance(now);
-        // By another view this core may not answer alone what it did so far.
+        // Under the new view, this core may no longer serve the same keys alone.
         self.local.shard_mut().revoke_permits();
         let old = std::mem::replace(&mut self.view, view);
         self.local.set_number(self.view.number());
@@ -578,8 +576,8 @@ impl Coordinator {
                     }
                 }
                 if is.map(|node| node.process) != was.map(|node| node.process) {
-                    // It may have missed anything while it was away, or lost what it had. What one missed that was only
-                    // suspected is kept as hints.
+                    // The peer may have missed writes while away, or lost its data. A peer that was
+                    // only suspected catches up from hints.
                     self.sync.started(ix);
                     self.sync.retired.forget(ix);
                 }
@@ -595,15 +593,14 @@ impl Coordinator {
         self.go_on_with_changes(now);
     }
 
-    /// Begins anew what waits for owners by rosters that this node does not go by any more:
-    /// answers to what was sent so far do not count.
+    /// Restarts pending operations after a roster change. Earlier responses no longer count.
     fn restart_all(&mut self, now: UnixMs) {
         for slot in 0..self.pending.len() {
             self.restart(slot, false, now);
         }
     }
 
-    /// `waits` says whether it is one that [`Coordinator::wait_for_rosters`] has put off.
+    /// `waits` is true if [`Coordinator::wait_for_rosters`] deferred the operation.
     fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
         match self.pending[slot].1.as_ref().map(|pending| &pending.work) {
             Some(Work::Write(_)) => self.send_write_again(slot, now),
@@ -614,7 +611,6 @@ impl Coordinator {
         self.counters.roster_retries += 1;
     }
 
-    /// Tries again what owners refused.
     fn retry_refused(&mut self, now: UnixMs) {
         if self.steady.now() < self.next_retry {
             return;
@@ -629,18 +625,18 @@ impl Coordinator {
         }
     }
 
-    /// Has an operation wait for owners that go by another roster, which will not be long.
+    /// Defers an operation to the next retry. Roster mismatches are brief.
     fn wait_for_rosters(&mut self, slot: usize) {
         let call = self.call(slot);
         self.refused.push(call);
     }
 
-    /// Until when an operation that begins now may be tried again.
+    /// The retry deadline for an operation that starts now.
     fn patience(&self) -> SteadyMs {
         self.steady.now().later(self.config.patience_ms)
     }
 
-    /// Reads a key of this core's, if that needs no other node.
+    /// Reads one of this core's keys. Returns `None` if that needs another node.
     #[inline]
     pub fn get_here(
         &mut self,
@@ -655,8 +651,7 @@ impl Coordinator {
         Some(found(self.local.get(hash, key, now)))
     }
 
-    /// Reads a key of another core's from this core's copy, if there is one that answers
-    /// reads at this level.
+    /// Reads another core's key from a local copy, if one is valid at this consistency level.
     #[inline]
     pub fn get_copy(
         &mut self,
@@ -670,8 +665,8 @@ impl Coordinator {
         Some(Outcome::Found(item.into()))
     }
 
-    /// Some of these keys, of whichever core, may be asked for soon. Those of this core come
-    /// first when this returns, which tells of the others what cores will have to be asked.
+    /// Prefetches keys that may be requested soon, and moves this core's to the front of `hashes`.
+    /// Returns the cores that must be asked for the rest.
     pub fn prefetch(&self, hashes: &mut [KeyHash]) -> RoughCores {
         let mut own = 0;
         for index in 0..hashes.len() {
@@ -685,13 +680,13 @@ impl Coordinator {
         self.copies.prefetch(others, self.config.cores)
     }
 
-    /// Whether to ask for a copy of a key's item, now that it has to be read from its core.
+    /// Whether to request a copy of an item that is about to be read from another core.
     #[inline]
     pub fn wants_copy(&mut self, hash: KeyHash) -> bool {
         self.copies.wants(hash)
     }
 
-    /// Takes the copies that came home with the outcomes of an exchange.
+    /// Stores the copies returned with a fanout's outcomes.
     pub fn keep_copies(&mut self, fanout: &mut Fanout) {
         for (command_id, permit) in fanout.take_permits() {
             if let Some((key, Outcome::Found(found))) = fanout.outcome(command_id) {
@@ -708,7 +703,7 @@ impl Coordinator {
         }
     }
 
-    /// Looks after copies and permits. Call it ten times a second or so.
+    /// Maintains copies and copy permits. Call it about ten times a second.
     pub fn tick_copies(&mut self, now: UnixMs) {
         self.copies.tick(now);
         self.local.sweep_permits();
@@ -722,7 +717,7 @@ impl Coordinator {
         consistency == Consistency::One && self.view.owns(partition) && self.sync.holds(partition)
     }
 
-    /// Writes a key of this core's, if that needs no other node.
+    /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.
     #[inline]
     pub fn write_here(
         &mut self,
@@ -735,8 +730,8 @@ impl Coordinator {
         Some(self.write_alone(command, now))
     }
 
-    /// Starts every operation of a batch. It comes back at once when none needs
-    /// another node, else through [`Coordinator::take_finished`].
+    /// Starts every operation of a batch. Returns the batch if none needs another node; otherwise
+    /// [`Coordinator::take_finished`] returns it later.
     pub fn run(
         &mut self,
         mut batch: Box<Batch>,
@@ -780,8 +775,8 @@ impl Coordinator {
         None
     }
 
-    /// Gives the permit of what an operation has found just now, if the batch asks for it and this
-    /// core has answered alone. At once: the next operation may write the same key.
+    /// Grants a copy permit for the item just read, if the batch wants one and this core served the
+    /// read alone. Must run before the next operation, which may write the same key.
     #[inline]
     fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
         if !batch.wants_copy(index) {
@@ -799,21 +794,20 @@ impl Coordinator {
         }
     }
 
-    /// Takes the batches whose last operation got its outcome.
+    /// Takes the completed batches.
     pub fn take_finished(&mut self, into: &mut Vec<(Box<Batch>, ReplyTo)>) {
         into.append(&mut self.finished);
     }
 
-    /// Takes the outboxes that may have something to send although nothing is in
-    /// flight on their connection.
+    /// Takes the outboxes to poll: they have nothing in flight and may have something to send.
     pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
         into.append(&mut self.dirty);
     }
 
-    /// The next frame for a peer, with its number.
+    /// The next frame for a peer, with its sequence number.
     pub fn poll(&mut self, node: NodeIx, lane: Lane) -> Option<(u64, &[u8])> {
         if !self.view.reachable(node) {
-            // Whatever was pushed before it was given up is handed back by set_view.
+            // `set_view` has already failed everything queued for this peer.
             return None;
         }
         let now = self.steady.now();
@@ -837,12 +831,12 @@ impl Coordinator {
         })
     }
 
-    /// Takes what this core has done by itself since the last call.
+    /// Takes the background activities recorded since the last call.
     pub fn take_activities(&mut self) -> Vec<Activity> {
         self.activities.take()
     }
 
-    /// Whether to poll for a peer although nothing was pushed: to see whether it is back.
+    /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.
     pub fn retry_is_due(&self, node: NodeIx, lane: Lane) -> bool {
         let Some(link) = self.links.get(node.index()) else {
             return false;
@@ -854,7 +848,7 @@ impl Coordinator {
         retry_at.is_some_and(|at| at <= self.steady.now())
     }
 
-    /// A peer answered a frame.
+    /// Handles a peer's response to a frame.
     pub fn answered(
         &mut self,
         node: NodeIx,
@@ -866,8 +860,8 @@ impl Coordinator {
         self.take_answers(node, (lane, sequence), answer, false, now);
     }
 
-    /// The same for a frame that was sent twice, because the connection broke before it was answered: the node may
-    /// have taken the first and refused the second.
+    /// Like `answered`, for a frame resent after its connection broke. The peer may have accepted
+    /// the first copy and refused the second.
     pub fn answered_again(
         &mut self,
         node: NodeIx,
@@ -905,6 +899,7 @@ impl Coordinator {
                 agrees,
                 configuration: body.and_then(Answer::configuration),
             };
+            // Refusing a resent Accept proves nothing: the first copy may have been stored.
             let may_be_done = |answer: &Answer<'_>| {
                 was_repeated
                     && matches!(op, PeerOp::Accept { .. })
@@ -925,7 +920,7 @@ impl Coordinator {
         self.go_on_with_changes(now);
     }
 
-    /// A frame could not be sent, or was not answered in time.
+    /// Handles a frame that could not be sent or timed out.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
         let Some(link) = self.links.get_mut(node.index()) else {
             return;
@@ -946,7 +941,7 @@ impl Coordinator {
         }
     }
 
-    /// Forgets what the cluster has cleared.
+    /// Applies the view's clears and marks to the local store.
     fn follow_clearing(&mut self, now: UnixMs) {
         let cleared = self.view.cleared();
         if cleared > Version::ZERO {
@@ -955,13 +950,13 @@ impl Coordinator {
         self.local.follow_marks(self.view.marks(), now);
     }
 
-    /// Tells what time it is, if [`Coordinator::tick`] was not called for long.
+    /// Updates the clock after a long gap since [`Coordinator::tick`].
     pub fn catch_up(&mut self, now: UnixMs) {
         self.steady.advance(now);
     }
 
-    /// Does what is due. Call it every few milliseconds to tens of milliseconds, or when
-    /// [`Coordinator::quiet_ms`] is over, but at least once a second.
+    /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
+    /// [`Coordinator::quiet_ms`], but at least once a second.
     pub fn tick(&mut self, now: UnixMs) {
         let steady = self.steady.advance(now);
         self.hints.expire(steady, EXPIRE_STEPS);
@@ -983,9 +978,8 @@ impl Coordinator {
         self.go_on_with_changes(now);
     }
 
-    /// For how long [`Coordinator::tick`] would find nothing to do, in milliseconds, unless
-    /// something happens meanwhile: an operation, a frame, an answer or a view. `None` while
-    /// anything is in progress.
+    /// Milliseconds until [`Coordinator::tick`] has work, unless an operation, frame, response or
+    /// view arrives first. `None` while anything is in progress.
     pub fn quiet_ms(&self, now: UnixMs) -> Option<u64> {
         let is_still = |outbox: &Outbox<Call>| outbox.is_up() && outbox.is_idle();
         let links = self.links.iter().enumerate();
@@ -1022,7 +1016,7 @@ impl Coordinator {
         }
     }
 
-    /// Pushes an operation; false when the node cannot be reached.
+    /// Queues an operation. Returns false if the node is unreachable or its outbox is full.
     pub(super) fn push(&mut self, node: NodeIx, lane: Lane, call: Call, op: &PeerOp<'_>) -> bool {
         if !self.view.reachable(node) {
             return false;
@@ -1047,7 +1041,7 @@ impl Coordinator {
         pushed
     }
 
-    /// The recorded request to which the operation belongs that waits for this call.
+    /// The trace context of the operation waiting for `call`.
     fn context_of(&self, call: Call) -> Option<Context> {
         let Call::Pending { slot, .. } = call else {
             return None;
@@ -1077,7 +1071,7 @@ impl Coordinator {
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
         if !self.view.knows_attributes() && command.action.needs_attributes() {
-            // Without them a client would misread the value, or not get rid of it: it is better off without the item.
+            // Stored without its attributes, the value could be misread or escape invalidation.
             let needed = command
                 .consistency
                 .needed(self.view.owners(partition).len());
@@ -1115,7 +1109,7 @@ impl Coordinator {
         self.pending[slot].1 = Some(pending);
     }
 
-    /// The slot that [`Coordinator::wait`] will use next, and the call that names it.
+    /// The slot that [`Coordinator::wait`] will use next.
     fn next_slot(&mut self) -> usize {
         if self.pending_free.is_empty() {
             self.pending.push((0, None));
@@ -1129,7 +1123,7 @@ impl Coordinator {
         self.call(slot)
     }
 
-    /// Lets what was pushed under [`Coordinator::next_call`] be answered to nobody.
+    /// Ignores the responses to anything pushed under [`Coordinator::next_call`].
     fn abandon_call(&mut self) {
         let slot = self.next_slot();
         self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
@@ -1153,7 +1147,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether an operation may go on by asking for a lease, if it wants one.
+    /// Whether the operation may still request a lease.
     fn may_ask(&self, slot: usize) -> bool {
         let pending = self.pending[slot].1.as_ref();
         let has_asked = pending.is_some_and(|pending| matches!(pending.work, Work::Lease(_)));
@@ -1167,7 +1161,7 @@ impl Coordinator {
         }
     }
 
-    /// As [`Coordinator::finish`], with what this core's store holds.
+    /// Like [`Coordinator::finish`], reading the outcome from the local store.
     fn finish_from_local(&mut self, slot: usize, now: UnixMs) {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(slot) {
@@ -1181,8 +1175,7 @@ impl Coordinator {
         }
     }
 
-    /// Frees a slot: whatever is still answered to it is answered to nobody. Returns the
-    /// place of the operation that had it.
+    /// Frees a slot, so late responses to it are ignored. Returns its operation's batch and index.
     fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
         let (generation, pending) = &mut self.pending[slot];
         *generation = generation.wrapping_add(1);
@@ -1196,7 +1189,7 @@ impl Coordinator {
         Some((pending.batch, pending.index))
     }
 
-    /// One operation of a batch has its outcome.
+    /// Counts one operation as complete, and finishes the batch after the last.
     fn count_completed(&mut self, slot: usize) {
         let Some(held) = &mut self.batches[slot] else {
             return;
@@ -1210,7 +1203,7 @@ impl Coordinator {
         }
     }
 
-    // What comes back from peers.
+    // Responses from peers.
 
     fn call_answered(
         &mut self,
@@ -1222,7 +1215,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         match (op, answer) {
-            // One that is full goes without: nobody wrote that just now.
+            // A full peer may decline an offer, which is not a new write.
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
             (PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_), Answer::Refused(_)) => {
                 self.counters.write_apply_refused += 1;
@@ -1259,9 +1252,9 @@ impl Coordinator {
                 let partition = op.partition();
                 match answer {
                     _ if taken => self.hints.replayed(node, number),
-                    // It will take it later.
+                    // Temporary: keep the hint for the next replay.
                     Answer::Refused(Refusal::Skewed | Refusal::NotJoined) => {}
-                    // It may have to learn that it is an owner.
+                    // The peer may not know yet that it is an owner.
                     Answer::Refused(Refusal::NotOwner) if self.view.takes(node, partition) => {}
                     _ => self.hints.refused(node, number),
                 }
@@ -1271,7 +1264,7 @@ impl Coordinator {
         }
     }
 
-    /// The same answer with what this node's clears and marks make of its item: the other node may have yet to hear of them.
+    /// Applies this node's clears and marks to a response: the peer may not know them yet.
     fn as_marked_here<'a>(
         &self,
         op: &PeerOp<'_>,
@@ -1323,7 +1316,7 @@ impl Coordinator {
                     }
                     PeerOp::Prepare(_) | PeerOp::Accept { .. } => {
                         if matches!(op, PeerOp::Accept { .. }) {
-                            // It may lack what others have taken, and gets no hint.
+                            // The peer may have missed the write, and Accepts leave no hints.
                             self.sync.hurry(node);
                         }
                         if waits {
@@ -1341,7 +1334,7 @@ impl Coordinator {
         }
     }
 
-    /// The next hints follow at once, unless the node takes none at present.
+    /// Completes one hint. After the last, replays more at once unless the peer accepted none.
     fn hint_done(&mut self, node: NodeIx, now: UnixMs) {
         let link = &mut self.links[node.index()];
         link.replaying -= 1;

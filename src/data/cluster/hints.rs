@@ -1,10 +1,9 @@
-//! Writes that an owner did not take, kept for it until it is back.
+//! Hinted handoff: writes that an owner missed, queued until it is back.
 //!
-//! One per node and key: a newer write takes the place of an older one, an older
-//! one is not kept at all. Bounds: so many hints and so many bytes for one node and
-//! for all, and a time to live; what is dropped for a bound is counted and left to
-//! anti-entropy. Hints are replayed oldest first, a batch at a time; a hint is
-//! forgotten when its node has answered for exactly that write.
+//! Only the newest write per node and key is kept. Hints have a TTL, and their count and bytes are
+//! limited per node and in total. Dropped hints are counted and left to anti-entropy. Hints are
+//! replayed in batches, oldest first. A hint is removed when its node has responded to exactly that
+//! write.
 //!
 //! A hint never counts towards a quorum.
 
@@ -18,14 +17,13 @@ use crate::mutation::{Mutation, planted};
 /// How many hints one replay sends.
 pub const REPLAY_BATCH: usize = 256;
 
-/// What a hint costs beyond its write and the second copy of its key, roughly: two map
-/// entries.
+/// Approximate cost of a hint's two map entries, on top of its write and the copy of its key.
 const OVERHEAD_BYTES: usize = 128;
 
-/// How much may be kept.
+/// Limits on queued hints.
 #[derive(Clone, Copy, Debug)]
 pub struct HintLimits {
-    /// Life of a hint.
+    /// How long a hint is kept.
     pub ttl_ms: u64,
     /// Hints for one node.
     pub per_node: usize,
@@ -37,21 +35,20 @@ pub struct HintLimits {
     pub total_bytes: usize,
 }
 
-/// What was counted since the start.
+/// Cumulative hint counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HintCounters {
-    /// Hints kept.
+    /// Hints queued.
     pub queued: u64,
-    /// Hints their node has taken.
+    /// Hints delivered.
     pub replayed: u64,
-    /// Hints that outlived their time.
+    /// Hints that exceeded their TTL.
     pub expired: u64,
-    /// Hints not kept for a bound of one node.
+    /// Hints dropped at a per-node limit.
     pub dropped: u64,
-    /// Hints not kept for a bound of all nodes.
+    /// Hints dropped at a total limit.
     pub global_dropped: u64,
-    /// Hints that their node will never take: it was removed, does not own the key any more, or
-    /// refused the write.
+    /// Undeliverable hints: the node was removed, no longer owns the key, or refused the write.
     pub discarded: u64,
 }
 
@@ -61,7 +58,7 @@ struct Hint {
     origin: Origin,
     added_at: SteadyMs,
     key_len: usize,
-    /// A frame's format byte and the one write.
+    /// A frame containing only this write.
     encoded: Vec<u8>,
 }
 
@@ -79,13 +76,13 @@ impl Hint {
     }
 }
 
-/// The hints for one node, in the order they came.
+/// The hints for one node, oldest first.
 #[derive(Debug, Default)]
 struct NodeHints {
     hints: BTreeMap<u64, Hint>,
     by_key: BTreeMap<Vec<u8>, u64>,
     bytes: usize,
-    /// Whether a write that the node did not take is kept here no more.
+    /// Whether a hint was dropped or expired since the last `take_lost`.
     lost_any: bool,
 }
 
@@ -112,7 +109,7 @@ pub struct Hints {
 }
 
 impl Hints {
-    /// No hints yet.
+    /// Creates an empty hint store.
     pub fn new(limits: HintLimits) -> Self {
         Self {
             limits,
@@ -129,29 +126,29 @@ impl Hints {
         self.count
     }
 
-    /// Whether none is kept.
+    /// Whether there are no hints.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// What they take.
+    /// The hints' approximate memory use.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What was counted.
+    /// The cumulative counters.
     pub fn counters(&self) -> &HintCounters {
         &self.counters
     }
 
-    /// How many are kept for one node.
+    /// The number of hints for one node.
     pub fn len_for(&self, node: NodeIx) -> usize {
         self.nodes
             .get(node.index())
             .map_or(0, |node| node.hints.len())
     }
 
-    /// Keeps a write for a node.
+    /// Queues a write for a node.
     pub fn add(&mut self, node: NodeIx, write: &WriteOp<'_>, now: SteadyMs) {
         if planted(Mutation::SkipHints) {
             return;
@@ -214,14 +211,14 @@ impl Hints {
             .filter_map(|(&number, hint)| Some((number, hint.write()?)))
     }
 
-    /// The node has taken this hint.
+    /// Removes a delivered hint.
     pub fn replayed(&mut self, node: NodeIx, number: u64) {
         if self.forget(node, number) {
             self.counters.replayed += 1;
         }
     }
 
-    /// The node will never take this hint.
+    /// Removes a hint that the node will never accept.
     pub fn refused(&mut self, node: NodeIx, number: u64) {
         if self.forget(node, number) {
             self.counters.discarded += 1;
@@ -238,7 +235,7 @@ impl Hints {
         }
     }
 
-    /// Drops hints that have outlived their time, `steps_max` at most.
+    /// Drops expired hints, at most `steps_max` per node.
     pub fn expire(&mut self, now: SteadyMs, steps_max: usize) {
         for index in 0..self.nodes.len() {
             for _ in 0..steps_max {
@@ -256,8 +253,7 @@ impl Hints {
         }
     }
 
-    /// Tells once of each node for which hints were lost to a bound or to their age: only
-    /// comparing replicas can bring it what it missed.
+    /// Takes the nodes that lost hints to a limit or the TTL. Only anti-entropy can repair them.
     pub fn take_lost(&mut self) -> impl Iterator<Item = NodeIx> {
         let nodes = self.nodes.iter_mut().enumerate();
         nodes.filter_map(|(index, node)| {

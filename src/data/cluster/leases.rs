@@ -1,29 +1,31 @@
-//! Who computes a value that is missing or stale, and who waits for it: the part of one core.
+//! One core's leases to recompute missing or stale values, and the readers waiting for them.
 //!
-//! **Who gets the lease.** Many readers may want a key computed at the same time, on any node. All of them ask the same core: that of the
-//! key on its first owner that can be reached. It gives the lease to one of them.
+//! **Granting.** Readers on any node may want the same key recomputed at once. They all ask the
+//! key's core on its first reachable owner, which grants the lease to one of them.
 //!
 //! ```text
-//!           a reader asks                its time is over, or the key is written or invalidated
-//!   free ─────────────────► it is given ────────────────────────────────────────────────────────► free
+//!         a reader asks            it expires, or the key is written or invalidated
+//!   free ───────────────► granted ──────────────────────────────────────────────────► free
 //! ```
 //!
-//! This is noted in memory only. Who stores the value later proves its lease by a token ([`crate::commands::lease`]), not by what is
-//! noted here. So when an owner is lost, or owners change, another core may give one more lease of the same key, and the worst
-//! that comes of it is one more computation. A write that comes late, and is older than the lease, does not end it.
+//! Leases are tracked only in memory. The holder proves its lease with a token
+//! ([`crate::commands::lease`]), not with this table. If an owner fails or ownership changes,
+//! another core may grant a second lease, which costs at worst one extra computation. A delayed
+//! write older than the lease does not end it.
 //!
-//! **Who waits** does so on the core that serves it. That costs an entry in the queue of the key, which has the number by which the shell
-//! knows the reader, and no timer. Readers are woken
+//! **Waiting.** A reader waits on the core that serves it. That needs no timer, only an entry in
+//! the key's queue with the shell's ID for the reader. The core wakes:
 //!
-//! - all of a key, when its value is written by way of this core, or when one of them has found it;
-//! - the first of each key at each tick, to ask again. So a core asks once for each key, however many wait;
-//! - when their time is over.
+//! - all readers of a key, when its value is written through this core or one of them finds it;
+//! - the first reader of each key on each tick, to retry, so it polls once per key, not per reader;
+//! - readers that have timed out.
 //!
-//! A reader that is woken has left the queue. If it waits again it becomes the first, and so gets the lease if the one who had it has
-//! not stored a value in time.
+//! A woken reader leaves the queue. If it waits again it goes to the front, and so gets the lease
+//! if the holder does not store a value in time.
 //!
-//! **Limits.** A core notes [`LEASES_MAX`] leases. Beyond them it gives leases without noting them, so that nobody is kept from
-//! computing. At one tick the readers of [`ASKED_MAX`] keys ask again. As many readers can wait as there are connections.
+//! **Limits.** A core tracks [`LEASES_MAX`] leases. Beyond that it grants them untracked, so
+//! recomputing is never blocked. One tick retries at most [`ASKED_MAX`] keys. Waiting readers are
+//! limited only by the number of connections.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -35,15 +37,15 @@ use crate::commands::lease::LeaseToken;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
-/// How many leases a core notes.
+/// Maximum leases tracked per core.
 pub const LEASES_MAX: usize = 65_536;
-/// For how many keys a reader asks again at one tick.
+/// Maximum keys retried per tick.
 pub const ASKED_MAX: usize = 256;
-/// How many leases one tick looks at, to forget those that have ended.
+/// Leases checked for expiry per tick.
 const FORGET_STEPS: usize = 256;
-/// How many are looked at whenever somebody asks for one.
+/// Leases checked for expiry per lease request.
 const FORGET_STEPS_EACH: usize = 2;
-/// How often the core looks whose time to wait is over.
+/// How often waiting readers are checked for timeouts.
 const OVER_EVERY_MS: u64 = 100;
 
 /// The answer to a reader that asks for a lease.
@@ -53,16 +55,16 @@ pub enum LeaseAnswer {
     NotDue,
     /// Another reader has the lease.
     Taken,
-    /// The lease is yours.
+    /// The lease is granted.
     Given(LeaseToken),
 }
 
-/// What was counted. Cumulative.
+/// Cumulative lease counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseCounters {
-    /// Leases given.
+    /// Leases granted.
     pub given: u64,
-    /// Those that ended by their time: nobody wrote the key.
+    /// Leases that expired before the key was written.
     pub lost: u64,
     /// Readers that waited for a value.
     pub waited: u64,
@@ -85,10 +87,10 @@ struct Waiting {
 #[derive(Debug, Default)]
 pub struct Leases {
     given: HashTable<Given>,
-    /// The leases in the order in which they were given, also those that have ended since.
+    /// Leases in the order they are checked for expiry. May include ended ones.
     order: VecDeque<(KeyHash, UnixMs)>,
     waiting: HashMap<KeyHash, VecDeque<Waiting>>,
-    /// Each key that readers wait for. The one in front is asked for next.
+    /// Keys with waiting readers, in retry order.
     turns: VecDeque<KeyHash>,
     woken: Vec<usize>,
     looked_at: UnixMs,
@@ -96,22 +98,22 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// What was counted.
+    /// The cumulative counters.
     pub fn counters(&self) -> &LeaseCounters {
         &self.counters
     }
 
-    /// How many are given.
+    /// The number of tracked leases.
     pub fn len(&self) -> usize {
         self.given.len()
     }
 
-    /// Whether none is given.
+    /// Whether no lease is tracked.
     pub fn is_empty(&self) -> bool {
         self.given.is_empty()
     }
 
-    /// Gives the lease of a key for so long, unless somebody has it.
+    /// Grants a key's lease for `lease_ms`, unless another reader has it.
     pub fn ask(
         &mut self,
         hash: KeyHash,
@@ -143,7 +145,7 @@ impl Leases {
         LeaseAnswer::Given(token)
     }
 
-    /// Ends the lease of a key if its token is of no use any more.
+    /// Ends a key's lease if its token is void.
     pub fn end_if(&mut self, hash: KeyHash, is_void: impl FnOnce(LeaseToken) -> bool) {
         let same = |given: &Given| given.hash == hash;
         if let Ok(found) = self.given.find_entry(hash.0, same)
@@ -172,7 +174,7 @@ impl Leases {
         }
     }
 
-    /// To be called when a key was written under this version, with a value or by a delete.
+    /// Call after a put or delete of a key, to end an older lease and wake readers.
     #[inline]
     pub fn written(&mut self, hash: KeyHash, version: Version, is_value: bool) {
         if !self.given.is_empty() || !self.waiting.is_empty() {
@@ -191,8 +193,8 @@ impl Leases {
         }
     }
 
-    /// Has a reader wait for the value of a key, at most until then. It waits `again` if it was woken before its time was over.
-    /// [`Leases::take_woken`] returns its number when it is woken.
+    /// Queues reader `who` for a key's value, with the deadline `until`. `again` puts a previously
+    /// woken reader back at the front. [`Leases::take_woken`] returns `who` once it is woken.
     pub fn wait(&mut self, hash: KeyHash, who: usize, until: UnixMs, again: bool) {
         let turns = &mut self.turns;
         let queue = self.waiting.entry(hash).or_insert_with(|| {
@@ -209,12 +211,12 @@ impl Leases {
         }
     }
 
-    /// Whether anybody waits.
+    /// Whether any reader may be waiting. Empty queues count until a tick removes them.
     pub fn is_awaited(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Wakes all readers of a key, because its value is there.
+    /// Wakes all readers of a key whose value is now available.
     pub fn wake_all(&mut self, hash: KeyHash) {
         if let Some(queue) = self.waiting.get_mut(&hash) {
             self.woken
@@ -228,7 +230,7 @@ impl Leases {
         self.woken.extend(first.map(|waiting| waiting.who));
     }
 
-    /// Wakes all readers, because this core ends.
+    /// Wakes all readers, at shutdown.
     pub fn wake_everybody(&mut self) {
         for hash in std::mem::take(&mut self.turns) {
             self.wake_all(hash);
@@ -236,7 +238,7 @@ impl Leases {
         }
     }
 
-    /// Wakes the first reader of each key, to ask again, and those whose time is over.
+    /// Wakes readers that timed out, and the first reader of each key so that it retries.
     pub fn tick(&mut self, now: UnixMs) {
         self.forget(now, FORGET_STEPS);
         if self.waiting.is_empty() {
@@ -244,7 +246,7 @@ impl Leases {
         }
         if now.0.abs_diff(self.looked_at.0) >= OVER_EVERY_MS {
             self.looked_at = now;
-            // Not in the order of the map, which differs from run to run.
+            // Iterate over `turns`: the map's order is not deterministic.
             for hash in &self.turns {
                 let Some(queue) = self.waiting.get_mut(hash) else {
                     continue;
@@ -275,7 +277,7 @@ impl Leases {
         !self.woken.is_empty()
     }
 
-    /// Takes the numbers of the readers that were woken.
+    /// Takes the IDs of the woken readers.
     pub fn take_woken(&mut self, into: &mut Vec<usize>) {
         into.append(&mut self.woken);
     }
@@ -310,7 +312,7 @@ mod tests {
         assert!(!ask(&mut leases, KEY, after(999)));
         assert!(ask(&mut leases, KeyHash(8), after(999)));
         assert!(ask(&mut leases, KEY, after(1_000)));
-        // What was written before it was given comes late.
+        // A delayed write from before the lease does not end it.
         leases.written(KEY, Version::at(UnixMs(NOW.0 - 60_000)), true);
         assert!(!ask(&mut leases, KEY, after(1_001)));
         leases.written(KEY, Version::at(after(1_002)), true);

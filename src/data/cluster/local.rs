@@ -12,19 +12,18 @@ use crate::store::{
     ValueIn, Write,
 };
 
-/// What the cores of a node clear or mark before others hear of it.
+/// A clear or invalidation that a node's cores apply before its peers learn of it.
 #[derive(Clone, Debug)]
 pub struct Forget {
-    /// Whether it is everything.
+    /// Whether to clear everything.
     pub everything: bool,
-    /// Or what these names concern.
+    /// The tags, prefixes or namespaces to mark.
     pub names: Vec<Name>,
-    /// Up to this version at least, and until when that is remembered.
+    /// The mark's minimum version and its expiry.
     pub mark: Mark,
 }
 
-/// The items of one core, and its clock. Invariant: the clock is behind nothing
-/// that was ever applied here.
+/// One core's items and clock. Invariant: the clock is never behind a version applied here.
 #[derive(Debug)]
 pub struct LocalStore {
     shard: Shard,
@@ -35,7 +34,7 @@ pub struct LocalStore {
 }
 
 impl LocalStore {
-    /// The store of one core of the node called by `origin`.
+    /// Creates the store for one core of the node `origin`.
     pub fn new(shard: Shard, origin: Origin) -> Self {
         Self {
             shard,
@@ -51,22 +50,22 @@ impl LocalStore {
         &self.hot
     }
 
-    /// The same, to be aged.
+    /// Mutable access, to age the counts.
     pub fn hot_keys_mut(&mut self) -> &mut HotKeys {
         &mut self.hot
     }
 
-    /// Who computes what is missing here, and who waits for it.
+    /// This core's leases and waiting readers.
     pub fn leases(&self) -> &Leases {
         &self.leases
     }
 
-    /// The same, for those who begin to wait, or go on.
+    /// Mutable access, to queue or wake readers.
     pub fn leases_mut(&mut self) -> &mut Leases {
         &mut self.leases
     }
 
-    /// Gives the lease of a key whose value is to be computed, unless somebody has it.
+    /// Grants a key's lease if its value needs recomputing and no other reader has the lease.
     pub fn ask_lease(
         &mut self,
         hash: KeyHash,
@@ -85,7 +84,7 @@ impl LocalStore {
         let known = self.shard.resident(hash, key);
         let attributes = item.map_or(Attributes::NONE, |item| item.attributes);
         let unmarked_from = self.shard.unmarked_from(key, attributes);
-        // Whoever has the lease since before the value was invalidated computes it in vain.
+        // A lease granted before an invalidation can no longer store its value.
         self.leases
             .end_if(hash, |given| given.is_void(known, unmarked_from));
         let kept_from = self.shard.kept_from(key);
@@ -93,8 +92,8 @@ impl LocalStore {
         self.leases.ask(hash, ask.lease_ms, token, now)
     }
 
-    /// Whether nothing can have happened to a key since its lease was given, if this is the newest that a quorum of its owners knows of
-    /// it, deleted and expired items too; nor to the tags of what is to be put.
+    /// Whether a key, and the tags in `attributes`, are certainly untouched since the lease was
+    /// granted. `newest` is the newest item known to a quorum, even if deleted or expired.
     pub fn is_untouched(
         &self,
         token: LeaseToken,
@@ -109,7 +108,7 @@ impl LocalStore {
             || planted(Mutation::FillWhateverCame)
     }
 
-    /// Who this node is in versions.
+    /// This node's origin.
     pub fn origin(&self) -> Origin {
         self.origin
     }
@@ -130,7 +129,7 @@ impl LocalStore {
         self.clock.stamp(now)
     }
 
-    /// The same for a conditional write.
+    /// Like `stamp`, for a conditional write.
     pub fn stamp_conditional(&mut self, now: UnixMs) -> Version {
         self.clock.stamp_conditional(now)
     }
@@ -140,30 +139,29 @@ impl LocalStore {
         self.clock.newest()
     }
 
-    /// Tells the number of this node among all, by which it stamps other versions than they do.
+    /// Sets this node's number in the cluster, which keeps its versions apart from its peers'.
     pub fn set_number(&mut self, number: usize) {
         self.clock.set_number(number);
     }
 
-    /// Learns of a version that exists elsewhere.
+    /// Advances the clock to a version seen elsewhere.
     pub fn observe(&mut self, seen: Version) {
         self.clock.observe(seen);
     }
 
-    /// Until when a delete stamped now is remembered.
+    /// When a tombstone written now expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
         self.shard.tombstone_expiry(now)
     }
 
-    /// Forgets everything written up to `version`; what comes later under such a version is
-    /// stale.
+    /// Clears everything written up to `version`. Such writes that arrive later are stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
         self.clock.observe(version);
         self.shard.clear(version, now);
     }
 
-    /// Clears everything, or marks names, in the turn in which the version is stamped: so no change sees what is forgotten
-    /// and comes out newer. Says up to which version.
+    /// Stamps a version, clears or marks up to it, and returns it. This is one step, so no
+    /// conditional write can read an invalidated item and get a newer version.
     pub fn forget(&mut self, what: &Forget, now: UnixMs) -> Version {
         let version = self.clock.stamp(now).max(what.mark.version);
         self.clock.observe(version);
@@ -178,7 +176,7 @@ impl LocalStore {
         version
     }
 
-    /// The same for what marks concern; see [`Shard::follow_marks`].
+    /// Applies the cluster's marks; see [`Shard::follow_marks`].
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
         self.clock.observe(marks.newest());
         self.shard.follow_marks(marks, now);
@@ -191,22 +189,22 @@ impl LocalStore {
         self.shard.get(hash, key, now)
     }
 
-    /// Hears of what other cores have read from their copies.
+    /// Sweeps copy permits, adding other cores' reads of their copies to the hot key counts.
     pub fn sweep_permits(&mut self) {
         let Self { shard, hot, .. } = self;
         shard.sweep_permits(|hash, key, uses| hot.add(hash, key, u64::from(uses)));
     }
 
-    /// What is known of a key, even if it is deleted or expired.
+    /// A key's metadata, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
         self.shard.resident(hash, key)
     }
 
-    /// Takes in a write of this node under a fresh version.
+    /// Stamps and applies a local write.
     ///
     /// # Errors
     ///
-    /// [`TooLarge`] when the value does not fit; what the key held stays.
+    /// [`TooLarge`] if the value does not fit. The old item stays.
     pub fn write(
         &mut self,
         hash: KeyHash,
@@ -223,7 +221,7 @@ impl LocalStore {
         Ok(version)
     }
 
-    /// Writes a key and tells the version it got.
+    /// Writes a key and returns its new version.
     ///
     /// # Errors
     ///
@@ -241,8 +239,8 @@ impl LocalStore {
         self.write(hash, key, content, now)
     }
 
-    /// What a value leaves that is written now. One that has expired already leaves a tombstone: without it, an owner that
-    /// misses the write could show again what the key held before.
+    /// The content to store for a value. An already expired value becomes a tombstone; otherwise an
+    /// owner that misses the write could resurrect the old value.
     #[inline]
     pub fn content<'a>(
         &self,
@@ -277,17 +275,17 @@ impl LocalStore {
         self.write(hash, key, content, now)
     }
 
-    /// Takes in what this node held before it was stopped, unless it is too large by now. Nobody uses the key by that.
+    /// Restores an item after a restart, unless it is now too large. Does not count as key use.
     pub fn restore(&mut self, write: Write<'_>, now: UnixMs) {
         self.clock.observe(write.version);
         let _ = self.shard.apply(write, now);
     }
 
-    /// Takes in a write that was stamped here or elsewhere.
+    /// Applies a write that was stamped here or elsewhere.
     ///
     /// # Errors
     ///
-    /// [`TooLarge`] when it does not fit; what the key held stays.
+    /// [`TooLarge`] if the write does not fit. The old item stays.
     pub fn apply(
         &mut self,
         hash: KeyHash,

@@ -1,7 +1,7 @@
-//! Who is in the cluster, and who of them is alive: SWIM (Das, Gupta, Motivala, "SWIM:
-//! Scalable Weakly-consistent Infection-style Process Group Membership Protocol", 2002)
-//! as a pure state machine. The shell brings time, chance and messages; the machine says
-//! what to send. It reads no clock, opens no socket and takes no lock.
+//! Cluster membership and failure detection: SWIM (Das, Gupta, Motivala, "SWIM: Scalable
+//! Weakly-consistent Infection-style Process Group Membership Protocol", 2002) as a pure state
+//! machine. The shell supplies time, randomness and messages; the machine returns what to send. It
+//! reads no clock, opens no socket and takes no lock.
 //!
 //! ```text
 //!              a probe round failed and        still nothing,
@@ -17,66 +17,66 @@
 //!                       it said goodbye for good              └──────┘
 //! ```
 //!
-//! One that says goodbye and may be back is Dead at once, by its own word.
+//! A member that says goodbye but may return declares itself Dead at once.
 //!
-//! Who of the members owns what, and how that changes, is [`placing`]'s.
+//! [`placing`] handles partition ownership and rebalancing.
 //!
 //! **Invariants.**
-//! - What is known of a member only grows in the order of (incarnation, state), with
-//!   Alive < Suspect < Dead < Left. That order is total and holds SWIM's precedence rules
-//!   (section 4.2), so all who have heard the same updates, in whatever order, agree.
-//! - Only a member raises its own incarnation. It is 1 until the node knows its cluster, and
-//!   from then on at least the start time of the process, so a restart outranks whatever was
-//!   said of the life before.
-//! - A member that is Left owns nothing by any roster to come. Only its own goodbye or a node
-//!   that sees a strict majority of its roster alive makes it Left: of two halves of a
-//!   partition at most one removes the other.
-//! - Equal calls with an equal seed give equal actions, byte for byte.
+//! - A member's record only advances in (incarnation, state) order, with Alive < Suspect < Dead <
+//!   Left. This total order encodes SWIM's precedence rules (section 4.2), so nodes that receive
+//!   the same updates in any order agree.
+//! - Only a member raises its own incarnation. It starts at 1, and after joining is at least the
+//!   process start time, so a restart overrides all gossip about the previous process.
+//! - A Left member is in no future roster. A member becomes Left only by its own goodbye, or when
+//!   removed by a node that sees a strict majority of its roster alive. So at most one side of a
+//!   network partition removes the other.
+//! - The same calls with the same seed produce the same actions, byte for byte.
 //!
-//! **Founding**: see [`founding`]. **Two processes under one id**: see [`twins`]. **A node that was stopped** and
-//! comes back with its items: see [`returning`].
+//! See [`founding`] for **forming a cluster**, [`twins`] for **duplicate node ids** and
+//! [`returning`] for **restarting from a snapshot**.
 //!
-//! **A slow peer.** Each heartbeat a few members are pinged in a shuffled round robin
-//! (section 4.3), but for those that have just pinged this node; one that does not answer within half a heartbeat is also pinged by way of
-//! others, and probed again in the next round. Any message from it counts as a sign of
-//! life. Every message tells its receiver what is believed of it, and who suspects a member goes on
-//! pinging it, so that one wrongly suspected refutes at once.
+//! **A slow peer.** Each heartbeat, a node pings a few members in shuffled round-robin order
+//! (section 4.3), skipping any that just pinged it. A member that does not answer within half a
+//! heartbeat is also pinged indirectly, and probed again next round. Any message counts as a sign
+//! of life. Messages carry the sender's record of the receiver, and a node keeps pinging the
+//! members it suspects, so a false suspicion is refuted at once.
 //!
-//! **A slow node of one's own.** Where CPU is short everybody seems to be silent. So a node doubts itself first, as
-//! in Lifeguard (Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection",
-//! 2018): time in which it was late itself is not held against others ([`Membership::excuse`]). When most of its
-//! probes are unanswered it counts half of the time in a large cluster, and it does not make work for others by asking all of them to help.
+//! **A slow local node.** To a CPU-starved node, every peer seems silent. So a node doubts itself
+//! first, as in Lifeguard (Dadgar, Phillips, Currey, "Lifeguard: Local Health Awareness for More
+//! Accurate Failure Detection", 2018): its own delays do not count against peers
+//! ([`Membership::excuse`]). When most of its probes go unanswered, it requests only one indirect
+//! probe and, in a large cluster, counts silence at half rate.
 //!
-//! **A gone peer** is suspected, then dead, then removed by a majority. The dead are pinged
-//! now and then, and seeds that nobody here knows are tried again, so that halves of a
-//! healed partition, or ones that never met, find each other. One that was removed and
-//! forgotten may be brought back by somebody who was cut off for longer than ten minutes;
-//! it is then found dead and removed as before.
+//! **A failed peer** is suspected, declared dead, then removed by a majority. Dead members and
+//! unknown seeds are pinged periodically, so the sides of a healed network partition, or groups
+//! that never met, find each other. A node cut off for over ten minutes may reintroduce a removed
+//! and forgotten member, which is then declared dead and removed again.
 //!
-//! **A lying peer.** Peers are trusted as far as the transport authenticated them. Nonsense
-//! is bounded in size and memory and cannot panic or stall the machine; a false suspicion
-//! is refuted. But a liar can spread false addresses or members that do not exist, and with
-//! the greatest incarnation it silences an id for good.
+//! **A lying peer.** Peers are trusted as far as the transport authenticated them. Invalid input is
+//! bounded in size and memory and cannot panic or stall the machine; a false suspicion is refuted.
+//! But a liar can spread false addresses or nonexistent members, and can silence an id permanently
+//! by using the maximum incarnation.
 //!
-//! **Addresses.** A member tells the address of its listener, most often a name. What a name
-//! resolves to may be out of date for as long as somebody caches it, so each member is also
-//! known by the address it was seen to speak from, first by this node, else by others.
+//! **Addresses.** A member advertises its listener address, usually a host name. DNS caches can be
+//! stale, so each member's source IP is recorded too: as observed by this node, or failing that by
+//! others.
 //!
-//! **Reached.** That this node reaches the others does not say that they reach it. One that
-//! has joined asks each to ping it ([`Membership::is_reached`]).
+//! **Reachability** can be one-way, so after joining a node asks each owner to ping it
+//! ([`Membership::is_reached`]).
 //!
-//! **News** ride on the messages that are sent anyway (section 4.1): each change on
-//! O(log n) of them, [`PIGGYBACK_MAX`] per message, and on none to a member that knows all there is to know: each
-//! message has a digest of that. Every gossip interval one member whose digest is another
-//! is sent, and sends back, everything, which mends what loss left.
+//! **Updates** are piggybacked on regular messages (section 4.1): each change on O(log n) messages,
+//! at most [`PIGGYBACK_MAX`] per message. Every message carries a digest of the sender's state, and
+//! a member with a matching digest gets no rumors. Every gossip interval, a node exchanges its full
+//! state with one member whose digest differs, which repairs message loss.
 //!
-//! **What a member costs the others** does not grow with their number while nothing happens. Each change costs each
-//! node a few small messages, and the members that start together exchange two with each other. `tests::growth` has the figures.
+//! **Cost per member** does not grow with cluster size in steady state. Each change costs each node
+//! a few small messages, and members that start together exchange two per pair. `tests::growth` has
+//! the figures.
 //!
-//! **Bounds.** [`MEMBERS_MAX`] members, [`RELAYED_PINGS_MAX`] probes on behalf of others,
-//! [`ACTIONS_MAX`] messages waiting to be taken away; what does not fit is refused and
-//! counted. A heartbeat costs at most [`PROBES_PER_ROUND`] × (1 + k) messages of its own, one for each suspect of
-//! its own, [`DEAD_PINGED_MAX`] to the dead, and one for each seed that does not know this node.
+//! **Bounds.** [`MEMBERS_MAX`] members, [`RELAYED_PINGS_MAX`] relayed probes, [`ACTIONS_MAX`]
+//! queued messages; any excess is refused and counted. Per heartbeat, a node originates at most
+//! [`PROBES_PER_ROUND`] × (1 + k) messages, plus one per member it suspects, [`DEAD_PINGED_MAX`] to
+//! dead members, and one per seed that does not know it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -110,68 +110,68 @@ use returning::Remembered;
 use time::Clocks;
 use twins::Rival;
 
-/// Members known at a time: this node, and those that left and are still remembered, count.
+/// Maximum known members, including this node and Left members not yet forgotten.
 pub const MEMBERS_MAX: usize = 1024;
-/// Updates in one message.
+/// Maximum updates per message.
 pub const UPDATES_MAX: usize = 1024;
-/// Updates in a message that is not gossip of everything.
+/// Maximum updates per message, except in full-state gossip.
 pub const PIGGYBACK_MAX: usize = 64;
 /// Members probed per heartbeat.
 pub const PROBES_PER_ROUND: usize = 3;
-/// The dead that are pinged at a time.
+/// Maximum dead members pinged per round.
 const DEAD_PINGED_MAX: usize = 5;
-/// Pings on behalf of others whose answer is awaited.
+/// Maximum outstanding pings on behalf of other members.
 pub const RELAYED_PINGS_MAX: usize = 256;
-/// Messages that wait for [`Membership::poll_action`].
+/// Maximum messages queued for [`Membership::poll_action`].
 pub const ACTIONS_MAX: usize = 4096;
-/// The length of an id, in bytes.
+/// Maximum length of an id, in bytes.
 pub const ID_BYTES_MAX: usize = 253;
-/// The length of an address, in bytes.
+/// Maximum length of an address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 512;
 
-/// The incarnation of a node that knows no cluster.
+/// The initial incarnation, before joining.
 const NEWCOMER: u64 = 1;
-/// Silence, in heartbeats, after which a failed probe makes a member suspect; also how long
-/// one has to refute of whose suspicion this node was told.
+/// Heartbeats of silence after which a failed probe makes a member suspect. Also the base time
+/// allowed for refuting a suspicion.
 const SUSPECT_HEARTBEATS: u64 = 3;
 /// Silence, in heartbeats, after which a suspect is dead.
 const DEAD_HEARTBEATS: u64 = 6;
-/// Heartbeats from one ping of the dead to the next.
+/// Heartbeats between pings to dead members.
 const DEAD_PING_HEARTBEATS: u64 = 3;
-/// Heartbeats, before jitter, from one attempt at unknown seeds to the next.
+/// Heartbeats between retries of unknown seeds, before jitter.
 const STRANGER_HEARTBEATS: u64 = 10;
-/// How long one that left is remembered, so that old news do not bring it back.
+/// How long a Left member is remembered, so that stale gossip cannot resurrect it.
 const LEFT_MEMORY_MS: u64 = 10 * 60 * 1000;
 
-/// How the protocol is paced.
+/// Membership settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// From one probe round to the next.
+    /// Interval between probe rounds.
     pub heartbeat_ms: u64,
-    /// From one exchange of everything to the next.
+    /// Interval between full-state exchanges.
     pub gossip_interval_ms: u64,
     /// How many others are asked to ping a member that did not answer; 0 for none.
     pub indirect_probes: usize,
-    /// How long a dead member stays placed, at least.
+    /// Minimum time a dead member stays in the roster.
     pub dead_grace_ms: u64,
-    /// How long a node waits for all its seeds before most of them will do.
+    /// How long a node waits for all its seeds before settling for a majority.
     pub join_timeout_ms: u64,
     /// How long a mark is remembered.
     pub remember_ms: u64,
-    /// Copies of each key: how many owners may be away with a quorum left.
+    /// Replicas per key. Determines how many owners can be down without losing quorum.
     pub replication: usize,
     /// Where this node runs.
     pub zone: Zone,
 }
 
-/// Tells a process from every other one, also under the same id. Of two the smaller has most
-/// likely started first.
+/// Identifies a process, even among those with the same node id. A smaller value most likely
+/// started earlier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId(pub u64);
 
 impl ProcessId {
-    /// The id of a process that started at this time. Chance tells it from those that started
-    /// in the same millisecond.
+    /// Builds an id from the start time. Random bits from `chance` distinguish processes started in
+    /// the same millisecond.
     pub fn new(started: UnixMs, chance: u64) -> Self {
         const CHANCE_BITS: u32 = 22;
         Self(started.0 << CHANCE_BITS | chance >> (u64::BITS - CHANCE_BITS))
@@ -184,34 +184,34 @@ impl std::fmt::Display for ProcessId {
     }
 }
 
-/// A node's name and where it is reached.
+/// A node's id, addresses and process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Its id.
+    /// The node id.
     pub id: Arc<str>,
     /// Where peers reach it, `host:port`; a name is resolved on each connect.
     pub peer_address: Arc<str>,
     /// Where clients reach it.
     pub client_address: Arc<str>,
-    /// Which process it is.
+    /// The process running as this node.
     pub process: ProcessId,
 }
 
-/// What is believed of a member. The order is that of precedence within one incarnation.
+/// A member's liveness, ordered by precedence within one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
-    /// It answers.
+    /// Responding.
     Alive,
-    /// It did not answer and may still refute.
+    /// Failed a probe, but may still refute.
     Suspect,
-    /// It is taken to be gone, but its place is kept.
+    /// Presumed down, but keeps its place in the roster.
     Dead,
-    /// It said goodbye, or was removed after the grace.
+    /// Left permanently, or was removed after the grace period.
     Left,
 }
 
 impl State {
-    /// The contract's word; outsiders do not tell the left from the dead.
+    /// The name in the public API, which reports Left as dead.
     pub fn name(self) -> &'static str {
         match self {
             Self::Alive => "alive",
@@ -229,44 +229,43 @@ impl State {
     }
 }
 
-/// What the shell is to do.
+/// An action for the shell to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Send a message. A reply that comes back goes to [`Membership::receive`]; losing
-    /// either is allowed.
+    /// Send a message, and pass any reply to [`Membership::receive`]. Either may be lost.
     Send {
         /// The peer address of the receiver.
         to: Arc<str>,
-        /// The address it was seen to speak from.
+        /// The receiver's observed source IP.
         ip: Option<IpAddr>,
         /// What to send.
         message: Box<Message>,
     },
     /// Members or their states changed: publish a new view.
     Changed,
-    /// Another process runs under the id of a member that is there: said once of each.
+    /// Another process is using a live member's id. Consecutive repeats are suppressed.
     Twin {
         /// The member.
         member: Identity,
         /// The other process.
         other: Identity,
     },
-    /// Another process has this node's id and keeps it: end this one. It does nothing more.
+    /// Another process won this node's id: exit. The state machine has stopped.
     GiveWay {
-        /// Who has the id.
+        /// The process that keeps the id.
         to: Identity,
-        /// The address it was seen to speak from.
+        /// Its observed source IP.
         ip: Option<IpAddr>,
     },
-    /// This node was away for longer than marks are remembered, and may hold what was forgotten meanwhile: end it, so that it
-    /// starts empty. It does nothing more.
+    /// This node was away longer than marks are retained and may have invalidated items: exit and
+    /// restart empty. The state machine has stopped.
     StartOver,
 }
 
-/// A node to join by.
+/// A node to contact when joining.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Seed {
-    /// Its id, when the setting names one.
+    /// The node id, if configured.
     pub id: Option<Arc<str>>,
     /// Its peer address.
     pub address: Arc<str>,
@@ -275,18 +274,17 @@ pub struct Seed {
 /// A member as this node knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Who it is.
+    /// Its id, addresses and process.
     pub identity: Identity,
-    /// The address it was seen to speak from.
+    /// Its observed source IP.
     pub ip: Option<IpAddr>,
-    /// What is believed of it.
+    /// Its liveness.
     pub state: State,
-    /// Which life of the node this is, and how often it was defended.
+    /// Its SWIM incarnation, raised by restarts and refutations.
     pub incarnation: u64,
-    /// Where it stands, as far as is known.
+    /// Its last known rebalance status.
     pub standing: Standing,
-    /// Since when it is in this state. On the machine's own clock: the `now_ms` it is given,
-    /// less the stalls of this process.
+    /// When it entered this state, on the state machine's clock (`now_ms` minus process stalls).
     pub since_ms: u64,
 }
 
@@ -309,12 +307,12 @@ impl Member {
         }
     }
 
-    /// Where it is reached: the address it tells, and the one it was seen to speak from.
+    /// The advertised peer address and the observed source IP.
     fn address(&self) -> (Arc<str>, Option<IpAddr>) {
         (Arc::clone(&self.identity.peer_address), self.ip)
     }
 
-    /// Whether it is dead by its own word.
+    /// Whether the member declared itself dead.
     fn said_goodbye(&self) -> bool {
         self.state == State::Dead && self.standing.gone
     }
@@ -331,16 +329,16 @@ impl Member {
     }
 }
 
-/// What happened so far, as seen from this node; numbers only grow.
+/// Monotonic counters of the events this node has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
     /// Probes answered directly.
     pub heartbeat_success: u64,
-    /// Probes answered in no way.
+    /// Probes answered neither directly nor indirectly.
     pub heartbeat_failure: u64,
-    /// Probes answered by way of another member.
+    /// Probes answered through a relay.
     pub indirect_probe_success: u64,
-    /// Probes that other members were asked for too, in vain.
+    /// Probes that failed through relays too.
     pub indirect_probe_failure: u64,
     /// Indirect answers from members that were suspect.
     pub indirect_probe_refuted: u64,
@@ -350,7 +348,7 @@ pub struct Counters {
     pub nodes_dead: u64,
     /// Dead members that were removed, by this node or another.
     pub nodes_removed: u64,
-    /// Processes that ran under the id of a member that was there.
+    /// Processes found using a live member's id.
     pub id_conflicts: u64,
     /// Updates refused because [`MEMBERS_MAX`] members are known.
     pub members_refused: u64,
@@ -358,11 +356,11 @@ pub struct Counters {
     pub relayed_pings_refused: u64,
     /// Messages dropped because [`ACTIONS_MAX`] were waiting.
     pub messages_dropped: u64,
-    /// Clears and marks refused: their version is nonsense, or there are too many.
+    /// Clears and marks refused for an implausible version, or at the mark limit.
     pub clears_refused: u64,
 }
 
-/// The membership of one node.
+/// One node's membership state machine.
 #[derive(Debug)]
 pub struct Membership {
     config: Config,
@@ -370,33 +368,33 @@ pub struct Membership {
     others: BTreeMap<Arc<str>, Peer>,
     seeds: Vec<Seed>,
 
-    /// Time as this process has lived it, see [`Self::advance`].
+    /// The current time, excluding process stalls; see [`Self::advance`].
     now_ms: u64,
     clock: SteadyClock,
-    /// This node's, see [`time`].
+    /// This node's clock offsets; see [`time`].
     clocks: Clocks,
     wall_is_known: bool,
-    /// Since when its cluster time is ahead of most others'.
+    /// When this node's cluster time got too far ahead of the median.
     ahead_since_ms: Option<u64>,
     started_ms: u64,
     next_round_ms: u64,
     next_gossip_ms: u64,
     next_strangers_ms: u64,
-    /// When this node may ask the next member to tell it of its cluster.
+    /// Earliest time to request the cluster state again.
     next_question_ms: u64,
-    /// How many seeds were there at a time at most, and since when.
+    /// The peak number of live seeds, and when it was reached.
     most_met: (usize, u64),
 
     /// See [`Self::joined`].
     joined: bool,
     /// See [`Self::is_reached`].
     reached: bool,
-    /// When this process started, in milliseconds: its incarnation from when it joins.
+    /// Process start time in milliseconds; becomes the incarnation on joining.
     born: u64,
     rival: Option<Rival>,
     /// The last process whose conflict was counted.
     twin: Option<ProcessId>,
-    /// Whether it has given way to another process.
+    /// Set after [`Action::GiveWay`] or [`Action::StartOver`].
     gave_way: bool,
     placing: Placing,
     cleared: Cleared,
@@ -404,41 +402,40 @@ pub struct Membership {
     rounds: u64,
     round_started_ms: u64,
     round: Vec<Probe>,
-    /// Whom to probe, last first, until all have been and the order is drawn anew.
+    /// Members still to probe, popped from the end. Refilled and shuffled when empty.
     order: Vec<Arc<str>>,
     relayed_pings: Vec<RelayedPing>,
     rumors: BTreeMap<Arc<str>, Rumor>,
 
     version: u64,
-    /// The last [`Self::digest`], and of which version.
+    /// Cache for [`Self::digest`]: (version, digest).
     digest: Cell<(u64, u64)>,
     changed: bool,
     outgoing: VecDeque<Action>,
     counters: Counters,
 }
 
-/// Another member, and what concerns only this node's watch over it.
+/// Another member, with this node's failure detector state for it.
 #[derive(Debug)]
 struct Peer {
     member: Member,
-    /// The last sign of life, or where silence begins to count, see
-    /// [`Membership::count_silence_anew`].
+    /// The last sign of life, unless moved forward by [`Membership::count_silence_anew`].
     silent_since_ms: u64,
-    /// What it said last of its clocks.
+    /// Its last reported clocks.
     clocks: Option<Clocks>,
     said: Said,
-    /// Another process that has spoken under its id since it was last heard.
+    /// Another process seen using its id since its last message.
     twin: Option<Identity>,
-    /// Until when it may refute; read while it is suspect.
+    /// Deadline for refuting; only used while it is suspect.
     refutable_until_ms: u64,
 }
 
-/// What the process that is a member has shown this one itself.
+/// First-hand knowledge of a member's current process.
 #[derive(Debug, Default)]
 struct Said {
     /// When it last pinged this node.
     pinged_ms: Option<u64>,
-    /// Where it first spoke from.
+    /// Its first observed source IP.
     from_ip: Option<IpAddr>,
     /// Whether it has reached this process over a connection of its own.
     reaches_me: bool,
@@ -446,7 +443,7 @@ struct Said {
     knows_me: bool,
     /// The first roster of its cluster, or of the one that it would found.
     founding: RosterId,
-    /// The digest of all that it knows; 0 if it tells none.
+    /// Its membership digest; 0 if it sends none.
     digest: u64,
 }
 
@@ -472,7 +469,7 @@ struct RelayedPing {
     until_ms: u64,
 }
 
-/// A change that others may not know yet. What it says is read from the member when told.
+/// A change still being gossiped. Its content is read from the member at send time.
 #[derive(Debug)]
 struct Rumor {
     told: u32,
@@ -480,10 +477,10 @@ struct Rumor {
 }
 
 impl Membership {
-    /// A node that starts, alone. `incarnation` is unlike that of any earlier start, and greater
-    /// unless the wall clock was set back meanwhile: then it hears of the earlier one and goes beyond it.
-    /// Seeds that name this node are left out. `now_ms`, here and everywhere, is what the machine's boot
-    /// clock reads.
+    /// Creates a node with no known peers. `incarnation` must differ from that of every earlier
+    /// start. It is greater unless the wall clock was set back, in which case the node learns the
+    /// earlier one by gossip and exceeds it. Seeds that name this node are ignored. In every
+    /// method, `now_ms` is the machine's boot clock.
     pub fn new(
         config: Config,
         me: Identity,
@@ -555,9 +552,8 @@ impl Membership {
         membership
     }
 
-    /// Lets time pass: ends and begins probe rounds, gossips, knocks at seeds, runs out
-    /// timers. To be called about ten times per heartbeat, but need not be while
-    /// [`Membership::quiet_ms`] says so.
+    /// Advances time: runs probe rounds, gossips, contacts seeds and expires timers. Call about ten
+    /// times per heartbeat, except during [`Membership::quiet_ms`].
     pub fn tick(&mut self, now_ms: u64, rng: &mut Rng) {
         self.advance(now_ms);
         if self.me.state != State::Alive || self.gave_way {
@@ -582,9 +578,9 @@ impl Membership {
         self.review(rng);
     }
 
-    /// For how long [`Membership::tick`] would find nothing to do, in milliseconds, unless a
-    /// message comes. `None` while anything runs out but rounds: an unanswered probe, the time
-    /// of somebody who is not alive, a change of owners.
+    /// Milliseconds until [`Membership::tick`] has work, unless a message arrives. `None` while
+    /// anything else is pending, such as an unanswered probe, a suspect or dead member's timer, or
+    /// a rebalance.
     pub fn quiet_ms(&self) -> Option<u64> {
         let answered = |probe: &Probe| probe.progress == Progress::Answered;
         let alive = |peer: &Peer| matches!(peer.member.state, State::Alive | State::Left);
@@ -599,14 +595,14 @@ impl Membership {
         is_quiet.then(|| next_ms.saturating_sub(self.now_ms))
     }
 
-    /// Takes a message or a reply in. What it returns goes back as the answer.
+    /// Handles an incoming message or reply. Returns the reply to send, if any.
     pub fn receive(&mut self, now_ms: u64, rng: &mut Rng, message: Message) -> Option<Message> {
         self.advance(now_ms);
         if self.gave_way {
             return None;
         }
         if message.from == self.me.identity {
-            // An address led back here.
+            // This node sent the message to itself.
             if message.kind == Kind::Ping {
                 self.miss_rival(rng);
             }
@@ -618,7 +614,7 @@ impl Membership {
         }
         let kind = &message.kind;
         if self.me.state != State::Alive {
-            // What it still answers must not be what was cleared.
+            // A leaving node may still serve reads, so it must apply clears.
             self.hear_cleared(&message);
             // Nodes that still ask missed the goodbye.
             let asks = matches!(kind, Kind::Ping | Kind::Gossip | Kind::PingRequest { .. });
@@ -676,8 +672,7 @@ impl Membership {
         None
     }
 
-    /// The next thing to do, until there is none. To be drained after every call that
-    /// changes something.
+    /// Returns the next pending action. Drain after every mutating call.
     pub fn poll_action(&mut self) -> Option<Action> {
         if std::mem::take(&mut self.changed) {
             return Some(Action::Changed);
@@ -685,9 +680,8 @@ impl Membership {
         self.outgoing.pop_front()
     }
 
-    /// Says goodbye to all that are there: for a while if this node has a place to come back
-    /// to, else for good. From now on it only answers that it is gone, and lets others say
-    /// of it what they want.
+    /// Says goodbye to all live members: temporarily if this node keeps its place in the roster,
+    /// otherwise permanently. Afterwards it only repeats the goodbye and refutes nothing.
     pub fn leave(&mut self, now_ms: u64) {
         self.advance(now_ms);
         if self.me.state != State::Alive || self.gave_way {
@@ -721,7 +715,7 @@ impl Membership {
         &self.me.identity
     }
 
-    /// All members by id: this node, and until they are forgotten those that left.
+    /// All members in id order, including this node and Left members not yet forgotten.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         let id: &str = &self.me.identity.id;
         let before = self.others.range::<str, _>((Unbounded, Excluded(id)));
@@ -732,25 +726,23 @@ impl Membership {
             .chain(after.map(|(_, peer)| &peer.member))
     }
 
-    /// Whether this node knows its cluster, see "Founding" above. Once it does it always
-    /// will.
+    /// Whether this node has joined or founded a cluster. Never reverts to false.
     pub fn joined(&self) -> bool {
         self.joined
     }
 
-    /// Grows with every change of a member.
+    /// Increases with every membership change.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// What happened so far.
+    /// The event counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Moves this machine's clock by the time that passed, but by one heartbeat at most:
-    /// while the process was stopped nobody could be heard, and nobody is blamed for it. A
-    /// clock that steps back stands still for one call.
+    /// Advances the internal clock by at most one heartbeat, so that peers are not blamed for
+    /// silence while this process was paused. A backward step counts as no elapsed time.
     fn advance(&mut self, now_ms: u64) {
         let on_time_ms = self.quiet_ms().unwrap_or_default() + self.lateness_allowed_ms();
         let stood_still_ms = now_ms.saturating_sub(self.clock.told().0);
@@ -759,7 +751,7 @@ impl Membership {
             dead_grace_ms,
             ..
         } = self.config;
-        // For less nobody takes it for dead.
+        // A shorter stall cannot get this node removed.
         if stood_still_ms >= (dead_grace_ms / 2).max(later(0, heartbeat_ms, DEAD_HEARTBEATS)) {
             self.stood_still();
         }
@@ -777,14 +769,14 @@ impl Membership {
         }
     }
 
-    /// By how much a call may come later than it should: more than two ticks.
+    /// How late a call may be and still count as on time: just over two ticks.
     fn lateness_allowed_ms(&self) -> u64 {
         (self.config.heartbeat_ms / 4).max(20)
     }
 
-    /// This node could not listen for a while, though something was to be done: others get so much more time to be
-    /// heard. The longer it has to wait for the CPU, the slower it is to suspect, and the fewer messages it sends. What others do meanwhile goes by the
-    /// clock: when the dead lose their places, and when this node is fenced.
+    /// Extends peers' deadlines by `late_ms`, the time this node was unable to listen. The more
+    /// CPU-starved it is, the slower it suspects and the less it sends. The timers for removing
+    /// dead members and for fencing are not extended, because other nodes keep running.
     fn excuse(&mut self, late_ms: u64) {
         let now_ms = self.now_ms;
         for peer in self.others.values_mut() {

@@ -1,21 +1,19 @@
-//! What the cores of two nodes say to each other, and its binary form.
+//! The peer protocol: messages between the cores of two nodes, and their encoding.
 //!
-//! A *frame* is the body of one request: a version byte, then operations, each
-//! behind its length. Its answer begins with the version byte and the [`Terms`] by which
-//! the receiver answered; then comes one answer per operation, in order, in the same form.
-//! Every operation but one concerns one partition, so a node with another number
-//! of cores can cut a frame up and put the answers together again ([`split`], [`join`])
-//! without knowing what they say. [`PeerOp::CompareMany`] names many partitions and is
-//! cut up itself.
+//! A *frame* is the body of one request: a version byte, then length-prefixed operations. The
+//! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
+//! operation, in order. Each operation concerns one partition, so a node with a different core
+//! count can [`split`] a frame and [`join`] the answers without interpreting them. The exception is
+//! [`PeerOp::CompareMany`], which names many partitions and is itself split.
 //!
-//! All numbers are little endian; lengths are LEB128 (one byte up to 127). The
-//! version is [`FORMAT`]. A receiver refuses a frame with another one. Decoding trusts nothing:
-//! every length is checked against what is there, and nothing is allocated on the word of a sender.
+//! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
+//! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines
+//! the size of an allocation.
 //!
-//! **Two releases form one cluster.** An operation of a kind that the receiver does not know is
-//! answered [`Refusal::Unknown`], and flags that it does not know are passed over. So what is new is a kind or a
-//! flag, and is used once all nodes know it ([`View::protocol`](super::View::protocol)). An item with [`Attributes`] makes
-//! its message one of another kind ([`WITH_ATTRIBUTES`]): nobody can take them for a part of the value.
+//! **Mixed releases.** A receiver answers unknown operation kinds with [`Refusal::Unknown`] and
+//! ignores unknown flags. A new feature is therefore a kind or a flag, used once all nodes support
+//! it ([`View::protocol`](super::View::protocol)). An item with [`Attributes`] uses a separate kind
+//! ([`WITH_ATTRIBUTES`]), so older nodes cannot mistake them for part of the value.
 
 use super::membership::{RosterId, Terms};
 use super::view::Configuration;
@@ -51,14 +49,14 @@ pub struct WriteOp<'a> {
     pub origin: Origin,
     /// The value; `None` for a tombstone.
     pub value: Option<&'a [u8]>,
-    /// What the item carries beside it.
+    /// The item's attributes.
     pub attributes: Attributes<'a>,
-    /// When it ceases to exist; always given for a tombstone.
+    /// When the item expires; always set for a tombstone.
     pub expires_at: Option<UnixMs>,
 }
 
 impl<'a> WriteOp<'a> {
-    /// The same as the store takes it in.
+    /// The write's content, for the store.
     pub fn content(&self) -> Content<'a> {
         match self.value {
             Some(value) => Content::Value {
@@ -74,41 +72,41 @@ impl<'a> WriteOp<'a> {
     }
 }
 
-/// What a conditional write or a linearizable read asks an owner.
+/// The first request of a conditional write or linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrepareOp<'a> {
-    /// Who the sender takes for the owners.
+    /// The sender's view of the owners.
     pub configuration: Configuration,
     /// The key.
     pub key: &'a [u8],
     /// Whether the value is wanted.
     pub value: bool,
-    /// What the receiver is to promise not to take anything older than.
+    /// The ballot to promise, if any. The receiver then refuses older writes.
     pub ballot: Option<(Version, Origin)>,
-    /// Whether it is to refuse while another's write is in progress: the first owner is asked so, and
-    /// keeps those who change one key from overtaking each other.
+    /// Whether to refuse while another node's write is in progress. Set for the first owner, which
+    /// keeps proposers from preempting each other.
     pub queues: bool,
 }
 
-/// What a read asks of the owner that gives the lease of its key.
+/// A read and lease request to the owner that grants the key's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseOp<'a> {
     /// The key.
     pub key: &'a [u8],
     /// Whether the value is wanted.
     pub value: bool,
-    /// When it is to be computed, and for how long the lease is good.
+    /// When the value needs recomputing, and how long the lease lasts.
     pub ask: LeaseAsk,
 }
 
-/// What one that exchanges takes of what the other has newer.
+/// Which of the receiver's newer items the sender of an exchange accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
-    /// All of it.
+    /// All of them.
     All,
-    /// Newer versions of what it has, because it is full, and what is kept from eviction.
+    /// Only kept items and updates to keys it has: the sender is full.
     Newer,
-    /// Nothing: it is no owner any more.
+    /// None: the sender is no longer an owner.
     Nothing,
 }
 
@@ -134,78 +132,75 @@ impl Takes {
 /// One operation of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerOp<'a> {
-    /// Take this write in, which the sender has just stamped. Only an answer of
-    /// [`Answer::Stored`] says that it is newer than all that was there.
+    /// Stores a write that the sender has just stamped. Only [`Answer::Stored`] confirms that it is
+    /// newer than the receiver's item.
     Write(WriteOp<'a>),
-    /// Take this write in if it is the newer one by version, then origin: a replayed
-    /// hint or a repair.
+    /// Stores a hint or repair if it is newer by version, then origin.
     Apply(WriteOp<'a>),
-    /// The same, unless you are full and know nothing of the key: what an exchange asked
-    /// for.
+    /// Like `Apply`, for an item requested in an exchange. A full receiver may refuse a new key.
     Offer(WriteOp<'a>),
-    /// Tell what you hold of a key, with its value or without.
+    /// Reads a key's item, with or without its value.
     Read {
         /// The key.
         key: &'a [u8],
         /// Whether the value is wanted.
         value: bool,
     },
-    /// Tell which of these partitions have these digests.
+    /// Compares the digests of many partitions.
     CompareMany {
         /// Each partition with the sender's digest of it; one at least.
         digests: PartitionDigests<'a>,
     },
-    /// Tell the digests of the leaves of your partition, unless it has this digest.
+    /// Requests a partition's leaf digests, unless its digest matches.
     Compare {
         /// The partition.
         partition: PartitionId,
         /// The sender's digest of it.
         digest: Digest,
     },
-    /// Here is what I hold of these leaves: send what is newer, ask for what is older.
+    /// Reconciles leaves: the receiver returns its newer items and requests the sender's.
     Exchange {
         /// The partition.
         partition: PartitionId,
         /// The leaves, as bits.
         leaves: u64,
-        /// What the sender would like to be sent.
+        /// Which items the sender accepts.
         takes: Takes,
-        /// All the sender holds there.
+        /// All the sender's entries in these leaves.
         entries: Entries<'a>,
     },
-    /// Send the items of these keys: what an exchange had no room for.
+    /// Requests items that did not fit in the answer to an exchange.
     Fetch {
         /// The partition they are in.
         partition: PartitionId,
         /// The hashes of their keys.
         hashes: Hashes<'a>,
     },
-    /// Tell what you hold of a key, and promise to take nothing older than a ballot.
+    /// Reads a key's item and optionally requests a promise.
     Prepare(PrepareOp<'a>),
-    /// Take this write in if you have promised its ballot, or, if it is there already somewhere,
-    /// nothing that is newer.
+    /// Stores a write whose ballot was promised, or writes back an existing item unless a newer
+    /// ballot was promised.
     Accept {
-        /// Who the sender takes for the owners.
+        /// The sender's view of the owners.
         configuration: Configuration,
-        /// If its version is a ballot that the receiver is to have promised: which write the newest item was
-        /// of that the owners showed.
+        /// For a write under a promised ballot, its predecessor: the newest item that the owners
+        /// reported. `None` for a write-back.
         made_from: Option<(Version, Origin)>,
         /// The write.
         write: WriteOp<'a>,
     },
-    /// Tell what you hold of a key, and give the lease of it if it is to be computed.
+    /// Reads a key's item, and requests its lease if the value needs recomputing.
     Lease(LeaseOp<'a>),
     /// Nothing was written under this ballot, and nothing will be. Answered [`Answer::Stored`].
     Withdraw {
         /// The key.
         key: &'a [u8],
-        /// What the receiver was asked to promise.
+        /// The ballot to withdraw.
         ballot: (Version, Origin),
     },
 }
 
-/// In the kind of an operation or an answer: behind it stand the length (1 byte) and the bytes of the
-/// attributes that its item has.
+/// Set in the kind byte of an operation or answer if a 1-byte length and item attributes follow.
 const WITH_ATTRIBUTES: u8 = 0x80;
 
 const WRITE: u8 = 1;
@@ -238,23 +233,22 @@ const WITH_CONFIGURATION: u8 = 16;
 pub enum Refusal {
     /// The receiver does not own the partition, as far as it knows.
     NotOwner,
-    /// The value is larger than the receiver takes.
+    /// The value exceeds the receiver's size limit.
     TooLarge,
-    /// No cluster can have come to this version; or, of a ballot, the receiver has cleared the key up to a later one.
+    /// The version is impossibly far ahead, or the ballot predates a clear of the key.
     Skewed,
     /// The receiver does not know this kind of operation.
     Unknown,
-    /// The receiver does not know its cluster yet.
+    /// The receiver has not joined its cluster yet.
     NotJoined,
-    /// The answers to one frame have become too many, or too long to work out: ask
-    /// again in another. The first operation of a frame is never answered so.
+    /// The frame's size or work budget is spent: resend in another frame. Never returned for a
+    /// frame's first operation.
     Later,
-    /// The receiver is full and knows nothing of the key.
+    /// The receiver is full and does not have the key.
     Full,
-    /// The receiver takes others for the owners, or other processes; or it has not promised lately
-    /// what it is to take.
+    /// The receiver's configuration differs, or it has no recent promise for this write.
     Reconfigured,
-    /// Another conditional write of the key is in progress, or too many of other keys.
+    /// Another conditional write to the key is in progress, or the promise table is full.
     Busy,
 }
 
@@ -295,13 +289,13 @@ pub struct Held<'a> {
     pub version: Version,
     /// Who stamped that version.
     pub origin: Origin,
-    /// When it ceases to exist.
+    /// When it expires.
     pub expires_at: Option<UnixMs>,
-    /// Which write the item was of that a conditional write made it from, if that is remembered.
+    /// Its predecessor, if a conditional write made it and the replica remembers.
     pub made_from: Option<(Version, Origin)>,
-    /// What it carries beside its value; nothing without that.
+    /// Its attributes; empty unless the value is included.
     pub attributes: Attributes<'a>,
-    /// What it is.
+    /// Its value or tombstone.
     pub body: HeldBody<'a>,
 }
 
@@ -310,34 +304,34 @@ pub struct Held<'a> {
 pub enum HeldBody<'a> {
     /// A deletion.
     Tombstone,
-    /// A value that was not asked for.
+    /// A value that was not requested or has expired.
     Omitted,
     /// A value.
     Value(&'a [u8]),
 }
 
-/// What an operation came to.
+/// The response to one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
-    /// The write is what the receiver holds now.
+    /// The receiver stored the write.
     Stored {
         /// Whether the receiver holds the whole partition: if not, it cannot know whether
         /// the write is newer than what was acknowledged before.
         holding: bool,
     },
-    /// The receiver holds this, which is as new or newer.
+    /// The receiver has, or has promised, an equal or newer version.
     Stale {
         /// Whether the receiver holds the whole partition: if not, there may have been
         /// something newer still.
         holding: bool,
-        /// The version it holds.
+        /// That version.
         version: Version,
         /// Who stamped it.
         origin: Origin,
     },
     /// Nothing was done.
     Refused(Refusal),
-    /// What the receiver holds.
+    /// The answer to a read.
     Read {
         /// Whether it holds the whole partition: if not, absence means nothing.
         holding: bool,
@@ -354,7 +348,7 @@ pub enum Answer<'a> {
         /// Whether the receiver holds the whole partition.
         holding: bool,
     },
-    /// They do not.
+    /// The digests differ.
     Differs {
         /// Whether the receiver holds the whole partition.
         holding: bool,
@@ -365,13 +359,13 @@ pub enum Answer<'a> {
     Exchanged {
         /// Whether the receiver holds the whole partition.
         holding: bool,
-        /// Hashes of keys the receiver would like to have.
+        /// Hashes of the keys that the receiver requests.
         wanted: Hashes<'a>,
-        /// Hashes of keys the receiver has newer, but had no room for: to be fetched.
+        /// Hashes of the receiver's newer items that did not fit and must be fetched.
         left: Hashes<'a>,
-        /// How many items the receiver kept back because the sender is full.
+        /// How many items the receiver withheld because the sender is full.
         kept_back: u32,
-        /// What else the receiver has newer.
+        /// The receiver's newer items that did fit.
         items: Items<'a>,
     },
     /// The answer to a fetch.
@@ -379,31 +373,31 @@ pub enum Answer<'a> {
         /// Whether the receiver holds the whole partition: if it did at the exchange and
         /// does not now, it has lost what it had.
         holding: bool,
-        /// How many of the keys asked for are dealt with, from the first on; one at least.
+        /// How many of the requested keys were processed, in order; at least one.
         done: u32,
-        /// What the receiver holds of them.
+        /// The items found for those keys.
         items: Items<'a>,
     },
-    /// What the receiver holds, and it promises what it was asked to.
+    /// The receiver's item. Any requested ballot is promised.
     Promised {
         /// Whether it holds the whole partition: if not, absence means nothing.
         holding: bool,
-        /// Whether that was there before all that it has promised and that may yet come.
+        /// False if the item arrived below a promise whose write may still come.
         sure: bool,
         /// The item, if there is one.
         held: Option<Held<'a>>,
     },
-    /// The receiver holds the whole partition, and no value of the key that is good enough.
+    /// The receiver holds the partition, and the value needs recomputing.
     Due {
-        /// The right to compute it; without it, somebody else has that.
+        /// The lease; `None` if another reader has it.
         lease: Option<LeaseToken>,
-        /// The value that is there until then.
+        /// The old value, to serve meanwhile.
         held: Option<Held<'a>>,
     },
 }
 
 impl<'a> PeerOp<'a> {
-    /// The partition the operation is about; the first of many.
+    /// The operation's partition, or the first if it has several.
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::Write(WriteOp { key, .. })
@@ -520,11 +514,11 @@ impl<'a> PeerOp<'a> {
         }
     }
 
-    /// Reads one operation, without its length.
+    /// Decodes one operation, without its length prefix.
     ///
     /// # Errors
     ///
-    /// [`Malformed`], also for a kind that is not known.
+    /// [`Malformed`] if the operation is invalid or of an unknown kind.
     pub fn decode(body: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(body);
         let (kind, attributes) = reader.kind_of_item()?;
@@ -621,7 +615,7 @@ impl<'a> PeerOp<'a> {
         }
     }
 
-    /// The same for nodes that know no attributes.
+    /// Strips the attributes, for nodes that do not support them.
     pub fn without_attributes(mut self) -> Self {
         if let Self::Write(write)
         | Self::Apply(write)
@@ -646,7 +640,7 @@ impl WriteOp<'_> {
         self.encode_body(0, out);
     }
 
-    /// What [`put_kind`] and [`WriteOp::encode_body`] append.
+    /// Bytes appended by [`put_kind`] and [`WriteOp::encode_body`].
     fn encoded_len(&self) -> usize {
         let expiry_len = if self.expires_at.is_some() { 8 } else { 0 };
         let value_len = self.value.map_or(0, <[u8]>::len);
@@ -673,18 +667,18 @@ impl WriteOp<'_> {
     }
 }
 
-/// Appends the kind of an operation or an answer, and what its item carries.
+/// Appends the kind of an operation or answer, and its item's attributes.
 fn put_kind(out: &mut Vec<u8>, kind: u8, attributes: Attributes<'_>) {
     if attributes.is_empty() {
         return out.push(kind);
     }
     let bytes = attributes.bytes();
-    // They are no longer than a byte can tell.
+    // The length of attributes always fits in a byte.
     out.extend_from_slice(&[kind | WITH_ATTRIBUTES, bytes.len() as u8]);
     out.extend_from_slice(bytes);
 }
 
-/// What [`put_kind`] appends.
+/// Bytes appended by [`put_kind`].
 fn kind_len(attributes: Attributes<'_>) -> usize {
     match attributes.bytes().len() {
         0 => 1,
@@ -803,8 +797,8 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Appends the answer to a [`PeerOp::Write`]. Unless it is a refusal, it ends with the configuration that the
-    /// owner knows, which an older release skips.
+    /// Appends the answer to a [`PeerOp::Write`]. Unless it is a refusal, it ends with the owner's
+    /// configuration, which older releases skip.
     pub fn encode_with(&self, configuration: Configuration, out: &mut Vec<u8>) {
         let start = out.len();
         self.encode(out);
@@ -815,7 +809,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// The configuration that [`Answer::encode_with`] has put into an answer, which comes without its length.
+    /// Extracts the configuration added by [`Answer::encode_with`]. `body` has no length prefix.
     pub fn configuration(body: &[u8]) -> Option<Configuration> {
         match body {
             [STORED | STALE, flags, rest @ ..] if flags & WITH_CONFIGURATION != 0 => {
@@ -825,7 +819,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Reads one answer, without its length.
+    /// Decodes one answer, without its length prefix.
     ///
     /// # Errors
     ///
@@ -912,7 +906,7 @@ impl<'a> Answer<'a> {
 }
 
 impl Held<'_> {
-    /// Appends it behind what else the answer says.
+    /// Appends an answer with this item. `before` goes between the flags and the stamp.
     fn encode(&self, kind: u8, flags: u8, before: &[u8], out: &mut Vec<u8>) {
         let (body_flags, value) = match self.body {
             HeldBody::Tombstone => (TOMBSTONE, &[][..]),
@@ -947,10 +941,9 @@ fn holding_flag(holding: bool) -> u8 {
     if holding { HOLDING } else { 0 }
 }
 
-/// What [`put_stamp`] appends.
+/// Bytes appended by [`put_stamp`].
 const STAMP_BYTES: usize = 12;
 
-/// Appends what tells a write from every other one of its key.
 fn put_stamp(out: &mut Vec<u8>, (version, origin): (Version, Origin)) {
     out.extend_from_slice(&version.get().to_le_bytes());
     out.extend_from_slice(&origin.0.to_le_bytes());
@@ -965,12 +958,12 @@ fn put_length(out: &mut Vec<u8>, mut length: usize) {
     out.push(length as u8);
 }
 
-/// The bodies of a frame, each without its length; ends after the first error.
+/// Iterates over a frame's bodies, without length prefixes. Stops after the first error.
 #[derive(Debug)]
 pub struct Frames<'a>(Reader<'a>);
 
 impl<'a> Frames<'a> {
-    /// Reads a frame or the answer to one.
+    /// Starts reading a frame. For a response, use `answers`.
     ///
     /// # Errors
     ///
@@ -1006,11 +999,11 @@ pub fn begin_answers(out: &mut Vec<u8>, terms: Terms) {
     out.extend_from_slice(&terms.also.0.to_le_bytes());
 }
 
-/// Reads the answer to a frame: the terms it was given by, and the answers.
+/// Parses the response to a frame into the responder's terms and the answers.
 ///
 /// # Errors
 ///
-/// [`Malformed`] when it does not begin as [`begin_answers`] has it.
+/// [`Malformed`] if the header written by [`begin_answers`] is missing or invalid.
 pub fn answers(bytes: &[u8]) -> Result<(Terms, Frames<'_>), Malformed> {
     let mut frames = Frames::new(bytes)?;
     let reading = RosterId(frames.0.u64()?);
@@ -1027,12 +1020,12 @@ impl<'a> Reader<'a> {
         Version::new(self.u64()?).ok_or(Malformed)
     }
 
-    /// What [`put_stamp`] appends.
+    /// The inverse of [`put_stamp`].
     fn stamp(&mut self) -> Result<(Version, Origin), Malformed> {
         Ok((self.version()?, Origin(self.u32()?)))
     }
 
-    /// What [`put_kind`] appends.
+    /// The inverse of [`put_kind`].
     fn kind_of_item(&mut self) -> Result<(u8, Attributes<'a>), Malformed> {
         let kind = self.u8()?;
         if kind & WITH_ATTRIBUTES == 0 {
@@ -1042,7 +1035,7 @@ impl<'a> Reader<'a> {
         Ok((kind & !WITH_ATTRIBUTES, Attributes::of(self.take(len)?)))
     }
 
-    /// A write as [`WriteOp::encode_body`] has it, with its flags.
+    /// The inverse of [`WriteOp::encode_body`]. Also returns the flags.
     fn write(&mut self, attributes: Attributes<'a>) -> Result<(u8, WriteOp<'a>), Malformed> {
         let flags = self.u8()?;
         let version = self.version()?;
@@ -1214,9 +1207,9 @@ mod tests {
         digests.collect()
     }
 
-    /// Some answer to each operation of a frame, which says what it answers.
+    /// A dummy response in which each answer identifies its operation.
     fn answer_all(frame: &[u8]) -> Vec<u8> {
-        // Where no core was asked, none goes by any roster.
+        // An empty frame reaches no core, so its response names no roster.
         let is_empty = frame.len() == 1;
         let reading = RosterId(if is_empty { 0 } else { 7 });
         let mut out = Vec::new();
@@ -1281,7 +1274,7 @@ mod tests {
             let decoded: Vec<_> = bodies.map(|body| PeerOp::decode(body.unwrap()).unwrap()).collect();
             prop_assert_eq!(&decoded, &ops);
 
-            // Cut up, every core has what is its own, in order.
+            // After the split, each core has only its own operations.
             let cores = CoreCount::new(cores).unwrap();
             let cut = split(&frame, cores).unwrap();
             prop_assert_eq!(cut.order.len(), ops.len());
@@ -1455,7 +1448,7 @@ mod tests {
         assert_eq!(read[9], Verdict::Refused, "nothing was said of it");
     }
 
-    /// Releases before know no such kind, and refuse it: they would take attributes for a part of the value.
+    /// Older releases must refuse such an item, or they would read attributes as part of the value.
     #[test]
     fn an_item_with_attributes_is_of_a_kind_of_its_own() {
         let write = |attributes| WriteOp {

@@ -1,5 +1,5 @@
-//! The cluster, without a socket, a thread or a clock: pure state machines that are
-//! told what happened and when, and say what to do.
+//! Cluster logic without sockets, threads or clocks: pure state machines that take events and the
+//! current time, and return actions.
 //!
 //! ```text
 //!  client operations          peers' frames, answers, failures         time
@@ -12,8 +12,8 @@
 //!   Membership (one per node, SWIM) ────┘ members → ring → table of owners
 //! ```
 //!
-//! What is promised to clients stands in docs/consistency.md; `tests/simulation`
-//! runs these machines under every fault it names and asserts exactly that.
+//! docs/consistency.md states the guarantees to clients. `tests/simulation` runs these machines
+//! under every fault listed there and asserts those guarantees.
 
 pub mod activity;
 pub mod coordinator;

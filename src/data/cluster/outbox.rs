@@ -1,4 +1,4 @@
-//! What waits to be sent to one peer over one connection.
+//! The send queue for one connection to a peer.
 //!
 //! ```text
 //!        push                     poll                  answered
@@ -8,15 +8,13 @@
 //!                     down until retry_at: everything fails at once
 //! ```
 //!
-//! Group commit: one frame is in flight at a time; what comes meanwhile gathers and
-//! leaves together in the next. When nothing is in flight an operation leaves at
-//! once, so batching adds no delay.
+//! Group commit: one frame is in flight at a time, and operations pushed meanwhile go together in
+//! the next. An idle outbox sends at once, so batching adds no delay.
 //!
-//! Promises: every operation that was pushed comes back exactly once, answered or
-//! failed. A peer that is gone or does not answer costs one deadline: its frame and
-//! all that waited behind it fail together, and until the peer has answered a probe
-//! (an empty frame, sent after a backoff with jitter) nothing is accepted for it.
-//! When full, [`Outbox::push`] refuses; the caller treats that like a failure.
+//! Every pushed operation is returned exactly once, answered or failed. A dead or unresponsive peer
+//! costs one timeout: the frame in flight and all queued frames fail together. The outbox then
+//! accepts nothing until the peer answers a probe (an empty frame, sent after a jittered backoff).
+//! [`Outbox::push`] also refuses when full, which the caller treats as a failure.
 
 use std::collections::VecDeque;
 
@@ -25,27 +23,26 @@ use super::rng::Rng;
 use crate::clock::SteadyMs;
 use crate::trace_context::Context;
 
-/// A frame is closed once it has so many bytes; one operation may go beyond.
+/// Maximum frame size. One operation may overshoot it.
 const FRAME_BYTES: usize = 1 << 20;
-/// A frame is closed once it has so many operations.
+/// Maximum operations per frame.
 const FRAME_OPS: usize = 4096;
-/// For so many recorded requests a frame is known to travel.
+/// Maximum trace contexts per frame.
 const CONTEXTS_MAX: usize = 32;
-/// What may wait for one peer on one connection.
+/// Maximum bytes queued per outbox. One operation may overshoot it.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 const BACKOFF_MS_MIN: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 2_000;
 
-/// A buffer larger than this is given back after use.
+/// Larger buffers are freed instead of reused.
 const BYTES_KEPT: usize = 64 << 10;
 
-/// Operations that travel together, each with the caller's note on it.
+/// Operations sent together, each with a caller-defined tag.
 #[derive(Debug)]
 pub struct Frame<C> {
     bytes: Vec<u8>,
     calls: Vec<C>,
-    /// The recorded requests for which it travels.
     contexts: Vec<Context>,
 }
 
@@ -65,22 +62,22 @@ impl<C> Frame<C> {
         self.calls.len()
     }
 
-    /// Whether it carries none: a probe.
+    /// Whether the frame has no operations, which makes it a probe.
     pub fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
 
-    /// What travels.
+    /// The encoded frame.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Some of the recorded requests for which it travels, the first of them first.
+    /// Trace contexts of the frame's first traced requests, in push order.
     pub fn contexts(&self) -> &[Context] {
         &self.contexts
     }
 
-    /// Each operation with the caller's note.
+    /// Each operation with its tag.
     pub fn operations(&self) -> impl Iterator<Item = (&C, PeerOp<'_>)> {
         let bodies = Frames::new(&self.bytes).into_iter().flatten();
         let ops = bodies.filter_map(|body| PeerOp::decode(body.ok()?).ok());
@@ -110,9 +107,9 @@ pub struct Outbox<C> {
     state: State,
     failures: u32,
     spare: Option<Frame<C>>,
-    /// Frames that were sent, probes not counted.
+    /// Frames sent, excluding probes.
     pub frames_sent: u64,
-    /// Operations in them.
+    /// Operations sent.
     pub operations_sent: u64,
 }
 
@@ -139,12 +136,12 @@ impl<C> Outbox<C> {
         self.state == State::Up
     }
 
-    /// Whether nothing waits and nothing is in flight.
+    /// Whether nothing is queued or in flight.
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_none() && self.queue.is_empty()
     }
 
-    /// Adds an operation; false when the peer is down or too much waits for it.
+    /// Queues an operation. Returns false if the peer is down or the outbox is full.
     #[must_use]
     pub fn push(&mut self, call: C, op: &PeerOp<'_>) -> bool {
         if !self.is_up() || self.queued_bytes > QUEUED_BYTES_MAX {
@@ -166,7 +163,7 @@ impl<C> Outbox<C> {
         true
     }
 
-    /// Says for which recorded request the operation travels that was pushed last.
+    /// Attaches a trace context to the frame of the last pushed operation.
     pub fn note(&mut self, context: Context) {
         if let Some(frame) = self.queue.back_mut()
             && frame.contexts.len() < CONTEXTS_MAX
@@ -181,7 +178,7 @@ impl<C> Outbox<C> {
         self.in_flight.as_ref()
     }
 
-    /// The next frame to send, with its number; nothing while one is in flight.
+    /// The next frame to send, with its sequence number. `None` while a frame is in flight.
     pub fn poll(&mut self, now: SteadyMs) -> Option<(u64, &[u8])> {
         if self.in_flight.is_some() {
             return None;
@@ -202,7 +199,7 @@ impl<C> Outbox<C> {
         Some((self.sequence, &frame.bytes))
     }
 
-    /// When [`Outbox::poll`] may have something although nothing was pushed.
+    /// When [`Outbox::poll`] will return the next probe, if the peer is down.
     pub fn retry_at(&self) -> Option<SteadyMs> {
         match self.state {
             State::Down { retry_at } if self.in_flight.is_none() => Some(retry_at),
@@ -210,8 +207,7 @@ impl<C> Outbox<C> {
         }
     }
 
-    /// The frame in flight was answered: hands it back. `None` when it is not the one
-    /// in flight any more.
+    /// Marks the peer up and returns the answered frame. `None` if it is no longer in flight.
     pub fn answered(&mut self, sequence: u64) -> Option<Frame<C>> {
         if sequence != self.sequence {
             return None;
@@ -222,7 +218,7 @@ impl<C> Outbox<C> {
         Some(frame)
     }
 
-    /// The frame in flight failed: hands back it and all that waited, to fail too.
+    /// Marks the peer down. Returns the failed frame and all queued ones, for the caller to fail.
     pub fn failed(&mut self, sequence: u64, now: SteadyMs, rng: &mut Rng) -> Vec<Frame<C>> {
         if sequence != self.sequence {
             return Vec::new();
@@ -242,13 +238,13 @@ impl<C> Outbox<C> {
         failed
     }
 
-    /// The peer is said to be gone: hands back what waits. What is in flight goes on.
+    /// Takes the queued frames when the peer is reported gone. A frame in flight continues.
     pub fn give_up(&mut self) -> Vec<Frame<C>> {
         self.queued_bytes = 0;
         self.queue.drain(..).collect()
     }
 
-    /// The peer is said to be back: tries it at once.
+    /// Cancels the backoff when the peer is reported back.
     pub fn retry_now(&mut self, now: SteadyMs) {
         if let State::Down { retry_at } = &mut self.state {
             *retry_at = now;
@@ -256,7 +252,7 @@ impl<C> Outbox<C> {
         }
     }
 
-    /// Takes a frame that was dealt with, for its buffers.
+    /// Keeps a finished frame's buffers for reuse.
     pub fn recycle(&mut self, mut frame: Frame<C>) {
         if frame.bytes.capacity() <= BYTES_KEPT {
             frame.clear();

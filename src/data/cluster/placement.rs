@@ -1,10 +1,9 @@
 //! Which members own which partition: a pure function of the members' ids and zones.
 //!
-//! Every node computes this table for itself and must come to the same answer,
-//! whatever its release and whatever order it learned the members in. So all
-//! arithmetic is on integers, ties fall to the smaller id, and nothing is drawn
-//! at random. To change any constant below is to move data in a running
-//! cluster: the golden test guards them.
+//! Every node computes this table itself and must get the same result, regardless of its release or
+//! the order in which it learned the members. So all arithmetic is on integers, ties go to the
+//! smaller id, and nothing is random. Changing any constant below moves data in a running cluster;
+//! the golden test guards them.
 //!
 //! 1. *Consistent hashing* (Karger et al., 1997). Each member has its virtual
 //!    nodes, points on a ring of 2^64. They depend on its own id alone, so that
@@ -14,20 +13,19 @@
 //!    is the least clockwise distance from any of these to any of the member's
 //!    virtual nodes; the nearest members own it, the very nearest as primary.
 //! 3. *Bounded loads* (Mirrokni, Thorup and Zadimoghaddam, 2018). No member is
-//!    primary, or owner, of more partitions than the mean and a slack: the next
-//!    nearest takes its place. And since a cap for the others promises little to
-//!    the least loaded, members that are short of the mean by more than the slack
-//!    then take partitions that they are next in line for from members above it.
+//!    primary, or owner, of more partitions than the mean plus a slack: the next
+//!    nearest takes its place. A cap does little for the least loaded, so members
+//!    more than the slack below the mean then take partitions for which they are
+//!    next in line from members above the mean.
 //!
-//! With 5 members of 64 virtual nodes, whatever their ids, this keeps primaries and owned partitions
-//! of each within 10 % of the mean. Without the third step, adding a member moves
-//! to it exactly the places it wins and no others; the bounds add a little to
-//! that, which the tests limit.
+//! With 5 members of 64 virtual nodes and any ids, each member's primary and owned counts stay
+//! within 10 % of the mean. Without step 3, adding a member moves only the replicas it wins. The
+//! bounds move a little more, which the tests limit.
 //!
-//! *Zones.* The owners of a partition are spread over the zones as evenly as these have members: with as many zones
-//! as owners, each is in another one. Within its zone a member is chosen as above, and the members of a zone share
-//! equally what it holds. So where each zone has one copy, a change of members moves data within their zone alone.
-//! A cluster without zones is one with a single zone.
+//! *Zones.* A partition's owners are spread over the zones as evenly as zone sizes allow: with as
+//! many zones as owners, one per zone. Within a zone, members are chosen as above and share its
+//! load equally. So with one replica per zone, a membership change moves data only within that
+//! zone. A cluster without zones is treated as a single zone.
 
 use std::sync::Arc;
 
@@ -41,19 +39,17 @@ pub const OWNERS_MAX: usize = 16;
 /// before any bound applies, and cost time to look up.
 const PROBE_COUNT: usize = 12;
 
-/// How far from the mean a member's load may be, in thousandths of the mean:
-/// 80 for 5 members. It grows with the number of members, for so does the
-/// relative spread of what falls to each by chance, and holding many members to
-/// tight bounds would move more than a change of members needs to.
+/// How far a member's load may deviate from the mean, in thousandths: 80 for 5 members. It grows
+/// with the member count, as the random relative spread does. Tight bounds on many members would
+/// move more data than a membership change requires.
 fn slack_permille(members: usize) -> usize {
     (75 + members).min(130)
 }
 
-/// How many members past the owners are known, in order, for each partition:
-/// the ones that step in when the bounds rule out the nearest.
+/// Extra candidates ranked per partition, used when the bounds rule out the nearest members.
 const SPARES_MAX: usize = 8;
 
-/// The least of these in each zone, which share them.
+/// Minimum spares per zone when they are divided among zones.
 const SPARES_MIN: usize = 2;
 
 /// Keeps the partitions' points apart from the members'.
@@ -62,12 +58,12 @@ const PROBE_SEED: u64 = 0x7072_6f62_6573_2d31;
 /// An odd number: multiplying by it visits each partition once, out of order.
 const ORDER_STEP: usize = 2531;
 
-/// A member that shares the partitions with others.
+/// A member of a roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// Its id.
     pub id: Arc<str>,
-    /// Its zone. None of any member, if that of one is not known.
+    /// Its zone. Unset for all members if any member's zone is unknown.
     pub zone: Zone,
 }
 
@@ -83,8 +79,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Places `virtual_nodes` (at least one) points for each of `members`, which
-    /// are distinct ids. What lies beyond the first 65,535 of them is ignored.
+    /// Places `virtual_nodes` (at least one) points for each of `members`, which are distinct ids.
+    /// Members beyond the first 65,535 are ignored.
     pub fn new(members: &[&str], virtual_nodes: u32) -> Self {
         let mut sorted: Vec<(&str, u16)> = members.iter().copied().zip(0..u16::MAX).collect();
         sorted.sort_unstable();
@@ -167,27 +163,27 @@ impl Table {
     }
 }
 
-/// How the members are parted by zones. Members go by rank.
+/// Members grouped by zone, and identified by rank.
 struct Zones {
     /// The zone of each member.
     of: Vec<u16>,
     shares: Vec<Share>,
 }
 
-/// What one zone holds.
+/// One zone's share of the replicas.
 struct Share {
     members: usize,
-    /// Of the owners of each partition so many at least,
+    /// Minimum owners per partition.
     least: usize,
-    /// and so many at most.
+    /// Maximum owners per partition.
     most: usize,
-    /// Of the places of all partitions.
+    /// Total replicas over all partitions.
     places: usize,
 }
 
 impl Zones {
-    /// Spreads `replication` owners of each partition over the zones as evenly as these have members. Where that leaves a
-    /// choice, all members are to hold as much, as far as it goes.
+    /// Spreads each partition's `replication` owners over the zones as evenly as zone sizes allow.
+    /// Any remaining freedom goes to equalizing the load per member.
     fn new(ring: &Ring, members: &[Placed], replication: usize) -> Self {
         let mut names: Vec<Zone> = Vec::new();
         let number = |&index: &u16| {
@@ -199,7 +195,7 @@ impl Zones {
             }) as u16
         };
         let mut of: Vec<u16> = ring.index_of.iter().map(number).collect();
-        // Then the owners of a partition are in different zones anyway.
+        // In these cases no two owners can share a zone anyway.
         if replication == 1 || names.len() == members.len() {
             of.fill(0);
             names.truncate(1);
@@ -235,7 +231,7 @@ impl Zones {
         usize::from(self.of[usize::from(member)])
     }
 
-    /// Those of `candidates` who may own a partition together, the first ones first.
+    /// Picks owners from `candidates`, in order, within the per-zone limits.
     fn choose(
         &self,
         candidates: impl Iterator<Item = u16>,
@@ -243,7 +239,7 @@ impl Zones {
     ) -> impl Iterator<Item = u16> {
         let mut chosen = vec![0; self.shares.len()];
         let least = self.shares.iter().map(|share| share.least);
-        // How many owners no zone has to have.
+        // Owner slots left after every zone's minimum.
         let mut free = replication - least.sum::<usize>();
         candidates.filter(move |&member| {
             let zone = self.of(member);
@@ -258,7 +254,7 @@ impl Zones {
         })
     }
 
-    /// Whether a member may take the place of one of the owners of a partition.
+    /// Whether the per-zone limits allow `member` to replace `owner`.
     fn may_replace(&self, owners: &[u16], owner: u16, member: u16) -> bool {
         let (from, to) = (self.of(owner), self.of(member));
         let count = |zone| {
@@ -270,7 +266,7 @@ impl Zones {
         from == to || count(from) > self.shares[from].least && count(to) < self.shares[to].most
     }
 
-    /// How many members of each zone are to be known for each partition.
+    /// How many candidates to rank per partition in each zone.
     fn reaches(&self) -> Vec<usize> {
         let spares = SPARES_MAX.div_ceil(self.shares.len()).max(SPARES_MIN);
         let shares = self.shares.iter();
@@ -280,11 +276,11 @@ impl Zones {
     }
 }
 
-/// The table in the making. Members go by rank.
+/// A table under construction. Members are identified by rank.
 struct Placement {
     replication: usize,
     zones: Zones,
-    /// How many members are known in order of distance for each partition.
+    /// Candidates per partition.
     reach: usize,
     /// `reach` members for each partition in turn, nearest first.
     nearest: Vec<u16>,
@@ -315,8 +311,8 @@ impl Placement {
         }
     }
 
-    /// Gives each partition its nearest members that are below the caps. Where
-    /// too few within reach are, the nearest of the others, caps or not.
+    /// Gives each partition its nearest members that are below the caps. If too few candidates are,
+    /// fills up with the nearest of the rest.
     fn place_under_caps(&mut self) {
         for partition in scrambled_partitions() {
             let nearest = &self.nearest[partition * self.reach..][..self.reach];
@@ -340,9 +336,8 @@ impl Placement {
         }
     }
 
-    /// Lets members short of partitions replace the last owner that can spare
-    /// the place, beginning with the partitions they are nearest to. Being
-    /// farther than those that stay, they join as the last.
+    /// Lets underloaded members replace the last owner that can spare the partition, starting with
+    /// their nearest partitions. They join last, being farther than the remaining owners.
     fn raise_owned_to_floor(&mut self) {
         for rank in 1..self.reach {
             if !self.owned.anyone_is_short() {
@@ -375,8 +370,7 @@ impl Placement {
         }
     }
 
-    /// Lets members short of primaries change places with the primary of
-    /// partitions they own already. No copy of anything moves.
+    /// Promotes members with too few primaries in partitions they already own. No data moves.
     fn raise_primaries_to_floor(&mut self) {
         for place in 1..self.replication {
             if !self.primaries.anyone_is_short() {
@@ -395,7 +389,7 @@ impl Placement {
     }
 }
 
-/// How many places each member holds, and the bounds on it.
+/// Each member's partition count and its bounds.
 struct Load {
     held: Vec<usize>,
     bounds: Vec<Bounds>,
@@ -410,7 +404,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// Those of each of `members` members that are to share `places` places.
+    /// Per-member bounds when `members` members share `places` slots.
     fn new(places: usize, members: usize) -> Self {
         let slack = slack_permille(members);
         Self {
@@ -453,15 +447,14 @@ impl Load {
     }
 }
 
-/// The members nearest to each partition, nearest first: of each zone as many as `reaches` says.
+/// The members nearest to each partition, nearest first: `reaches[zone]` from each zone.
 ///
 /// It is enough to walk from each probe until `reach` distinct members of the zone are met.
 /// Order members by distance, then rank. If a member is not among the first
 /// `reach` met after the probe that it is nearest to, then `reach` others come
 /// before it there; each one's own least distance is no greater than the one seen
 /// there, so they come before it overall, and it is not among the nearest.
-/// For the same reason what a walk meets beyond the member's first virtual node
-/// is of no interest.
+/// For the same reason, a walk only needs the first virtual node of each member.
 fn nearest_members(ring: &Ring, zone_of: &[u16], reaches: &[usize]) -> Vec<u16> {
     let mut rings = vec![Vec::new(); reaches.len()];
     for &(point, rank) in &ring.points {
@@ -519,8 +512,8 @@ fn nearest_members(ring: &Ring, zone_of: &[u16], reaches: &[usize]) -> Vec<u16> 
     nearest
 }
 
-/// Every partition once, in a fixed order unrelated to their numbers, so that
-/// those for which the bounds apply, being the last, are spread evenly.
+/// Every partition once, in a fixed scrambled order. The bounds affect the last partitions placed,
+/// and this spreads those evenly.
 fn scrambled_partitions() -> impl Iterator<Item = usize> {
     (0..PARTITION_COUNT).map(|step| step * ORDER_STEP % PARTITION_COUNT)
 }

@@ -1,40 +1,41 @@
-//! What an owner keeps of conditional writes that are in progress, and what it answers to them.
+//! The owner's (acceptor's) side of conditional writes.
 //!
-//! **Each key is a register** as of CASPaxos (Rystsov, "CASPaxos: replicated state machines without
-//! logs", 2018) whose ballots are versions: whoever changes it has a quorum of owners *promise* to take
-//! nothing older than its ballot, works out the new value from the newest that they show, and has a quorum
-//! *accept* that under the ballot ([`super::coordinator`], `changes`). Plain writes stay as they are, one round trip,
-//! but heed promises.
+//! **Each key is a CASPaxos register** (Rystsov, "CASPaxos: replicated state machines without
+//! logs", 2018) with versions as ballots. A proposer gets a quorum of owners to *promise* to refuse
+//! anything older than its ballot. It computes the new value from the newest item they report, and
+//! gets a quorum to *accept* it under the ballot ([`super::coordinator`], `changes`). Plain writes
+//! still take one round trip, but respect promises.
 //!
-//! What an owner does:
+//! An owner's rules:
 //!
-//! 1. *Prepare*: it refuses a ballot whose version is not greater than those of its item and its promises, for no
-//!    two conditional writes may have the same; else it notes the ballot and tells its item.
-//! 2. *Accept*: it takes a write whose ballot is the last that it promised, and lately.
-//! 3. A plain *write* older than a promise is not taken. It is told the ballot, which is odd
-//!    ([`Version::is_conditional`]): a write that finds something newer may count itself as overtaken,
-//!    but never by a conditional write, which would have had to see it. If the owner holds something newer than the ballot, it tells an odd
-//!    version above that.
-//! 4. Repairs, hints and comparisons heed no promise, so replicas converge as ever. But a copy that came so below a
-//!    promise proves nothing: whoever was promised that may not have seen it, and may yet change what was before. The
-//!    owner says that it is not *sure* of it.
-//! 5. *Withdraw*: a node that writes nothing under its ballot, because the condition failed or it was outbid, says so.
-//!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost, or arrives after a greater
-//!    ballot, has no effect, which costs only time and memory.
+//! 1. *Prepare*: refuse a ballot unless its version exceeds those of the item and all promises,
+//!    since no two conditional writes may share a version. Otherwise record it and report the item.
+//! 2. *Accept*: store a write if its ballot is the last one promised, and the promise is recent.
+//! 3. Refuse a plain *write* older than a promise. Respond with the ballot, which is odd
+//!    ([`Version::is_conditional`]), or with an odd version above the item if that is newer. A
+//!    write may count itself as overwritten by a newer plain write, but never by a conditional
+//!    write, which would have had to see it.
+//! 4. Repairs, hints and anti-entropy ignore promises, so replicas still converge. But an item that
+//!    arrives this way below a promise proves nothing: the proposer may have missed it and may
+//!    still change its predecessor. Report such an item as not *sure*.
+//! 5. *Withdraw*: a proposer withdraws an unused ballot if its condition failed or it was outbid.
+//!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost or arrives
+//!    after a greater ballot has no effect, which costs only time and memory.
 //!
-//! **Restarts and changes of owners.** One that restarts has forgotten what it promised and took. That is harmless,
-//! because all that is said in one operation is said under one [`Configuration`], in which each owner is a certain
-//! process: an owner refuses what names another one than it knows. And one that starts holds a partition only when it has
-//! compared it with the others, who must have heard of it to answer. So what its former life had part in is over
-//! by then: taken by an owner from which it was copied, or refused by all. No clock takes part in this argument. (The
-//! first design had every message carry its age, and each node that starts wait for two timeouts.)
+//! **Restarts and ownership changes.** A restarted owner has forgotten what it promised and
+//! accepted. That is safe because all messages of an operation carry one [`Configuration`], which
+//! identifies each owner's process, and an owner refuses any configuration but its own. A new
+//! process holds a partition only after syncing with the other owners, which must know of it to
+//! respond. By then, every operation involving the old process is decided: accepted by an owner
+//! that the new process copied from, or refused by all. This argument does not rely on clocks.
 //!
-//! **Memory.** A promise is *settled* once it is withdrawn or the owner has stored a write at least as new. A settled
-//! promise may be forgotten at any time: after [`KEPT_MS`], or sooner when the table has more than [`PROMISES_KEPT`].
-//! So the size of the table does not limit the rate of conditional writes. Only a crash, or a lost or overtaken message, leaves
-//! a promise unsettled; that one stays for [`UNSETTLED_MS`], and [`PROMISES_MAX`] of them (15 MB) refuse further keys.
-//! The greatest forgotten ballot is the *floor* of all keys: nothing older is promised, and no older plain write counts
-//! itself as overtaken. An empty table costs plain writes no look-up.
+//! **Memory.** A promise is *settled* once it is withdrawn or the owner has stored a write at least
+//! as new. A settled promise is safe to forget. That happens after [`KEPT_MS`], or sooner if the
+//! table exceeds [`PROMISES_KEPT`], so table size does not limit the conditional write rate. Only a
+//! crash or a lost or reordered message leaves a promise unsettled. It then stays for
+//! [`UNSETTLED_MS`], and at [`PROMISES_MAX`] promises (15 MB) new keys are refused. The greatest
+//! forgotten ballot is the *floor* for all keys: no older ballot is promised, and no older plain
+//! write counts itself as overwritten. An empty table costs plain writes no lookup.
 
 use std::collections::VecDeque;
 
@@ -49,36 +50,36 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, ItemView, Resident};
 
-/// For how long a write under a promised ballot is taken.
+/// How long after a promise its write is still accepted.
 pub const ACCEPTED_MS: u64 = 10_000;
-/// How long a settled promise is kept while there is room: it tells a slow writer what became of its write.
+/// How long a settled promise is kept if there is room, so a slow proposer can learn its outcome.
 pub const KEPT_MS: u64 = 3 * ACCEPTED_MS;
-/// How long an unsettled promise is kept: far longer than any owner takes a write under it.
+/// How long an unsettled promise is kept: far longer than any owner accepts its write.
 pub const UNSETTLED_MS: u64 = 300_000;
 /// How many promises a core keeps before it forgets settled ones early.
 pub const PROMISES_KEPT: usize = 16_384;
 /// How many promises a core keeps at most.
 pub const PROMISES_MAX: usize = 65_536;
-/// How long others wait for the write that was promised last, unless it arrives or is withdrawn.
+/// How long other proposers wait for a promised write to arrive or be withdrawn.
 pub(super) const TURN_MS: u64 = 100;
-/// How many old promises are looked at for each new one, to make room.
+/// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
-/// What tells a write from every other one of its key.
+/// Uniquely identifies a write to a key.
 pub(super) type Stamp = (Version, Origin);
 
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     hash: KeyHash,
-    /// The greatest that was promised.
+    /// The greatest ballot promised.
     ballot: Stamp,
     /// Whether nothing will be written under `ballot`.
     is_withdrawn: bool,
     /// The greatest ballot before it that was not withdrawn; [`NO_BALLOT`] if there is none.
     earlier: Stamp,
-    /// What was held when the first promise was given that no newer item has overtaken.
+    /// The item reported with the earliest promise that no newer item has superseded.
     told: Option<Stamp>,
-    /// The last write that was taken under its ballot, and what that was made from.
+    /// The last accepted write and its predecessor.
     accepted: Option<(Stamp, Stamp)>,
     since: UnixMs,
 }
@@ -87,7 +88,7 @@ struct Promise {
 const NO_BALLOT: Stamp = (Version::ZERO, Origin(0));
 
 impl Promise {
-    /// The last write that was taken under its ballot. Its item may have expired or been cleared since.
+    /// The last accepted write. Its item may have since expired or been cleared.
     fn stored(&self) -> Option<Stamp> {
         self.accepted.map(|(write, _)| write)
     }
@@ -105,19 +106,19 @@ impl Promise {
 #[derive(Debug, Default)]
 pub struct Promises {
     table: HashTable<Promise>,
-    /// In the order in which they were first given.
+    /// Keys in the order they are checked for removal, with the time each was queued.
     order: VecDeque<(KeyHash, UnixMs)>,
-    /// The greatest version of those that were forgotten.
+    /// The greatest forgotten ballot.
     floor: Version,
 }
 
 impl Promises {
-    /// How many are kept.
+    /// The number of promises.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether none is kept.
+    /// Whether there are no promises.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.table.is_empty()
@@ -131,22 +132,22 @@ impl Promises {
         self.table.find(hash.0, |promise| promise.hash == hash)
     }
 
-    /// What was promised that is newer than this.
+    /// The key's binding ballot, if it is newer than `stamp`.
     #[inline]
     fn above(&self, hash: KeyHash, stamp: Stamp) -> Option<Stamp> {
         self.get(hash)?.binding().filter(|&ballot| ballot > stamp)
     }
 
-    /// Whether an item was there before all that was promised and may yet come.
+    /// False if `item` arrived below a promise whose write may still come (rule 4).
     fn is_sure(&self, hash: KeyHash, item: Option<Stamp>) -> bool {
         let Some(promise) = self.get(hash) else {
             return true;
         };
-        // What has expired or was evicted leaves nothing that could have come as a repair.
+        // An absent item, expired or evicted, cannot have come from a repair.
         item.is_none() || item >= promise.binding() || item == promise.told
     }
 
-    /// Notes a promise; false when there is no room.
+    /// Records a promise. Returns false if the table is full.
     fn give(&mut self, hash: KeyHash, ballot: Stamp, item: Option<Stamp>, now: UnixMs) -> bool {
         let is_full = self.table.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
@@ -176,7 +177,7 @@ impl Promises {
         true
     }
 
-    /// Notes that nothing will be written under a ballot.
+    /// Records that nothing will be written under `ballot`.
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
         if let Some(promise) = self.table.find_mut(hash.0, same) {
@@ -187,7 +188,7 @@ impl Promises {
         }
     }
 
-    /// Notes what a write was made from that was taken under its ballot.
+    /// Records an accepted write and its predecessor.
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp) {
         let same = |promise: &Promise| promise.hash == hash;
         if let Some(promise) = self.table.find_mut(hash.0, same) {
@@ -195,14 +196,14 @@ impl Promises {
         }
     }
 
-    /// What an item was made from, if a conditional write made it lately.
+    /// The predecessor of `item`, if a recent conditional write made it.
     fn made_from(&self, hash: KeyHash, item: Option<Stamp>) -> Option<Stamp> {
         let (write, made_from) = self.get(hash)?.accepted?;
         (Some(write) == item).then_some(made_from)
     }
 
-    /// Looks at the `steps` oldest promises. Forgets those that are old enough, and settled ones beyond `kept`.
-    /// `newest` tells the newest item of a key.
+    /// Checks the `steps` oldest promises. Forgets expired ones, and settled ones beyond `kept`.
+    /// `newest` returns the stamp of a key's newest item.
     fn forget(
         &mut self,
         steps: usize,
@@ -230,7 +231,7 @@ impl Promises {
                 || newest(hash) >= promise.binding()
                 || planted(Mutation::ForgetUnsettled);
             let stays = match is_settled {
-                // A key in use has a recent ballot. As the floor, that would refuse the ballots of other keys.
+                // A busy key's ballot is recent. As the floor, it would block other keys' ballots.
                 true => promise.since > noted,
                 false => age_ms < UNSETTLED_MS,
             };
@@ -244,7 +245,7 @@ impl Promises {
     }
 }
 
-/// What one owner, which may be this node, answers to [`PrepareOp`].
+/// A local or remote owner's response to a [`PrepareOp`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Told {
     pub(super) sure: bool,
@@ -253,7 +254,7 @@ pub(super) struct Told {
 }
 
 impl Told {
-    /// The item with what an answer says of its value.
+    /// The item in response form, including `value` if given.
     pub(super) fn held(self, value: Option<ItemView<'_>>) -> Option<Held<'_>> {
         self.resident.map(|resident| Held {
             version: resident.version,
@@ -285,7 +286,7 @@ impl Coordinator {
             });
     }
 
-    /// Whether this node takes the same processes for the owners.
+    /// Whether `configuration` is valid and matches this node's.
     fn is_configured(&self, hash: KeyHash, configuration: Configuration) -> bool {
         let own = self.view.configuration(hash.partition());
         own == configuration && own != Configuration::default()
@@ -300,7 +301,7 @@ impl Coordinator {
         }
     }
 
-    /// Promises a ballot, if one is given, and tells what is held.
+    /// Promises the ballot, if there is one, and reports the key's item.
     pub(super) fn promise(
         &mut self,
         hash: KeyHash,
@@ -325,8 +326,8 @@ impl Coordinator {
             return Err(Answer::Refused(Refusal::Skewed));
         }
         if ballot.0 < self.local.shard().kept_from(op.key) {
-            // Whoever asks has yet to hear that the key was cleared. It is not told a newer version: what it writes until then
-            // is forgotten, too.
+            // The proposer does not know yet that the key was cleared. Do not give it a newer
+            // version: its writes must be cleared too until it knows.
             return Err(Answer::Refused(Refusal::Skewed));
         }
         self.forget_promises(MAKE_ROOM_STEPS, now);
@@ -352,12 +353,12 @@ impl Coordinator {
         if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, item, now) {
             return Err(Answer::Refused(Refusal::Busy));
         }
-        // What this node stamps from now on is newer.
+        // Keep this node's future stamps above the ballot.
         self.local.observe(ballot.0);
         Ok(told)
     }
 
-    /// Tells another node what [`Coordinator::promise`] says.
+    /// Runs [`Coordinator::promise`] for a peer and encodes the response.
     pub(super) fn handle_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
         let hash = KeyHash::of(op.key);
         let told = match self.promise(hash, op, now) {
@@ -385,8 +386,8 @@ impl Coordinator {
         .encode(reply);
     }
 
-    /// What an owner tells of a key that it holds nothing of because it was cleared: that it was deleted. Another owner may have yet to
-    /// hear of that, and show what was cleared; this is newer. To those who know it is nothing.
+    /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
+    /// that does not know of the clear yet. Nodes that do know ignore it.
     fn cleared(&self, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
         let kept_from = self.local.shard().kept_from(key);
         (kept_from > Version::ZERO).then(|| Held {
@@ -399,8 +400,8 @@ impl Coordinator {
         })
     }
 
-    /// Takes in a write under a ballot that was promised here, and notes what it was made from; or, without
-    /// that, one that is there already somewhere, if nothing newer was promised.
+    /// With `made_from`, stores a write whose ballot was promised here and records its predecessor.
+    /// Without, stores a write-back of an existing item unless a newer ballot was promised.
     pub(super) fn accept(
         &mut self,
         configuration: Configuration,
@@ -431,7 +432,7 @@ impl Coordinator {
                 }
                 self.stale(hash, newest)
             }
-            // The same frame, come twice.
+            // A duplicate frame.
             _ if known == Some(stamp) => self.take_in(hash, write, now),
             _ if is_promised || planted(Mutation::ForgetPromises) => {
                 let answer = self.take_in(hash, write, now);
@@ -444,7 +445,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes in a write of another node unless something newer was promised.
+    /// Applies a peer's write unless a newer ballot was promised.
     pub(super) fn heed_promises(
         &mut self,
         hash: KeyHash,
@@ -455,14 +456,14 @@ impl Coordinator {
         if let Some(ballot) = self.promises.above(hash, stamp)
             && !planted(Mutation::IgnorePromises)
         {
-            // What was written since is newer still, and the next stamp has to be above it. But it must not look as if only a plain
-            // write were newer.
+            // The restamp must also exceed any item written since the promise. Report that version
+            // as conditional, or the writer would think that only a plain write is newer.
             let item = self.local.resident(hash, write.key);
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }
         match self.take_in(hash, write, now) {
-            // What was promised since, and is forgotten, may have been conditional.
+            // A forgotten promise may have covered a newer conditional write to this key.
             Answer::Stale { version, .. } if write.version <= self.promises.floor => {
                 let newest = self.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))

@@ -1,6 +1,6 @@
-//! What a core answers to the cores of other nodes. Every answer is immediate: a
-//! replica never asks anyone. What one frame may cost is bounded ([`Budget`]): beyond it
-//! operations are answered [`Refusal::Later`], and asked again in the next frame.
+//! Serves requests from peers. Every response is immediate: a replica never calls another node.
+//! Each frame has a [`Budget`]. Operations beyond it get [`Refusal::Later`] and are resent in the
+//! next frame.
 
 use std::sync::Arc;
 
@@ -16,18 +16,16 @@ use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Applied, Attributes, ItemView, StoredItem, ValueView, Write};
 
-/// How many bytes the answer to one frame takes, give or take one operation's.
+/// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
-/// How many keys are looked through for one frame; a partition that has more, if it is
-/// the first.
+/// Maximum keys scanned per frame. The first partition is scanned whatever its size.
 pub const SCANNED_KEYS_MAX: usize = 4 << 10;
-/// How many items the comparison of replicas hands over in the answer to one frame. The
-/// receiver takes them in within one turn.
+/// Maximum items in one anti-entropy response. The receiver applies them without yielding.
 pub const HANDED_ITEMS_MAX: usize = 1 << 10;
-/// How many bytes these take, give or take an item.
+/// Maximum item bytes in one anti-entropy response. One item may overshoot it.
 pub const HANDED_BYTES_MAX: usize = 512 << 10;
 
-/// What is left of what one frame may cost.
+/// The work still allowed for one frame.
 struct Budget {
     reply_end: usize,
     scanned_keys: usize,
@@ -45,7 +43,7 @@ impl Budget {
         }
     }
 
-    /// Whether as many keys may be looked through; if no other was yet, any number.
+    /// Whether `keys` more keys may be scanned. The first scan is always allowed.
     fn admits_keys(&self, keys: usize) -> bool {
         self.scanned_keys > keys.min(SCANNED_KEYS_MAX - 1)
     }
@@ -59,7 +57,7 @@ impl Budget {
         self.handed_items > 0 && self.handed_bytes > 0
     }
 
-    /// Appends an item to those that are handed over, as all nodes of this view can read it.
+    /// Appends an item to `handed`, in a form that all nodes in `view` can read.
     fn hand_over(&mut self, view: &View, item: StoredItem<'_>, handed: &mut Vec<u8>) {
         let before = handed.len();
         let mut write = stored_write(item);
@@ -70,7 +68,7 @@ impl Budget {
     }
 }
 
-/// An item with its value, as all nodes of this view can read it.
+/// An item with its value, in a form that all nodes in `view` can read.
 pub(super) fn shown<'a>(view: &View, item: ItemView<'a>) -> Held<'a> {
     Held {
         version: item.version,
@@ -83,12 +81,11 @@ pub(super) fn shown<'a>(view: &View, item: ItemView<'a>) -> Held<'a> {
 }
 
 impl Coordinator {
-    /// Carries out a frame whose operations are all this core's, and appends the
-    /// answer to `reply`.
+    /// Executes a frame of operations for this core and appends the response to `reply`.
     ///
     /// # Errors
     ///
-    /// [`Malformed`] when it is no frame; operations before the fault were done.
+    /// [`Malformed`] if the framing is invalid. Operations before the error have been executed.
     pub fn handle_frame(
         &mut self,
         frame: &[u8],
@@ -212,7 +209,7 @@ impl Coordinator {
         }
     }
 
-    /// Why nothing of a partition is served here, if that is so.
+    /// Why this core does not serve a partition; `None` if it does.
     fn refusal(&self, partition: PartitionId) -> Option<Refusal> {
         if !self.view.joined() {
             return Some(Refusal::NotJoined);
@@ -234,8 +231,8 @@ impl Coordinator {
             && known.version == write.version
             && known.origin != write.origin
         {
-            // Versions grow with each write of a key: this one is to be stamped anew.
-            // It is not taken in, or the same frame, come twice, would pass for stored.
+            // Each write to a key needs a higher version, so the sender must restamp. Do not store
+            // this one, or a duplicate frame would be acknowledged as stored.
             self.counters.version_tie_breaks += 1;
             return Answer::Stale {
                 holding: self.sync.holds(hash.partition()),
@@ -246,8 +243,7 @@ impl Coordinator {
         self.heed_promises(hash, write, now)
     }
 
-    /// Takes in a write of another node if it is the newer one, unless its version is
-    /// nonsense.
+    /// Applies a peer's write if it is newer than the local item and its version is credible.
     pub(super) fn take_in(
         &mut self,
         hash: KeyHash,
@@ -282,7 +278,7 @@ impl Coordinator {
                         origin: known.origin,
                     }
                 }
-                // It is older than what the cluster has cleared.
+                // The write predates a clear.
                 None if !self.local.shard().keeps(key, version) => Answer::Stale {
                     holding,
                     version: self.local.shard().kept_from(key),
@@ -308,7 +304,7 @@ impl Coordinator {
             Answer::Read { holding, held }.encode(reply);
             return;
         }
-        // Without the value; or it is deleted, expired or not there.
+        // The value was not requested, or is deleted, expired or missing.
         let held = self.local.resident(hash, key).map(|resident| Held {
             made_from: None,
             version: resident.version,
@@ -412,8 +408,8 @@ impl Coordinator {
         answer.encode(reply);
     }
 
-    /// Takes in a write that an exchange has brought to light, unless it would make
-    /// something else go. For what is to be kept something has to.
+    /// Applies a write from anti-entropy, unless that would evict another item. Only kept items may
+    /// cause eviction.
     pub(super) fn take_offered(
         &mut self,
         hash: KeyHash,
@@ -439,16 +435,16 @@ impl Coordinator {
     }
 }
 
-/// What an exchange is about.
+/// The parameters of an exchange.
 struct Asked {
     partition: PartitionId,
     leaves: u64,
     takes: Takes,
 }
 
-/// What the other side of an exchange holds.
+/// The peer's entries in an exchange.
 struct Theirs {
-    /// By hash, each with whether we hold it too.
+    /// Sorted by hash. The flag is set if we also have the key.
     entries: Vec<(Entry, bool)>,
 }
 
@@ -459,7 +455,7 @@ impl Theirs {
         Self { entries }
     }
 
-    /// What they hold under a hash.
+    /// Returns the peer's stamp for `hash` and marks the entry as matched.
     fn take(&mut self, hash: KeyHash) -> Option<(Version, Origin)> {
         let found = self
             .entries
@@ -469,14 +465,14 @@ impl Theirs {
         Some((entry.version, entry.origin))
     }
 
-    /// The hashes that were not taken.
+    /// The hashes that only the peer has.
     fn untaken(&self) -> impl Iterator<Item = KeyHash> {
         let untaken = self.entries.iter().filter(|(_, taken)| !taken);
         untaken.map(|(entry, _)| entry.hash)
     }
 }
 
-/// An item as it is sent.
+/// A stored item in wire form.
 pub(super) fn stored_write(item: StoredItem<'_>) -> WriteOp<'_> {
     let known = item.resident();
     WriteOp {

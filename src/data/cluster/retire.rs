@@ -1,17 +1,17 @@
-//! Partitions that have other owners now: kept for a while, offered to them, dropped.
+//! Partitions this node no longer owns: retained, offered to the new owners, then dropped.
 //!
 //! ```text
 //!  owned ──► retired: still takes writes ──► owners have all of it, and ──► dropped
-//!              │     and answers of those      the grace is over
-//!              │     who do not know yet
-//!              └──► owned again: copies anew
+//!              │     and reads from nodes      the grace period is over
+//!              │     with an older view
+//!              └──► owned again: copied again
 //! ```
 //!
-//! New owners have copied what was acknowledged at QUORUM before anything is retired. What
-//! only this node has, from writes at ONE or a cluster founded apart, goes over when it is
-//! compared with the owners. A partition is dropped when so many owners that hold it are in
-//! step with it that every quorum has one of them. A full shard does not wait for the grace.
-//! So much is dropped at a time ([`DROPPED_KEYS_MAX`]) that clients do not feel it.
+//! New owners copy all writes acknowledged at QUORUM before a partition is retired. Anti-entropy
+//! hands over data that only this node has, from writes at ONE or a separately founded cluster. A
+//! partition is dropped once it is synced to enough holders to intersect every quorum. A full shard
+//! skips the grace period. Dropping is incremental ([`DROPPED_KEYS_MAX`]) to protect client
+//! latency.
 
 use super::coordinator::Coordinator;
 use super::membership::Stage;
@@ -20,7 +20,7 @@ use crate::clock::SteadyMs;
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId};
 
-/// How many keys one tick drops.
+/// Maximum keys dropped per tick.
 pub(super) const DROPPED_KEYS_MAX: usize = 500;
 
 /// The partitions of one core that have other owners now.
@@ -34,7 +34,7 @@ pub struct Retired {
 #[derive(Debug)]
 struct Retirement {
     since: SteadyMs,
-    /// Owners that hold it and have all that is here.
+    /// Owners that hold the partition and have all its local data.
     in_step: Vec<NodeIx>,
 }
 
@@ -54,12 +54,12 @@ impl Retired {
         self.count
     }
 
-    /// Whether none does.
+    /// Whether no partition is retired.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How many were dropped since the start.
+    /// Partitions dropped since startup.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
@@ -83,7 +83,7 @@ impl Retired {
         }
     }
 
-    /// Whether a partition is to be compared with a node because of this.
+    /// Whether a partition is retired and still has to be synced to its owner `node`.
     pub(super) fn is_offered_to(&self, partition: PartitionId, node: NodeIx, view: &View) -> bool {
         let place = &self.partitions[partition.index()];
         place.as_ref().is_some_and(|retirement| {
@@ -91,22 +91,21 @@ impl Retired {
         })
     }
 
-    /// A node may not have any more what it had.
+    /// Discards sync progress with `node`, which may have lost its data.
     pub(super) fn forget(&mut self, node: NodeIx) {
         for retirement in self.partitions.iter_mut().flatten() {
             retirement.in_step.retain(|known| *known != node);
         }
     }
 
-    /// Something was stored in a partition: nobody is known to have it.
+    /// Discards a partition's sync progress after a write, which the owners may lack.
     pub(super) fn touch(&mut self, partition: PartitionId) {
         if let Some(retirement) = &mut self.partitions[partition.index()] {
             retirement.in_step.clear();
         }
     }
 
-    /// How many partitions with something in them have owners that lack it, as far as is
-    /// known.
+    /// How many non-empty retired partitions are not yet synced to enough owners.
     pub(super) fn unoffered(&self, view: &View, is_empty: impl Fn(PartitionId) -> bool) -> usize {
         let partitions = PartitionId::all().filter(|partition| self.contains(*partition));
         partitions
@@ -114,7 +113,7 @@ impl Retired {
             .count()
     }
 
-    /// An owner has all that is here of a partition.
+    /// Records that `node` has all local data of a partition. Counts only if it is `holding`.
     pub(super) fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
         if holding
             && let Some(retirement) = &mut self.partitions[partition.index()]
@@ -137,7 +136,7 @@ impl Retired {
         })
     }
 
-    /// Whether so many owners have all that is here that every quorum has one of them.
+    /// Whether every quorum includes an owner that has all the local data.
     fn is_in_step(&self, partition: PartitionId, view: &View) -> bool {
         let owners = view.owners(partition);
         let needed = owners.len() - Consistency::Quorum.needed(owners.len()) + 1;
@@ -151,7 +150,7 @@ impl Retired {
 }
 
 impl Coordinator {
-    /// Drops some of what has other owners, once all nodes have settled.
+    /// Drops some keys of retired partitions, once this node has settled.
     pub(super) fn drop_retired(&mut self) {
         if self.sync.retired.is_empty() || self.view.stage() != Stage::Settled {
             return;

@@ -1,5 +1,4 @@
-//! Randomness as an argument: a small generator that is seeded once and gives the
-//! same sequence for the same seed.
+//! A small deterministic random number generator, passed to the state machines as an argument.
 
 use crate::hash::{SPLITMIX64_STEP, splitmix64};
 
@@ -8,7 +7,7 @@ use crate::hash::{SPLITMIX64_STEP, splitmix64};
 pub struct Rng(u64);
 
 impl Rng {
-    /// The generator of one seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -20,12 +19,12 @@ impl Rng {
         next
     }
 
-    /// A number below `n`; 0 when there is none.
+    /// A random number below `n`; 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
         ((u128::from(self.next_u64()) * n as u128) >> 64) as usize
     }
 
-    /// Puts the items into an order of chance.
+    /// Shuffles `items` in place (Fisher-Yates).
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last + 1));

@@ -1,29 +1,31 @@
-//! The file format in which the items of a core are kept while its node is stopped.
+//! The snapshot file format, which preserves a core's items across a restart.
 //!
 //! ```text
-//! file     magic (8 bytes), version of this form u32, head, piece ×any number, a piece without payload
+//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload
 //! piece    length u32, partition u16, 0 u16, sum of the payload u64, sum of the 16 bytes before u64, payload
 //! head     a piece: boot id u64, boot clock u64, complete until u64, a membership message ([`Checkpoint`])
 //! payload  a frame ([`super::message`]): each item of one partition as a write to apply
 //! ```
 //!
-//! Numbers are little endian. Items are encoded as in repairs between nodes, with version, origin, expiry and
-//! attributes, so a release reads the files of the one before. A file has values, items that are kept from eviction, and
-//! tombstones. Items that a mark removes are written as deleted, or left out. The marks are in the head.
+//! Numbers are little endian. Items use the peer repair encoding, with version, origin, expiry and
+//! attributes, so a release can read the previous release's files. A file contains values, kept
+//! items and tombstones. Items invalidated by a mark are written as deleted, or omitted. The marks
+//! are in the head.
 //!
-//! **A torn file** is good up to the tear. Each piece has a checksum (XXH3) seeded with that of the head, so a piece
-//! of another file is never accepted. A length is used only if the checksum over it is right. A node that lacks
-//! some items is like one that missed writes: comparing replicas brings them back. So writing may stop after any
-//! piece when time runs out. Nodes begin at different partitions, so that they do not all lack the same.
+//! **A torn file** is valid up to the tear. Each piece has a checksum (XXH3) seeded with the
+//! head's, so a piece of another file is never accepted. A length is used only after its checksum
+//! is verified. Anti-entropy repairs missing items like missed writes, so writing may stop after
+//! any piece when time runs out. Nodes start at different partitions, so they do not all lose the
+//! same ones.
 //!
 //! **The number of cores may change**: each core reads the pieces of its partitions from all files.
 //!
-//! **Tombstones** wait until the node knows its cluster, and so what time it is. Then each is remembered for the
-//! whole tombstone TTL again.
+//! **Tombstones** are restored only once the node has joined and knows the cluster time. Each then
+//! gets a full tombstone TTL again.
 //!
-//! **Not in a file**: promises of conditional writes, hints and leases. Promises are made to processes, and those have
-//! ended ([`super::promises`]). An owner that comes back with its items counts for a quorum only after it was compared
-//! with the others, like one that comes back empty.
+//! **Not saved**: promises of conditional writes, hints and leases. Promises are tied to processes,
+//! which have exited ([`super::promises`]). Like an empty owner, a restored owner counts towards
+//! quorums only after syncing with the others.
 
 use std::io;
 
@@ -39,23 +41,22 @@ use crate::store::{Content, Write};
 const MAGIC: [u8; 8] = *b"hc-items";
 const VERSION: u32 = 1;
 const BEGIN_BYTES: usize = MAGIC.len() + size_of::<u32>();
-/// What stands before the payload of a piece.
 const PIECE_HEAD_BYTES: usize = 24;
-/// The sums of a piece's head are of so many bytes.
+/// Bytes covered by a piece's header checksum.
 const SUMMED_BYTES: usize = 16;
-/// So much is written at a time, give or take an item.
+/// Bytes per write, give or take an item.
 const WRITTEN_BYTES: usize = 1 << 20;
 
-/// Why a file is not used, or not from some place on.
+/// Why all or part of a file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
-    /// It is none of ours, or one of a later release.
+    /// Not a snapshot, or from a later release.
     #[error("it is no snapshot that this release knows")]
     Unknown,
-    /// Something is wrong in it, or it ends early.
+    /// Corrupt or truncated.
     #[error("it is damaged, or was not written to its end")]
     Torn,
-    /// It cannot be read.
+    /// An I/O error.
     #[error("{0}")]
     Unreadable(#[from] io::Error),
 }
@@ -70,7 +71,7 @@ fn sum(seed: u64, bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(bytes, seed)
 }
 
-/// Completes the piece that begins with room for its head; returns the sum of its payload.
+/// Fills in the header reserved at the start of `piece`. Returns the payload checksum.
 fn seal(piece: &mut [u8], partition: PartitionId, seed: u64) -> u64 {
     let (head, payload) = piece.split_at_mut(PIECE_HEAD_BYTES);
     let of_payload = sum(seed, payload);
@@ -83,7 +84,7 @@ fn seal(piece: &mut [u8], partition: PartitionId, seed: u64) -> u64 {
     of_payload
 }
 
-/// The beginning of each file of a node, and what the sums of the pieces behind it begin with.
+/// Returns the header shared by a node's files, and the seed for the pieces' checksums.
 fn begin(checkpoint: &Checkpoint) -> (Vec<u8>, u64) {
     let mut out = MAGIC.to_vec();
     out.extend(VERSION.to_le_bytes());
@@ -96,7 +97,7 @@ fn begin(checkpoint: &Checkpoint) -> (Vec<u8>, u64) {
     (out, seed)
 }
 
-/// A file of a core, read by `read`: so many bytes from a place on.
+/// One core's snapshot file. `read` fills a buffer from a given offset.
 pub struct Saved<R> {
     read: R,
     length: u64,
@@ -111,11 +112,11 @@ struct Piece {
 }
 
 impl<R: Fn(&mut [u8], u64) -> io::Result<()>> Saved<R> {
-    /// Looks at the beginning of a file of this length.
+    /// Reads and verifies the head of a file of `length` bytes.
     ///
     /// # Errors
     ///
-    /// [`Unusable`] says why nothing of it can be used.
+    /// [`Unusable`] if no part of the file can be used.
     pub fn open(read: R, length: u64) -> Result<(Self, Checkpoint), Unusable> {
         let mut begin = [0; BEGIN_BYTES];
         if length < BEGIN_BYTES as u64 {
@@ -180,18 +181,18 @@ impl<R: Fn(&mut [u8], u64) -> io::Result<()>> Saved<R> {
 }
 
 impl Coordinator {
-    /// Hands over the file of this core, from its beginning to its end.
+    /// Streams this core's snapshot to `write`.
     ///
     /// # Errors
     ///
-    /// The first that `write` returns.
+    /// The first error from `write`.
     pub fn save<E>(
         &mut self,
         checkpoint: &Checkpoint,
         now: UnixMs,
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        // It may be stopped before it has found its cluster again.
+        // If the node stops before rejoining, restored tombstones are still deferred.
         self.complete_restore(now);
         let (mut out, seed) = begin(checkpoint);
         let shard = self.local.shard();
@@ -233,11 +234,11 @@ impl Coordinator {
         write(&out)
     }
 
-    /// Takes in what is this core's of a file, and counts the items.
+    /// Loads this core's partitions from a file, adding the item count to `items`.
     ///
     /// # Errors
     ///
-    /// [`Unusable`] says why not all could be read. What could be is here.
+    /// [`Unusable`] if the file cannot be read to its end. Items already loaded remain.
     pub fn restore<R: Fn(&mut [u8], u64) -> io::Result<()>>(
         &mut self,
         saved: &Saved<R>,
@@ -263,7 +264,7 @@ impl Coordinator {
         partition.core(self.config.cores) == self.config.core
     }
 
-    /// Takes in the items of a frame; tombstones may have to wait.
+    /// Loads the items of a frame, deferring tombstones if `tombstones_wait`.
     fn restore_items(
         &mut self,
         frame: &[u8],
@@ -288,7 +289,7 @@ impl Coordinator {
                     write.encode(&mut self.tombstones);
                     continue;
                 }
-                // Nobody has forgotten it since, and others may have to hear of it yet.
+                // Renew the TTL: other replicas may not have this delete yet.
                 Content::Tombstone { expires_at, kept } => Content::Tombstone {
                     expires_at: expires_at.max(self.local.tombstone_expiry(now)),
                     kept,
@@ -307,8 +308,8 @@ impl Coordinator {
         Ok(items)
     }
 
-    /// Takes in the tombstones with which this node came back: now that it knows the cluster, it knows until when they are to be
-    /// remembered. Or forgets everything, if it is too old.
+    /// Loads the deferred tombstones, whose expiry depends on the cluster time. If the snapshot is
+    /// outdated, drops everything instead.
     pub(super) fn complete_restore(&mut self, now: UnixMs) {
         if self.view.outdated() {
             self.tombstones = Vec::new();
@@ -318,7 +319,7 @@ impl Coordinator {
         }
         let tombstones = std::mem::take(&mut self.tombstones);
         if !tombstones.is_empty() {
-            // It is what was encoded here.
+            // Cannot fail: this core encoded the frame.
             let _ = self.restore_items(&tombstones, false, now);
         }
     }

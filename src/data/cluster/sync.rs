@@ -1,8 +1,8 @@
-//! Keeping replicas the same: comparison, exchange, and what a node that starts
-//! empty must have seen before its answers count.
+//! Anti-entropy and bootstrap: compares and repairs replicas, and decides when a node that started
+//! empty counts towards quorums.
 //!
-//! A *session* with one co-owner goes through the partitions both own on this core, those
-//! that are not held yet first:
+//! A *session* with one co-owner covers the partitions both own on this core, starting with those
+//! not yet held:
 //!
 //! ```text
 //!  CompareMany(digests) ──► Same ────────────────────────────────────► in step
@@ -14,42 +14,39 @@
 //!                                                 └──► Fetch(hashes) ─────┘
 //! ```
 //!
-//! What this node lacks it takes from one node at a time: while a partition that it does not
-//! hold is exchanged with one, the sessions with others go on with other partitions, and
-//! compare it again afterwards, when most often nothing differs any more.
+//! A missing partition is copied from one peer at a time. Sessions with other peers work on other
+//! partitions and compare it again afterwards, when usually nothing differs.
 //!
-//! A node that has just started copies like this, so the others leave out what it does not hold
-//! yet in their first session with it. Otherwise each of them would send it the same items again.
+//! A newly started node pulls its data this way, so in their first session with it, peers skip the
+//! partitions it does not hold yet. Otherwise each would push the same items.
 //!
-//! What the other node wants in turn is offered meanwhile. Each step stands for itself:
-//! whatever is lost, late or said twice, the next session finds what still differs. Items
-//! go both ways through last writer wins, deletes as tombstones; nothing is concluded from
-//! absence.
+//! Meanwhile the session offers the items the peer wants. Steps are independent: if a message is
+//! lost, late or duplicated, the next session finds what still differs. Items flow both ways under
+//! last writer wins, deletes as tombstones; absence never implies a delete.
 //!
-//! **Holding.** A node holds a partition when it has every write that was
-//! acknowledged at QUORUM. One that joins, comes back empty or had a cluster of its own
-//! does not: it takes writes, but neither they nor its reads count until it has been in
-//! step, since then, with so many owners that hold the partition that every write
-//! quorum had one of them: with n owners and quorum w that is n - w + 1. Being in step
-//! with all other owners will do as well, holding or not: nobody has more; those that are
-//! dead and given up by the members are not waited for. If they cannot be reached within
-//! `bootstrap_timeout_ms` it holds the partition all the same, and that is counted.
+//! **Holding.** A node holds a partition when it has every write acknowledged at QUORUM. A node
+//! that joins, restarts empty or merges in from another cluster does not. It accepts writes, but
+//! neither its acks nor its reads count until it has synced with enough holders to intersect every
+//! write quorum: n - w + 1 for n owners and quorum w. Syncing with all other owners, holders or
+//! not, also suffices, since no node has more; dead owners that the cluster has given up on are
+//! skipped. After `bootstrap_timeout_ms` without progress, the node holds the partition anyway and
+//! counts a timeout.
 //!
-//! The owners meant are those that reads ask. One that is to become an owner
-//! ([`super::membership::Stage::Joint`]) copies from them; what it copied before all nodes
-//! were known to write to it as well does not count.
+//! "Owners" here means those in the read roster. A future owner
+//! ([`super::membership::Stage::Joint`]) copies from them. Its copies count only if made after all
+//! nodes were known to write to it too.
 //!
-//! **When.** Each co-owner has its own interval, which doubles, up to
-//! [`BACKOFF_MAX`] times, while sessions find nothing to hand over. In a large cluster it then
-//! grows with the number of members too ([`PEERS_PER_INTERVAL`]). A session begins at
-//! once with a node that is back and with one for which hints were lost. No interval is
-//! longer than half the life of a tombstone: a delete is known to all before it is
-//! forgotten. While this node lacks something it asks those again that can still help, first soon and then less and
-//! less often: in a large cluster each shares a few partitions with every other, and one that is slow must not have all of them talk all the time.
+//! **Scheduling.** Each co-owner has its own interval, which doubles, up to a factor of
+//! [`BACKOFF_MAX`], while sessions transfer nothing. In a large cluster it then also scales with
+//! the member count ([`PEERS_PER_INTERVAL`]). A session starts at once when a node returns or its
+//! hints were lost. Intervals are capped at half the tombstone TTL, so a delete reaches all owners
+//! before it is forgotten. While partitions are missing, this node retries only the owners that can
+//! still help, with backoff: in a large cluster all pairs share a few partitions, and one slow node
+//! must not keep them all busy.
 //!
-//! **Full.** A shard at a bound evicts what it likes: it takes newer versions of what it
-//! has, what is to be kept from eviction, and nothing else. Two full replicas that hold different items would fill each
-//! other up for ever. What it would not take it neither asks for nor is sent.
+//! **Full shards** evict independently, so two full replicas with different items would refill each
+//! other forever. A full shard therefore accepts only kept items and newer versions of items it
+//! has. Other items are neither requested nor sent.
 
 mod exchange;
 
@@ -66,51 +63,50 @@ use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use exchange::{Fetching, Step};
 
-/// For how long credit for transfers is saved up.
+/// The longest period over which transfer credit accumulates.
 const CREDIT_MS_MAX: i64 = 100;
-/// How far the interval is stretched while there is nothing to hand over.
+/// Maximum interval multiplier while sessions transfer nothing.
 pub const BACKOFF_MAX: u64 = 8;
-/// With how many peers a core compares in one interval while nothing differs. With more peers, each gets its turn less
-/// often, up to half the life of a tombstone. Beyond that bound, a core's sessions grow with the number of members.
+/// Peers a core syncs with per interval while nothing differs. With more peers, each one's interval
+/// grows, up to half the tombstone TTL. Beyond that, the session rate grows with the member count.
 const PEERS_PER_INTERVAL: u64 = 4;
 
-/// What was counted since the start.
+/// Anti-entropy counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncCounters {
     /// Sessions that were completed.
     pub syncs: u64,
-    /// Those of them in which nothing was handed over.
+    /// Completed sessions that transferred and skipped nothing.
     pub clean: u64,
-    /// Items taken over from co-owners.
+    /// Items pulled from co-owners.
     pub keys_pulled: u64,
     /// Items sent to co-owners that wanted them.
     pub keys_pushed: u64,
-    /// Items taken over of partitions that this node did not hold yet.
+    /// Items pulled for missing partitions.
     pub keys_copied: u64,
-    /// Those of them of partitions of which it is the primary.
+    /// The part of `keys_copied` for which this node is the primary.
     pub keys_copied_as_primary: u64,
-    /// Answers that brought such items.
+    /// Answers with items for missing partitions.
     pub copies: u64,
-    /// Bytes of such items, as they came.
+    /// Encoded bytes of those items.
     pub bytes_copied: u64,
-    /// Items sent to owners of partitions that are not this node's any more.
+    /// Items of retired partitions sent to their new owners.
     pub keys_handed_over: u64,
-    /// How often a session waited because so much had been transferred.
+    /// Times the transfer rate limit was hit.
     pub throttled: u64,
-    /// How long it took to copy what this node lacked last, in milliseconds.
+    /// Duration of the last copy of missing partitions, in milliseconds.
     pub last_copy_ms: u64,
-    /// How long it took the last session to compare all partitions, in milliseconds.
+    /// Duration of the last session's compare phase, in milliseconds.
     pub last_compare_ms: u64,
-    /// How long it took the last session to exchange what differed, in milliseconds.
+    /// Duration of the last session's exchange phase, in milliseconds.
     pub last_exchange_ms: u64,
-    /// Items not taken over because this shard is full; once for each time that it was
-    /// found to lack them.
+    /// Items skipped because this shard is full, counted each time they are found missing.
     pub keys_left: u64,
-    /// Keys that were looked through, for sessions of this node and of others.
+    /// Keys scanned, for this node's sessions and its peers'.
     pub keys_scanned: u64,
     /// Sessions that failed.
     pub failed: u64,
-    /// Partitions held because the time was over, not because they were in step.
+    /// Partitions held after the bootstrap timeout, without being in sync.
     pub bootstrap_timeouts: u64,
     /// How long the last session took, in milliseconds.
     pub last_ms: u64,
@@ -119,14 +115,14 @@ pub struct SyncCounters {
 #[derive(Debug)]
 struct Missing {
     since: SteadyMs,
-    /// The owners it was in step with, and whether they held it.
+    /// The owners synced with, and whether each held the partition.
     in_step_with: Vec<(NodeIx, bool)>,
-    /// With whom it is being exchanged.
+    /// The peer it is being copied from.
     copied_from: Option<NodeIx>,
 }
 
 impl Missing {
-    /// Whether it is being exchanged with another node than this one.
+    /// Whether the partition is being copied from a peer other than `node`.
     fn is_copied_from_another(&self, node: NodeIx) -> bool {
         self.copied_from.is_some_and(|from| from != node)
     }
@@ -134,34 +130,34 @@ impl Missing {
 
 #[derive(Debug, Default)]
 struct Session {
-    /// Tells this session's answers from those of the one before.
+    /// Distinguishes this session's answers from earlier sessions'.
     number: u32,
     active: bool,
     failed: bool,
-    /// Whether being in step in this session counts for what this node is to own.
+    /// Whether this session counts towards holding partitions of the new roster.
     counts: bool,
-    /// Whether it does not count at all, because others are read from since it began.
+    /// The read roster changed during this session, so it counts for no partition.
     void: bool,
-    /// What it did.
+    /// Transfer statistics.
     told: Told,
     to_compare: VecDeque<PartitionId>,
     /// Whether partitions are being compared.
     comparing: bool,
-    /// Of partitions that differ.
+    /// Pending steps for partitions that differ.
     steps: VecDeque<Step>,
     exchanges_open: usize,
     fetching: Vec<Fetching>,
-    /// What the other node wants.
+    /// Keys the peer asked for.
     wanted: VecDeque<KeyHash>,
     offers_open: usize,
     started: SteadyMs,
-    /// When all partitions had been compared.
+    /// When the last batch of partition digests was sent.
     compared: SteadyMs,
-    /// When the next one begins.
+    /// When the next session starts.
     due: SteadyMs,
-    /// How far the interval is stretched.
+    /// The interval multiplier.
     backoff: u64,
-    /// Whether the next one is to begin at once.
+    /// Whether the next session starts at once.
     hurried: bool,
     /// Whether no session was completed since the other node started.
     first: bool,
@@ -172,7 +168,7 @@ struct Session {
 }
 
 impl Session {
-    /// Forgets what was to be done.
+    /// Discards all pending work.
     fn stop(&mut self) {
         *self = Self {
             to_compare: VecDeque::new(),
@@ -186,12 +182,12 @@ impl Session {
         };
     }
 
-    /// Whether nothing is in progress. What is to be done begins as soon as it may.
+    /// Whether no request is in flight.
     fn is_idle(&self) -> bool {
         !self.comparing && self.exchanges_open == 0 && self.offers_open == 0
     }
 
-    /// Whether all that is left to do waits for sessions with others.
+    /// Whether all remaining steps are blocked on sessions with other peers.
     fn waits_for_others(&self) -> bool {
         self.active && self.is_idle() && !self.steps.is_empty()
     }
@@ -205,16 +201,16 @@ pub struct SyncState {
     missing_count: usize,
     pub(super) retired: Retired,
     sessions: Vec<Session>,
-    /// Bytes that may be transferred now; below zero it is waited.
+    /// Bytes that may be transferred now. Sessions pause while it is negative.
     credit: i64,
     credited: SteadyMs,
-    /// When something of what this core lacks was last taken over.
+    /// When copying last made progress.
     progressed: SteadyMs,
-    /// Since when this core lacks something.
+    /// When the current copy of missing partitions began.
     copying_since: Option<SteadyMs>,
-    /// Whether it once had all that it owns.
+    /// Whether the initial bootstrap has finished.
     bootstrapped: bool,
-    /// With whom the last session that ended badly was, until one ends well.
+    /// The peer of the last failed session, until a session with it succeeds.
     last_failed: Option<NodeIx>,
     counters: SyncCounters,
 }
@@ -239,13 +235,13 @@ impl SyncState {
         }
     }
 
-    /// Whether this node has the data of a partition that it owns, or owned until lately.
+    /// Whether this node holds a partition that it owns or recently owned.
     #[inline]
     pub fn holds(&self, partition: PartitionId) -> bool {
         self.holding[partition.index()]
     }
 
-    /// How many of its partitions this core still lacks the data of.
+    /// How many partitions this core still has to copy or refresh.
     pub fn missing(&self) -> usize {
         self.missing_count
     }
@@ -255,23 +251,23 @@ impl SyncState {
         &self.retired
     }
 
-    /// What was counted.
+    /// The anti-entropy counters.
     pub fn counters(&self) -> &SyncCounters {
         &self.counters
     }
 
-    /// With whom the last session that ended badly was, if none has ended well with it since.
+    /// The peer of the last failed session, unless a session with it has since succeeded.
     pub fn last_failed(&self) -> Option<NodeIx> {
         self.last_failed
     }
 
-    /// How far the intervals are stretched at present, the most of all.
+    /// The largest current interval multiplier of any peer.
     pub fn backoff(&self) -> u64 {
         let backoffs = self.sessions.iter().map(|session| session.backoff);
         backoffs.max().unwrap_or(0).max(1)
     }
 
-    /// Has the next session with a node begin at once.
+    /// Makes the next session with `node` due at once.
     pub(super) fn hurry(&mut self, node: NodeIx) {
         let session = self.session(node);
         session.due = SteadyMs(0);
@@ -279,25 +275,26 @@ impl SyncState {
         session.hurried = true;
     }
 
-    /// A node has started, or started again.
+    /// Records that `node` started or restarted.
     pub(super) fn started(&mut self, node: NodeIx) {
         self.hurry(node);
         self.session(node).next_is_first = true;
     }
 
-    /// Whether to leave it to a node that lacks a partition to copy it: this one needs nothing of the exchange.
+    /// Whether to let a newly started `node` pull a partition itself, because this node needs
+    /// nothing from the exchange.
     fn leaves_copying_to(&mut self, node: NodeIx, partition: PartitionId) -> bool {
         self.session(node).first
             && self.missing[partition.index()].is_none()
             && !self.retired.contains(partition)
     }
 
-    /// Whether so much was transferred that the next request has to wait for a tick.
+    /// Whether the rate limit delays the next request until a later tick.
     fn is_throttled(&self) -> bool {
         self.credit < 0
     }
 
-    /// Counts items that were not taken over.
+    /// Counts items skipped because the shard is full.
     pub(super) fn leave_keys(&mut self, count: u64) {
         self.counters.keys_left += count;
     }
@@ -320,7 +317,7 @@ impl SyncState {
         self.compare_anew(partition, since);
     }
 
-    /// Has a partition compared with others, whether it is held or not.
+    /// Marks a partition as needing sync, even if it is held.
     fn compare_anew(&mut self, partition: PartitionId, since: SteadyMs) {
         let missing = &mut self.missing[partition.index()];
         if missing.is_none() {
@@ -333,21 +330,21 @@ impl SyncState {
         }
     }
 
-    /// A partition is exchanged with this node from now on.
+    /// Makes `node` the only source for a missing partition.
     fn copy_from(&mut self, partition: PartitionId, node: NodeIx) {
         if let Some(missing) = &mut self.missing[partition.index()] {
             missing.copied_from = Some(node);
         }
     }
 
-    /// It is so no more.
+    /// Releases `node` as the source for a partition.
     fn copied(&mut self, partition: PartitionId, node: NodeIx) {
         if let Some(missing) = &mut self.missing[partition.index()] {
             missing.copied_from.take_if(|from| *from == node);
         }
     }
 
-    /// Nothing is exchanged with this node any more.
+    /// Releases `node` as the source for all partitions.
     fn copy_no_more_from(&mut self, node: NodeIx) {
         if self.missing_count > 0 {
             for missing in self.missing.iter_mut().flatten() {
@@ -356,7 +353,7 @@ impl SyncState {
         }
     }
 
-    /// The partition is this node's no more, or has been dropped.
+    /// Forgets a partition that is no longer owned, or was dropped.
     pub(super) fn disown(&mut self, partition: PartitionId) {
         self.holding[partition.index()] = false;
         self.forget_missing(partition);
@@ -368,8 +365,8 @@ impl SyncState {
         }
     }
 
-    /// What was compared so far counts no more: none of it if others are read from now, else
-    /// what is compared for owners to come, not what this node regains as an owner.
+    /// Discards sync progress. Unless `all` is set (the read roster changed), keeps it for
+    /// partitions that this node already owns and is recovering.
     fn void(&mut self, all: bool, is_owned: impl Fn(PartitionId) -> bool) {
         for partition in PartitionId::all() {
             if let Some(missing) = &mut self.missing[partition.index()]
@@ -385,8 +382,8 @@ impl SyncState {
     }
 }
 
-/// With how many of `owners` owners that hold a partition one must be in step to hold it
-/// too, if `others` of them are others.
+/// How many holders a node must sync with to hold a partition that has `owners` owners, `others` of
+/// them other nodes.
 fn in_step_needed(owners: usize, others: usize) -> usize {
     (owners - Consistency::Quorum.needed(owners) + 1).min(others)
 }
@@ -401,7 +398,7 @@ impl Coordinator {
         let now = self.steady.now();
         let view = Arc::clone(&self.view);
         let me = view.me();
-        // It was left behind, or meets a cluster founded elsewhere.
+        // This node missed a rebalance, or merged into a separately founded cluster.
         let jumped = old.joined() && !view.rosters().writes_to(old.rosters().reading);
         let recopies = view.companions() != old.companions();
         let missing_before = self.sync.missing_count;
@@ -410,10 +407,10 @@ impl Coordinator {
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
                 self.sync.forget_missing(partition);
-                // It came back with items, and owners have changed.
+                // A snapshot may have restored partitions that now have other owners.
                 let returns = !old.joined() && self.local.shard().stored_len(partition) > 0;
                 if took || view.joined() && returns {
-                    // Those who do not know yet that it has other owners still write here.
+                    // Nodes with an older view still write here.
                     self.sync.retired.add(partition, now);
                 } else if !self.sync.retired.contains(partition) {
                     self.sync.disown(partition);
@@ -478,7 +475,7 @@ impl Coordinator {
         }
     }
 
-    /// How long it is until the next session begins; `None` while there is anything to do.
+    /// Milliseconds until the next session; `None` while work is pending.
     pub(super) fn sync_quiet_ms(&self, now: UnixMs) -> Option<u64> {
         let sync = &self.sync;
         if self.view.solo() || !self.view.joined() {
@@ -501,7 +498,7 @@ impl Coordinator {
         is_quiet.then_some(next.saturating_sub(unnoticed_ms))
     }
 
-    /// Whether it lacks something and has not come any further for as long as it may take.
+    /// Whether copying has made no progress for `bootstrap_timeout_ms`.
     pub fn is_stuck(&self) -> bool {
         let (sync, now) = (&self.sync, self.steady.now());
         let since = sync.copying_since.map(|since| since.max(sync.progressed));
@@ -531,8 +528,7 @@ impl Coordinator {
         }
     }
 
-    /// Allows as many bytes to be transferred as the time since the last call is worth, and
-    /// goes on with the sessions that waited for it.
+    /// Adds transfer credit for the time since the last call, and resumes throttled sessions.
     fn give_credit(&mut self, now: UnixMs) {
         let steady = self.steady.now();
         let rate = i64::try_from(self.config.transfer_rate).unwrap_or(i64::MAX);
@@ -548,7 +544,7 @@ impl Coordinator {
         }
     }
 
-    /// Counts bytes that were transferred against what is allowed.
+    /// Charges transferred bytes against the rate limit.
     fn charge(&mut self, bytes: usize) {
         if self.config.transfer_rate == 0 {
             return;
@@ -562,7 +558,7 @@ impl Coordinator {
     fn end_overdue_bootstrap(&mut self) {
         let now = self.steady.now();
         for partition in self.own_partitions() {
-            // One that is to become an owner can wait: the others go on without it.
+            // A future owner need not time out: the current owners keep serving.
             let may_end = self.view.owns(partition) && !self.sync.holds(partition);
             let overdue = self.sync.missing[partition.index()]
                 .as_ref()
@@ -577,7 +573,7 @@ impl Coordinator {
         }
     }
 
-    /// Begins to go through the partitions shared with a node.
+    /// Starts a session over the partitions shared with `node`.
     fn start_session(&mut self, node: NodeIx, now: UnixMs) {
         let (view, me) = (&self.view, self.view.me());
         let shared = |partition: &PartitionId| {
@@ -646,7 +642,7 @@ impl Coordinator {
         session.due = now.later(match session.hurried {
             _ if failed || awaited => self.config.rebalance_interval_ms * session.backoff,
             true => 0,
-            // If the node cannot copy by itself, it must get its items before it gives up on them.
+            // If the peer cannot pull, push its items before its bootstrap times out.
             false if skipped => interval.min(self.config.bootstrap_timeout_ms / 3),
             false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
@@ -671,7 +667,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether this node lacks something that another comparison with an owner could bring.
+    /// Whether another session with `node` could help complete a missing partition.
     fn is_awaited(&self, node: NodeIx) -> bool {
         let missing = self.sync.missing.iter().zip(PartitionId::all());
         self.sync.missing_count > 0
@@ -683,10 +679,10 @@ impl Coordinator {
                 })
     }
 
-    /// This node has all that an owner has of a partition.
+    /// Records that this node has all of `node`'s data for a partition.
     fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
         let session = self.sync.session(node);
-        // What it owns already it may have lost; what others write besides is no matter then.
+        // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
         let is_owner = self.view.owns(partition) && !self.sync.holds(partition);
         let counts = !void && (counts || is_owner);
@@ -712,7 +708,7 @@ impl Coordinator {
             seen.find(|(node, _)| *node == owner)
         };
         let holders = others().filter(|owner| seen(**owner).is_some_and(|(_, holding)| *holding));
-        // One that has its part already counts itself.
+        // An owner that already holds the partition counts itself.
         let own = usize::from(view.owns(partition) && self.sync.holds(partition));
         let needed = in_step_needed(owners.len(), others().count()).saturating_sub(own);
         let all = || others().all(|owner| seen(*owner).is_some() || view.given_up(*owner));
@@ -732,14 +728,14 @@ mod tests {
     fn a_newcomer_in_step_meets_every_write_quorum() {
         for owners in 1..=16 {
             let quorum = Consistency::Quorum.needed(owners);
-            // One that was an owner before: a quorum that counted it has this many others.
+            // An existing owner: a quorum that included it has `quorum - 1` of the others.
             let others = owners - 1;
             let needed = in_step_needed(owners, others);
             assert!(
                 quorum == 1 || needed + quorum - 1 > others,
                 "{owners} owners"
             );
-            // One that was not.
+            // A new owner.
             assert!(in_step_needed(owners, owners) + quorum > owners);
         }
         assert_eq!(in_step_needed(1, 0), 0);

@@ -1,10 +1,9 @@
-//! What every core knows of the cluster: who is there, and who owns what.
+//! A core's picture of the cluster: the members and the partition owners.
 //!
-//! A view is immutable. The control thread makes a new one whenever membership
-//! changes and hands it to all cores; each core reads its own reference. Nodes
-//! are named by [`NodeIx`], a small number that a process gives to a node id when
-//! it first hears of it and never to another, so that what cores keep per node
-//! (connections, hints) survives from one view to the next.
+//! A view is immutable. The control thread builds a new one on every membership change and hands it
+//! to all cores; each core reads its own reference. Nodes are identified by [`NodeIx`], a small
+//! index that the process assigns to each new node id and never reuses, so per-node state
+//! (connections, hints) survives view changes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,52 +17,51 @@ use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId, splitmix64};
 use crate::store::{Attributes, Marks};
 
-/// The [`PROTOCOL`] from which on nodes know the attributes of items.
+/// The first [`PROTOCOL`] with item attributes.
 const ATTRIBUTES: u8 = 2;
 
-/// A node, as this process numbers them.
+/// A process-local node index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIx(pub u16);
 
 impl NodeIx {
-    /// The number, to index with.
+    /// The index as a `usize`.
     #[inline]
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// Who owns a partition: by which rosters, and which process each of the owners is. Whatever owners say in
-/// one conditional operation is said while they agree on it ([`super::promises`]). 0 for one that
-/// serves no quorums.
+/// A hash of a partition's rosters and owner processes. Owners must agree on it throughout a
+/// conditional operation ([`super::promises`]). 0 on a node that serves no quorums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Configuration(pub u64);
 
-/// A node that no number is left for: it is never reached.
+/// Used when indices run out. Such a node is unreachable.
 const NOBODY: NodeIx = NodeIx(u16::MAX);
 
 /// One node of a view.
 #[derive(Clone, Debug)]
 pub struct Node {
-    /// Its id.
+    /// The node id.
     pub id: Arc<str>,
-    /// What stands for the id in the origins of its writes.
+    /// The hash of the id, used in the origins of its writes.
     pub hash: NodeHash,
     /// Where peers reach it; a name, to be resolved on each connect.
     pub peer_address: Arc<str>,
-    /// The address it was seen to speak from.
+    /// Its observed source IP.
     pub peer_ip: Option<IpAddr>,
-    /// Which process it is.
+    /// Its current process.
     pub process: ProcessId,
     /// Where clients reach it.
     pub client_address: Arc<str>,
-    /// What is believed of it.
+    /// Its liveness.
     pub state: State,
-    /// Which life of the node this is, and how often it was defended.
+    /// Its SWIM incarnation, raised by restarts and refutations.
     pub incarnation: u64,
     /// Whether it may own partitions, now or soon.
     pub placed: bool,
-    /// Whether it says that it holds all it owns.
+    /// Whether it reports holding every partition it owns.
     pub holding: bool,
     /// Whether it is going to leave, or has said goodbye.
     pub draining: bool,
@@ -93,7 +91,7 @@ impl Node {
     }
 }
 
-/// Makes the views of one process: keeps the numbers it has given to nodes.
+/// Builds a process's views and keeps node indices stable across them.
 #[derive(Debug)]
 pub struct Views {
     numbers: BTreeMap<Arc<str>, usize>,
@@ -112,7 +110,7 @@ impl Views {
         }
     }
 
-    /// The cluster as `membership` knows it. Who left is no part of it.
+    /// Builds a view of `membership`, omitting Left members.
     pub fn of(&mut self, membership: &Membership, placements: &mut Placements) -> View {
         let me = self.number(&membership.me().id).unwrap_or_default();
         let nodes = membership
@@ -149,7 +147,7 @@ impl Views {
         })
     }
 
-    /// Works out who owns what by a roster.
+    /// Computes the partition owners for a roster.
     fn share(&mut self, roster: &Roster, placements: &mut Placements) -> Shares {
         let members = roster.members().iter();
         let numbers: Vec<NodeIx> = members
@@ -159,7 +157,7 @@ impl Views {
         Shares::new(roster, &table, &numbers)
     }
 
-    /// The number of `id`; `None` when no more can be given out.
+    /// Returns or assigns the index of `id`; `None` if indices have run out.
     fn number(&mut self, id: &Arc<str>) -> Option<NodeIx> {
         let next = self.numbers.len();
         let index = *self.numbers.entry(Arc::clone(id)).or_insert(next);
@@ -170,46 +168,46 @@ impl Views {
     }
 }
 
-/// What a view is made of.
+/// The inputs to a view.
 #[derive(Debug)]
 pub struct Parts {
     /// Grows with every view of one process.
     pub version: u64,
     /// This node.
     pub me: NodeIx,
-    /// Every node that is known, with its number.
+    /// All known nodes, with their indices.
     pub nodes: Vec<(NodeIx, Node)>,
-    /// Copies of each key that were asked for.
+    /// The configured replication factor.
     pub replication: usize,
     /// Points each member has on the ring.
     pub virtual_nodes: u32,
-    /// Whether this node has found its cluster.
+    /// Whether this node has joined a cluster.
     pub joined: bool,
     /// How many rosters were settled.
     pub epoch: u64,
-    /// How far this node is from one roster to the next.
+    /// This node's rebalance stage.
     pub stage: Stage,
-    /// Who owns what, by the roster this node reads from.
+    /// The owners in the roster this node reads from.
     pub reading: Shares,
-    /// The same by the roster it writes to besides.
+    /// The owners in the second write roster, during a rebalance.
     pub also: Option<Shares>,
     /// See [`Membership::copying`].
     pub copying: u64,
-    /// Whether others may have gone on without this node.
+    /// Whether the others may have removed this node.
     pub fenced: bool,
-    /// Whether no change of owners is in progress, or to come.
+    /// Whether no rebalance is running or needed.
     pub placed: bool,
-    /// Whether all know who is going to leave.
+    /// Whether all members agree on who is draining.
     pub leavers_agreed: bool,
-    /// Up to which version everything written is forgotten.
+    /// All writes up to this version are cleared.
     pub cleared: Version,
-    /// By which names more is forgotten.
+    /// The active invalidation marks.
     pub marks: Arc<Marks>,
     /// See [`Membership::is_outdated`].
     pub outdated: bool,
 }
 
-/// The owners of all partitions by one roster.
+/// The owners of all partitions in one roster.
 #[derive(Clone, Debug)]
 pub struct Shares {
     roster: Roster,
@@ -218,7 +216,7 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// What the table says of a roster whose members have these numbers.
+    /// Maps the table's member positions to node indices through `numbers`.
     fn new(roster: &Roster, table: &Table, numbers: &[NodeIx]) -> Self {
         let owners = PartitionId::all().flat_map(|partition| table.owners(partition));
         Self {
@@ -236,8 +234,7 @@ impl Shares {
     }
 }
 
-/// Tables that were worked out lately: members come and go, and the states of those
-/// that stay change more often than who is placed.
+/// A cache of recent placement tables. Rosters recur, and change less often than member states.
 #[derive(Debug, Default)]
 pub struct Placements(Vec<(PlacementKey, Arc<Table>)>);
 
@@ -269,14 +266,14 @@ impl Placements {
 pub struct View {
     parts: Parts,
     nodes: Vec<Option<Node>>,
-    /// Those of the nodes, in order.
+    /// The nodes' process ids, sorted.
     processes: Vec<ProcessId>,
     protocol: u8,
     solo: bool,
 }
 
 impl View {
-    /// Nodes with the same rosters agree on the owners.
+    /// Builds a view. Nodes with the same rosters agree on the owners.
     pub fn new(mut parts: Parts) -> Self {
         let mut nodes = Vec::new();
         for (ix, node) in std::mem::take(&mut parts.nodes) {
@@ -325,7 +322,7 @@ impl View {
         )
     }
 
-    /// A cluster in which no change of owners is in progress; all nodes share the partitions.
+    /// A cluster with all `nodes` in the roster and no rebalance running.
     pub fn settled(
         me: NodeIx,
         nodes: Vec<(NodeIx, Node)>,
@@ -365,17 +362,17 @@ impl View {
         self.parts.version
     }
 
-    /// Up to which version everything written is forgotten.
+    /// All writes up to this version are cleared.
     pub fn cleared(&self) -> Version {
         self.parts.cleared
     }
 
-    /// By which names more is forgotten.
+    /// The active invalidation marks.
     pub fn marks(&self) -> &Arc<Marks> {
         &self.parts.marks
     }
 
-    /// Whether this node has to forget the items with which it came back.
+    /// Whether this node must drop the items restored from its snapshot.
     pub fn outdated(&self) -> bool {
         self.parts.outdated
     }
@@ -393,40 +390,39 @@ impl View {
             .unwrap_or_default()
     }
 
-    /// The number of this process among all. No other has the same while all know each other.
+    /// This process's rank among all members. Unique while all members know each other.
     pub fn number(&self) -> usize {
         let found = self.processes.binary_search(&self.process());
         found.unwrap_or_default()
     }
 
-    /// Whether this node has found its cluster; until then it owns nothing surely.
+    /// Whether this node has joined a cluster. Until then, ownership is unknown.
     #[inline]
     pub fn joined(&self) -> bool {
         self.parts.joined
     }
 
-    /// Every node that is known, by id.
+    /// All known nodes, sorted by id.
     pub fn members(&self) -> Vec<&Node> {
         let mut members: Vec<_> = self.nodes.iter().flatten().collect();
         members.sort_unstable_by_key(|node| &*node.id);
         members
     }
 
-    /// The [`PROTOCOL`] that all nodes speak: what came later is not said yet. Each of them may
-    /// coordinate writes, so all count.
+    /// The lowest [`PROTOCOL`] of any node; newer features stay off. Non-owners count too, since
+    /// any node may coordinate writes.
     #[inline]
     pub fn protocol(&self) -> u8 {
         self.protocol
     }
 
-    /// Whether all nodes know the attributes of items.
+    /// Whether all nodes support item attributes.
     #[inline]
     pub fn knows_attributes(&self) -> bool {
         self.protocol >= ATTRIBUTES
     }
 
-    /// The attributes that an item can have in this cluster: none while a node does not know them, so that
-    /// all owners have the same.
+    /// Returns `attributes`, or none if any node lacks support, so that replicas stay identical.
     #[inline]
     pub fn known_attributes<'a>(&self, attributes: Attributes<'a>) -> Attributes<'a> {
         match self.knows_attributes() {
@@ -447,14 +443,13 @@ impl View {
         self.parts.reading.owners(partition)
     }
 
-    /// Its owners by the roster that is written to besides, where one is; they may be the
-    /// same.
+    /// A partition's owners in the second write roster, if any. They may be the same nodes.
     #[inline]
     pub fn owners_also(&self, partition: PartitionId) -> Option<&[NodeIx]> {
         Some(self.parts.also.as_ref()?.owners(partition))
     }
 
-    /// Whether a node is among those that a partition is written to.
+    /// Whether `node` receives writes for `partition`.
     #[inline]
     pub fn takes(&self, node: NodeIx, partition: PartitionId) -> bool {
         self.owners(partition).contains(&node)
@@ -469,7 +464,7 @@ impl View {
         self.solo || self.owners(partition).contains(&self.parts.me)
     }
 
-    /// By which terms this node answers, and counts answers: none while it is fenced.
+    /// The terms under which this node answers and counts answers; empty while fenced.
     #[inline]
     pub fn terms(&self) -> Terms {
         match self.parts.fenced {
@@ -478,7 +473,7 @@ impl View {
         }
     }
 
-    /// By which rosters this node reads and writes.
+    /// The rosters this node reads from and writes to.
     #[inline]
     pub fn rosters(&self) -> Terms {
         Terms {
@@ -487,21 +482,21 @@ impl View {
         }
     }
 
-    /// The ids of all that share the partitions this node reads.
+    /// The ids in the roster this node reads from.
     pub fn roster(&self) -> impl Iterator<Item = &str> {
         let members = self.parts.reading.roster.members();
         members.iter().map(|member| &*member.id)
     }
 
-    /// The same of those it writes to besides.
+    /// The ids in the second write roster, if any.
     pub fn roster_also(&self) -> impl Iterator<Item = &str> {
         let also = self.parts.also.iter();
         let members = also.flat_map(|also| also.roster.members());
         members.map(|member| &*member.id)
     }
 
-    /// Who owns a partition, as far as this node knows. Nodes in the two stages that read from
-    /// different ones of the same rosters agree.
+    /// A partition's configuration. It is the same before and after the switch within one
+    /// rebalance.
     pub fn configuration(&self, partition: PartitionId) -> Configuration {
         let terms = self.terms();
         if !self.parts.joined || terms == Terms::default() {
@@ -515,7 +510,7 @@ impl View {
         Configuration(sum.max(1))
     }
 
-    /// How far this node is from one roster to the next.
+    /// This node's rebalance stage.
     #[inline]
     pub fn stage(&self) -> Stage {
         self.parts.stage
@@ -526,25 +521,24 @@ impl View {
         self.parts.epoch
     }
 
-    /// With whom this node copies, see [`Membership::copying`].
+    /// A hash of the rebalance's participants; see [`Membership::copying`].
     pub fn companions(&self) -> u64 {
         self.parts.copying
     }
 
-    /// Whether what is copied now is all that a new owner must have: all that serve write
-    /// to the new roster too, or there is none.
+    /// Whether a copy made now is complete for a new owner: all serving nodes write to the new
+    /// roster too, or no rebalance is running.
     pub fn copying(&self) -> bool {
         self.parts.copying != 0 || !self.parts.stage.reads_old()
     }
 
-    /// Whether this node has to be compared with the other owners of a partition although it
-    /// holds it.
+    /// Whether this node must sync a partition with the other owners even though it holds it.
     ///
-    /// One that is to become an owner has to be: others may have turned away since it copied, and
-    /// written past it. Until it has been it does not say that it is done, but it goes on holding
-    /// the partition: if another node switches meanwhile, all were ready and nobody turned away.
-    /// An owner by both rosters has to be if a quorum of the new owners could consist of old ones
-    /// that all missed a write.
+    /// A future owner must, because other nodes may have changed target since it copied, so that
+    /// their writes bypassed it. Until it has synced it does not report completion, but it still
+    /// holds the partition: if another node switches meanwhile, all were Ready and none changed
+    /// target. An owner in both rosters must if a new quorum could consist only of old owners that
+    /// missed a write.
     pub fn needs_refresh(&self, partition: PartitionId) -> bool {
         let Some(also) = self.owners_also(partition) else {
             return false;
@@ -557,8 +551,7 @@ impl View {
             && (!self.owns(partition) || quorum(new) + quorum(old) <= old)
     }
 
-    /// Whether an owner is not waited for any more: it is away, and the members have decided
-    /// to go on without it.
+    /// Whether an owner is no longer awaited: it has left, or is dead and not in the new roster.
     pub fn given_up(&self, owner: NodeIx) -> bool {
         let goes_on = |node: &Node| match &self.parts.also {
             Some(target) if self.parts.stage.reads_old() => target.roster.contains(&node.id),
@@ -568,14 +561,14 @@ impl View {
             .is_none_or(|node| node.state == State::Dead && !goes_on(node))
     }
 
-    /// Whether others may have gone on without this node.
+    /// Whether the others may have removed this node.
     #[inline]
     pub fn fenced(&self) -> bool {
         self.parts.fenced
     }
 
-    /// Whether this node can leave without a key losing its quorum or its last copy: it owns
-    /// nothing, or enough others hold what it owns. With nobody who could take over it can.
+    /// Whether this node can leave without a key losing its quorum or last copy: it owns nothing,
+    /// or enough others hold its partitions. Also true if no node could take over.
     pub fn can_spare_me(&self) -> bool {
         let me = self.parts.me;
         let may_stay = |node: &Node| node.placed && !node.draining;
@@ -602,31 +595,31 @@ impl View {
             .map(|node| &*node.id)
     }
 
-    /// What is known of a node.
+    /// Looks up a node by index.
     pub fn node(&self, ix: NodeIx) -> Option<&Node> {
         self.nodes.get(ix.index())?.as_ref()
     }
 
-    /// Whether a node is in the zone of this one.
+    /// Whether a node is in this node's zone.
     pub fn is_near(&self, ix: NodeIx) -> bool {
         let zone = |ix| self.node(ix).map(|node| node.zone);
         zone(ix).is_some_and(|there| !there.is_none() && Some(there) == zone(self.me()))
     }
 
-    /// Whether it makes sense to send something to a node.
+    /// Whether a node is known and not dead.
     #[inline]
     pub fn reachable(&self, ix: NodeIx) -> bool {
         self.node(ix).is_some_and(|node| node.state != State::Dead)
     }
 
-    /// Every node that is known.
+    /// All known nodes.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
         let numbered = self.nodes.iter().enumerate();
         numbered.filter_map(|(index, node)| Some((NodeIx(index as u16), node.as_ref()?)))
     }
 
-    /// Whether a process is that of a node. One in whose place another has come may not know it
-    /// yet: with its help no quorum must come about.
+    /// Whether `process` is a current member. A replaced process may not know it was replaced, and
+    /// must not count towards a quorum.
     pub fn knows(&self, process: ProcessId) -> bool {
         self.processes.binary_search(&process).is_ok()
     }
@@ -639,7 +632,7 @@ impl View {
             .map(|(_, node)| &*node.id)
     }
 
-    /// Copies of each key that were asked for; there are no more than members.
+    /// The configured replication factor. The effective one is capped by the member count.
     pub fn replication_wanted(&self) -> usize {
         self.parts.replication
     }

@@ -2,25 +2,25 @@
 
 use std::fmt;
 
-/// The longest name of a zone: that of a label's value in Kubernetes.
+/// Maximum length of a zone name, as for a Kubernetes label value.
 pub const ZONE_BYTES_MAX: usize = 63;
 
-/// A zone, by its name.
+/// A zone name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Zone {
-    /// The name, and zeros behind it.
+    /// Zero-padded.
     name: [u8; ZONE_BYTES_MAX],
     length: u8,
 }
 
 impl Zone {
-    /// That of a member of which no zone is known.
+    /// No known zone.
     pub const NONE: Self = Self {
         name: [0; ZONE_BYTES_MAX],
         length: 0,
     };
 
-    /// The zone of this name: up to [`ZONE_BYTES_MAX`] visible characters of ASCII. Without any it is [`Self::NONE`].
+    /// Parses up to [`ZONE_BYTES_MAX`] visible ASCII characters. An empty name is [`Self::NONE`].
     pub fn parse(name: &str) -> Option<Self> {
         let fits = name.len() <= ZONE_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic());
         fits.then(|| {
@@ -31,12 +31,12 @@ impl Zone {
         })
     }
 
-    /// Its name.
+    /// The zone's name.
     pub fn name(&self) -> &str {
         std::str::from_utf8(&self.name[..usize::from(self.length)]).unwrap_or_default()
     }
 
-    /// Whether it is none.
+    /// Whether the zone is unset.
     pub fn is_none(&self) -> bool {
         self.length == 0
     }

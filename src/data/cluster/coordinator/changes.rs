@@ -1,32 +1,34 @@
-//! Conditional writes and linearizable reads. What owners do, and why this holds, is told in
-//! [`crate::cluster::promises`].
+//! Conditional writes (*changes*) and linearizable reads. See [`crate::cluster::promises`] for the
+//! owners' side and the safety argument.
 //!
 //! ```text
-//!  would it fail by what is here? ── yes, or it is a read ──► Look ◄─────────────────────┐
+//!  would it fail locally? ────────── yes, or it is a read ──► Look ◄──────────────────────┐
 //!        │ no                                                  │                          │
-//!        ▼                                                     ├─ a quorum shows the same │
-//!  Prepare at the first owner, then at all ◄── it would do ────┤  ──► found, or unmet     │
+//!        ▼                                                     ├─ a quorum agrees         │
+//!  Prepare at the first owner, then at all ◄── condition met ──┤  ──► found, or unmet     │
 //!        │ a quorum has promised                               │                          │
-//!        ├── what it shows does not meet the condition ──► Look└─ else: Confirm ──────────┤
-//!        ▼                                                        (hands on the newest)   │
+//!        ├── the newest item fails the condition ──► Look      └─ else: Confirm ──────────┤
+//!        ▼                                                        (write the newest back) │
 //!  Accept at all ──► a quorum has stored it ──► done                                      │
-//!        ├── all have refused: nobody has it ──► from the start                           │
-//!        └── some have it ──► Look: is it the newest, and does a quorum come to show it? ─┘
+//!        ├── all refused, so no owner has it ──► start over                               │
+//!        └── some have it ──► Look: is it the newest, and does it reach a quorum? ────────┘
 //! ```
 //!
-//! - What a read returns, or a condition failed by, is *proven*: a quorum shows the same newest item and is
-//!   sure of it. So no later read finds something older, and no change that is in progress can undo it.
-//! - Where two rosters are written to, a quorum of each is asked for everything, reads too.
-//! - Where a conditional write was given up between its rounds, and copies came as repairs below its promise,
-//!   nothing can be proven. After a while the newest is then written anew, under a version above that promise.
-//! - A change of which an owner may have something is not made again before its fate is known. Each accepted write
-//!   says what it was made from: the newest was made from ours, then ours has succeeded; or from something older,
-//!   then no quorum ever had it, and nothing has happened. If neither shows, the outcome is unknown.
-//! - Changes of one key wait in a queue of its core for their turn, and the first owner lets nodes change it in turn:
-//!   it refuses others while one is at it, and these ask again. That is for speed: refusing is always safe.
-//! - A ballot under which nothing is written is withdrawn, so the next node need not wait for its turn to end.
-//! - No hints are kept: of a write that nobody acknowledged they could bring back what was refused. An owner that
-//!   did not answer is compared with at once if this node is one too, else when its turn comes.
+//! - A read returns, and a condition fails on, only a *proven* item: a quorum reports the same
+//!   newest item and is sure of it. No later read finds an older one, and no change in progress can
+//!   undo it.
+//! - While writes go to two rosters, every round needs a quorum of each, even for reads.
+//! - If a change is abandoned between rounds and repairs arrive below its promise, nothing can be
+//!   proven. After a while, the newest item is rewritten with a version above that promise.
+//! - A change that an owner may have stored is not retried until its fate is known. Each accepted
+//!   write names its predecessor (`made_from`). If the newest item was made from ours, ours
+//!   succeeded. If it was made from an older one, ours never reached a quorum and had no effect.
+//!   Otherwise the outcome is unknown.
+//! - Each core queues changes per key. The first owner admits one node at a time and refuses the
+//!   others, which retry. This is only for speed: refusing is always safe.
+//! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
+//! - Changes leave no hints, which could resurrect a refused write. An owner that did not respond
+//!   is synced at once if this node is also an owner, and otherwise on schedule.
 
 mod increments;
 
@@ -47,60 +49,60 @@ use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Content, Resident, ValueIn, ValueView, Write};
 use increments::Increments;
 
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which on nodes know these operations.
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
 const CONDITIONAL: u8 = 1;
 
-/// Where an operation stands.
+/// The phase of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
-    /// It begins, or begins anew.
+    /// About to start or restart.
     Start,
-    /// Owners tell what they hold.
+    /// Owners report their items.
     Look,
-    /// They also promise a ballot.
+    /// Owners report their items and promise a ballot.
     Prepare,
-    /// They take the new item.
+    /// Owners store the new item.
     Accept,
-    /// They take the newest that was there already.
+    /// Owners store the newest existing item (write-back).
     Confirm,
 }
 
-/// A conditional write or a linearizable read. Owners are bits, by their places among the targets.
+/// A conditional write or a linearizable read. Sets of owners are bitmasks over `targets`.
 #[derive(Debug)]
 pub(super) struct ChangeWork {
     hash: KeyHash,
-    /// Whether it waits in the queue of its key.
+    /// Whether the operation is in its key's queue.
     queued: bool,
     round: Round,
     configuration: Configuration,
     targets: Targets,
     ballot: Version,
-    /// Those that have yet to answer.
+    /// Owners that have yet to respond.
     open: u32,
-    /// Those that have promised, told or stored what this round asks for.
+    /// Owners that completed this round.
     done: u32,
-    /// Those that hold the partition.
+    /// Owners that hold the partition.
     held: u32,
-    /// Those that surely hold the newest.
+    /// Owners that have the newest item and are sure of it.
     same: u32,
-    /// Those that surely hold nothing.
+    /// Owners that have no item and are sure of it.
     absent: u32,
-    /// Those that may have done what they were asked to, or not.
+    /// Owners whose result is unknown.
     lost: u32,
-    /// Those that may have promised the ballot, until something is written under it or it is withdrawn.
+    /// Owners that may have promised the ballot. Cleared when it is used or withdrawn.
     promised: u32,
-    /// Those that were not asked yet.
+    /// Owners not asked yet.
     unasked: u32,
-    /// Whether anything came from another node in this round.
+    /// Whether a call to a peer completed in this round, so a retry need not pause.
     heard: bool,
     newest: Option<Best>,
     /// Whether every owner is asked for the value.
     values: bool,
     /// Whether an owner may have the new item.
     written: bool,
-    /// When that ceases to exist.
+    /// When the new item expires.
     expires_at: Option<UnixMs>,
-    /// Whether the newest cannot be proven as it is, and is written anew.
+    /// Whether the newest item cannot be proven and must be rewritten.
     renews: bool,
     number: Option<i128>,
     increments: Increments,
@@ -110,20 +112,20 @@ pub(super) struct ChangeWork {
 /// What to do next.
 #[derive(Debug)]
 enum Step {
-    /// Others have yet to answer.
+    /// Wait for more responses.
     Wait,
-    /// A round begins.
+    /// Start a round.
     Ask(Round),
-    /// It is tried again a little later.
+    /// Retry after a short delay.
     Pause,
-    /// It is answered with the newest.
+    /// Finish with the newest item.
     Found,
-    /// It is answered.
+    /// Finish with this outcome.
     Done(Outcome<ValueView<'static>>),
 }
 
 impl ChangeWork {
-    /// Bytes of the value it keeps.
+    /// Size of the buffered value.
     pub(super) fn newest_bytes(&self) -> usize {
         self.newest.as_ref().map_or(0, Best::bytes)
     }
@@ -133,7 +135,7 @@ impl ChangeWork {
         self.targets.suffice(level, owners, owners & self.held)
     }
 
-    /// The same if those that have yet to answer do so, and hold the partition.
+    /// Whether `owners` reach a quorum if all remaining owners respond and hold the partition.
     fn may_suffice(&self, owners: u32) -> bool {
         let more = self.open | self.unasked;
         let held = (owners & self.held) | more;
@@ -141,18 +143,18 @@ impl ChangeWork {
             .suffice(Consistency::Quorum, owners | more, held)
     }
 
-    /// Those that prove what the newest is.
+    /// The owners that count towards proving the newest item.
     fn proofs(&self, now: UnixMs) -> u32 {
         let expires_at = self.newest.as_ref().map(|newest| newest.expires_at);
         match expires_at {
-            // Owners forget it one after the other.
+            // Owners remove an expired item at different times.
             Some(Some(at)) if at <= now => self.same | self.absent,
             None => self.absent,
             _ => self.same,
         }
     }
 
-    /// Begins the operation anew. Without a word from others that would be for ever.
+    /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
     fn again(&self) -> Step {
         match self.heard {
             true => Step::Ask(Round::Start),
@@ -160,7 +162,7 @@ impl ChangeWork {
         }
     }
 
-    /// What becomes of it when its time is over.
+    /// The outcome on timeout.
     fn give_up(&self) -> Outcome<ValueView<'static>> {
         match self.written {
             true => Outcome::Unknown,
@@ -169,33 +171,33 @@ impl ChangeWork {
     }
 }
 
-/// Whose turn it is to change a key: that of the first on this core, or of another node.
+/// Decides who changes a key next: the head of this core's queue, or another node.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Turns {
     queues: HashMap<KeyHash, Queue>,
-    /// Slots of changes that can go on.
+    /// Slots of changes that can advance.
     ready: Vec<usize>,
-    /// The same at the next tick, if nothing comes before.
+    /// Slots of changes that yielded to another node, until the next tick at most.
     resting: Vec<usize>,
 }
 
-/// Changes of one key on this core, by their slots.
+/// This core's pending changes to one key.
 #[derive(Debug, Default)]
 struct Queue {
     slots: VecDeque<usize>,
-    /// Since when the first is in progress, if it is.
+    /// When the head of the queue started its Prepare; `None` while it waits.
     since: Option<UnixMs>,
-    /// Whether another node was refused meanwhile: it is next.
+    /// Whether another node was refused meanwhile, and so goes next.
     owed: bool,
     /// How many other nodes have had a turn since this one.
     given: u32,
 }
 
-/// How many other nodes have a turn before it is this one's again.
+/// Maximum turns given to other nodes before this node goes again.
 const GIVEN_MAX: u32 = 2;
 
 impl Turns {
-    /// Another node has changed a key.
+    /// Ends another node's turn on a key, after its Accept or Withdraw.
     pub(in crate::cluster) fn wake(&mut self, hash: KeyHash) {
         if !self.queues.is_empty()
             && let Some(queue) = self.queues.get_mut(&hash)
@@ -209,14 +211,14 @@ impl Turns {
         }
     }
 
-    /// Another node was refused because a third one changes the key.
+    /// Records that another node was refused because the key was busy.
     pub(in crate::cluster) fn owe(&mut self, hash: KeyHash) {
         if let Some(queue) = self.queues.get_mut(&hash) {
             queue.owed = true;
         }
     }
 
-    /// Whether a change of this core is in progress, and has been for no longer than others wait.
+    /// Whether this core is changing the key and its turn has not timed out.
     pub(in crate::cluster) fn is_taken(&self, hash: KeyHash, now: UnixMs) -> bool {
         let queue = self.queues.get(&hash);
         let since = queue.and_then(|queue| queue.since);
@@ -236,7 +238,7 @@ impl Turns {
         queue.is_some_and(|queue| queue.slots.front() == Some(&slot))
     }
 
-    /// The first of a key begins to ask others, or waits (`None`).
+    /// Marks the head of a key's queue as in progress, or as waiting (`None`).
     fn set_asking(&mut self, hash: KeyHash, since: Option<UnixMs>) {
         if let Some(queue) = self.queues.get_mut(&hash) {
             queue.since = since;
@@ -256,14 +258,14 @@ impl Turns {
         }
     }
 
-    /// Lets those go on that left their turn to other nodes, which did not take it.
+    /// Resumes changes that yielded a turn which no other node took.
     pub(in crate::cluster) fn end_rest(&mut self) {
         self.ready.append(&mut self.resting);
     }
 }
 
 impl Coordinator {
-    /// Changes a key that only this node has.
+    /// Changes a key whose only owner is this node.
     pub(super) fn change_alone(
         &mut self,
         command: &Command<'_>,
@@ -315,14 +317,14 @@ impl Coordinator {
         }
     }
 
-    /// Starts a conditional write or a linearizable read; [`Coordinator::go_on_with_changes`] has it begin.
+    /// Queues a conditional write or linearizable read for [`Coordinator::go_on_with_changes`].
     pub(super) fn start_change(
         &mut self,
         command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        // What is made from a stale value is stale, too.
+        // A value derived from a stale value is also stale.
         let shard = self.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
         let partition = command.hash.partition();
@@ -374,7 +376,7 @@ impl Coordinator {
         None
     }
 
-    /// Goes on with what can go on. Call it whenever something has happened.
+    /// Advances all ready changes. Call it after every event.
     #[inline]
     pub(in crate::cluster) fn go_on_with_changes(&mut self, now: UnixMs) {
         while let Some(slot) = self.turns.ready.pop() {
@@ -382,7 +384,7 @@ impl Coordinator {
         }
     }
 
-    /// It has ended: the next of its key has its turn.
+    /// Cleans up after a finished change and passes the turn to the next in its queue.
     pub(super) fn change_released(&mut self, work: &ChangeWork) {
         self.collected_bytes -= work.newest_bytes();
         if work.queued {
@@ -390,13 +392,14 @@ impl Coordinator {
         }
     }
 
-    /// Begins a change anew because the rosters have changed, or (`waits`) a pause is over.
+    /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub(super) fn restart_change(&mut self, slot: usize, waits: bool) {
         if let Some(Pending {
             work: Work::Change(work),
             ..
         }) = &mut self.pending[slot].1
         {
+            // An Accept in flight must finish: owners may already have stored the write.
             let asks = matches!(work.round, Round::Look | Round::Prepare | Round::Confirm);
             if asks || waits {
                 work.round = Round::Start;
@@ -405,7 +408,7 @@ impl Coordinator {
         }
     }
 
-    /// Lends a change and its operation to a function that uses the rest of self.
+    /// Takes a change and its command out of `self`, so `act` can borrow all three.
     fn with_change<R>(
         &mut self,
         slot: usize,
@@ -454,7 +457,7 @@ impl Coordinator {
                 Some(Step::Ask(round)) => {
                     let asked = self.with_change(slot, |this, command, work| {
                         let begins = matches!(round, Round::Look | Round::Prepare);
-                        // Whoever may have changed something has as long again to find out.
+                        // A possibly applied change gets twice the time, to learn its fate.
                         let more_ms = if work.written {
                             this.config.patience_ms
                         } else {
@@ -518,7 +521,7 @@ impl Coordinator {
         round: Round,
         now: UnixMs,
     ) {
-        // What is still answered to the round before does not count.
+        // Ignore late responses to the previous round.
         self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
@@ -544,12 +547,13 @@ impl Coordinator {
             self.stamp_for_followers(work, now);
             work.ballot = self.local.stamp_conditional(now);
             let in_reach = self.in_reach(&work.targets);
+            // Ask only the first reachable owner for now: it serializes competing nodes.
             first = in_reach & in_reach.wrapping_neg();
         }
         self.ask_to_promise(slot, command, work, first, now);
     }
 
-    /// Asks some owners what they hold, and to promise the ballot.
+    /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
     fn ask_to_promise(
         &mut self,
         slot: usize,
@@ -602,7 +606,7 @@ impl Coordinator {
         }
     }
 
-    /// An owner tells what it holds.
+    /// Records the item that an owner reported.
     fn note_told(
         &mut self,
         work: &mut ChangeWork,
@@ -640,7 +644,7 @@ impl Coordinator {
         {
             newest.made_from = newest.made_from.or(held.made_from);
             if held.body == HeldBody::Tombstone {
-                // It was forgotten by a tag, of which not all have heard.
+                // A tag invalidated the item, and not all owners know yet.
                 self.collected_bytes -= newest.bytes();
                 (newest.body, newest.expires_at) = (BestBody::Tombstone, held.expires_at);
             }
@@ -652,8 +656,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether a key has stayed as it was since its lease was given, and the tags of its new value, if that is asked for and this is
-    /// the newest.
+    /// For a write under a lease: whether the key and the new value's tags are untouched since the
+    /// lease was granted. True for any other command.
     fn is_untouched(
         &self,
         command: &Command<'_>,
@@ -673,7 +677,7 @@ impl Coordinator {
         }
     }
 
-    /// What the operation makes of the newest; nothing while its value is elsewhere.
+    /// Applies the change to the newest item. `None` for a read, or if a needed value is remote.
     fn make<'a>(
         &self,
         command: &'a Command<'_>,
@@ -708,7 +712,7 @@ impl Coordinator {
         Some(change.make(*condition, present))
     }
 
-    /// The value of an item and what it carries beside it, if they are on this core.
+    /// An item's value and attributes, if they are on this core.
     fn value_of<'a>(
         &'a self,
         command: &Command<'_>,
@@ -734,7 +738,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Step {
         match work.round {
-            // Its slot may have been woken for the change that had it before.
+            // The wakeup may have been meant for the slot's previous change.
             Round::Start if work.queued && !self.turns.is_first(work.hash, slot) => Step::Wait,
             Round::Start => self.first_step(command, work, now),
             Round::Look => {
@@ -774,6 +778,7 @@ impl Coordinator {
                     return self.answer_by_newest(command, work, now);
                 }
                 let nobody_has_it = work.done | work.lost == 0;
+                // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
                 if work.may_suffice(work.done) || work.open != 0 && nobody_has_it {
                     return Step::Wait;
                 }
@@ -783,14 +788,13 @@ impl Coordinator {
         }
     }
 
-    /// Whether the conditional write that keeps the newest from being proven has most likely been given
-    /// up between its rounds.
+    /// Whether the change that blocks proving the newest item was likely abandoned between rounds.
     fn is_abandoned(&self, work: &ChangeWork) -> bool {
         let left_ms = work.patience.since(self.steady.now());
         !work.written && left_ms < self.config.patience_ms * 3 / 4
     }
 
-    /// The newest as it is, to be written anew; nothing while its value is elsewhere.
+    /// A copy of the newest item, to rewrite. `None` if its value is remote.
     fn renewed(
         &self,
         command: &Command<'_>,
@@ -837,7 +841,7 @@ impl Coordinator {
         }
     }
 
-    /// The newest is proven.
+    /// Decides the next step once the newest item is proven.
     fn answer_by_newest(
         &mut self,
         command: &Command<'_>,
@@ -871,8 +875,8 @@ impl Coordinator {
         }
     }
 
-    /// Some owners took the new item and some had promised a newer one. What the newest was made from tells
-    /// whether a quorum took ours.
+    /// Resolves an Accept that only some owners may have stored. The newest item's predecessor
+    /// shows whether our write took effect.
     fn learn_fate(&self, command: &Command<'_>, work: &mut ChangeWork, now: UnixMs) -> Step {
         let own = (work.ballot, self.local.origin());
         let newest = work.newest.as_ref();
@@ -885,8 +889,8 @@ impl Coordinator {
         }
         let has_expired = work.expires_at.is_some_and(|at| at <= now);
         match made_from {
-            // The owners that promised the newest had not seen ours, and take it no more: no quorum has it or
-            // ever will, and nothing was made from it.
+            // The owners that promised the newest item had not seen ours and now refuse it. Ours
+            // can never reach a quorum, and nothing was derived from it.
             Some(made_from) if made_from < own && Some(own) < stamp && !has_expired => {
                 work.written = false;
                 Step::Ask(Round::Start)
@@ -903,7 +907,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Step {
         if work.unasked != 0 && work.open == 0 && work.done | work.lost != 0 {
-            // The first has promised, or is out of reach.
+            // The first owner has promised or is unreachable: ask the rest.
             self.ask_to_promise(slot, command, work, work.unasked, now);
         }
         if !work.suffices(work.done) {
@@ -935,7 +939,7 @@ impl Coordinator {
         }
     }
 
-    /// A quorum has promised: has all owners take the new item.
+    /// Sends the new item to all owners, once a quorum has promised.
     fn have_accepted(
         &mut self,
         slot: usize,
@@ -976,29 +980,29 @@ impl Coordinator {
         };
         self.ask(slot, command, work, Round::Accept, now);
         let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
-        // What was cleared counts as seen, or an own write among it would pass for one that nobody took.
+        // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
         self.send_accept(slot, work, Some(made_from), &write, all, now);
         match work.open {
-            // Nobody will answer: this node itself has promised something newer.
+            // No response is coming, for example because this node promised a newer ballot.
             0 => self.step_of_change(slot, command, work, now),
             _ => Step::Wait,
         }
     }
 
-    /// Hands the newest on to those that did not show it.
+    /// Writes the newest item back to the owners not known to have it.
     fn confirm(&mut self, slot: usize, command: &Command<'_>, work: &mut ChangeWork, now: UnixMs) {
         let Some(newest) = &work.newest else {
             return;
         };
         let (value, attributes) = match newest.is_visible(now) {
-            // Or it has expired: where something older lies this keeps it from showing again.
+            // Deleted or expired: a tombstone keeps older values from reappearing.
             false => (None, Vec::new()),
             true => match self.value_of(command, newest, now) {
                 Some((value, attributes)) => (Some(value.to_vec()), attributes.bytes().to_vec()),
                 None => {
-                    // It is looked for again, and then with its value.
+                    // Look again, this time requesting the value.
                     (work.values, work.heard) = (true, true);
                     return;
                 }
@@ -1038,7 +1042,7 @@ impl Coordinator {
             let answer = self.accept(configuration, made_from, write, now);
             self.note_accepted(work, me, &answer, now);
             if made_from.is_some() && work.done == 0 {
-                // Something newer was promised here meanwhile: nobody else is troubled with it.
+                // This node has since promised a newer ballot, so skip the other owners.
                 return;
             }
         }
@@ -1063,8 +1067,8 @@ impl Coordinator {
                 work.held |= if holding { bit } else { 0 };
                 work.same |= if work.round == Round::Confirm { bit } else { 0 };
             }
-            // A newer item confirms nothing. What is handed on may be the first stamp of a plain write that began
-            // after that item was acknowledged, and has not taken effect yet.
+            // A newer item confirms nothing. We may be writing back the first stamp of a plain
+            // write that began after that item was acknowledged and has not taken effect yet.
             Answer::Stale { version, .. } if version.is_credible(now) => {
                 self.local.observe(version)
             }
@@ -1072,7 +1076,7 @@ impl Coordinator {
         }
     }
 
-    /// An owner answered a round; `agrees` says whether each of the two writes where the other reads.
+    /// Handles an owner's response. `agrees` is whether each node writes where the other reads.
     pub(super) fn change_answered(
         &mut self,
         slot: usize,
@@ -1102,7 +1106,7 @@ impl Coordinator {
                         this.note_told(work, node, holding, sure, held);
                     }
                 }
-                // It has cleared the key, of which this node has yet to hear: the others may do without it.
+                // The owner knows of a clear that we do not. The others may still form a quorum.
                 (Round::Prepare, Answer::Refused(Refusal::Skewed)) => {
                     work.lost |= bit;
                     work.heard = false;
@@ -1114,7 +1118,7 @@ impl Coordinator {
         self.advance_change(slot, now);
     }
 
-    /// An owner did not answer in time: it may have done what it was asked to.
+    /// Handles a failed call, which the owner may still have executed.
     pub(super) fn change_failed(&mut self, slot: usize, node: NodeIx, now: UnixMs) {
         self.with_change(slot, |_, _, work| {
             let bit = work.targets.bit(node);

@@ -1,16 +1,16 @@
-//! Reads that also ask for the lease of their key, to compute a value that is missing or stale. [`crate::cluster::leases`] says which
-//! core gives it.
+//! Reads that also request a lease to recompute a missing or stale value. See
+//! [`crate::cluster::leases`] for which core is the grantor.
 //!
 //! ```text
 //!  at ONE ─┬─ this core has a fresh value ───► found
-//!          └─ else ──────────────────────────► ask that core for its value, and for the lease
+//!          └─ else ──────────────────────────► ask the grantor for its value and the lease
 //!
-//!  above ONE ─ read as always ─┬─ fresh ─────► found
-//!                              └─ else ──────► ask that core for the lease; the value is that which was read
+//!  above ONE ─ normal read ────┬─ fresh ─────► found
+//!                              └─ else ──────► ask the grantor for the lease; keep the value read
 //! ```
 //!
-//! So a hit costs as much as without a lease, and a miss one message. If the owner does not answer, the next one is asked. While a node
-//! is there that does not know leases, nobody gets one: readers are answered as if they had not asked.
+//! A hit costs nothing extra, and a miss one message. If an owner does not respond, the next is
+//! tried. While any node lacks lease support, these reads are served as plain reads.
 
 use super::reads::visible;
 use super::{Coordinator, Lane, Pending, Targets, Work, found};
@@ -24,36 +24,36 @@ use crate::commands::{Batch, Command, Consistency, Found, Outcome};
 use crate::hash::KeyHash;
 use crate::store::ValueView;
 
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which on nodes know leases.
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports leases.
 const LEASES: u8 = 4;
 
 /// A read that asks for a lease.
 #[derive(Debug, Default)]
 pub(super) struct LeaseWork {
-    /// Which owners were asked: a bit for each, by its place in the list.
+    /// Bitmask of the owners already tried.
     tried: u32,
-    /// Whether the value was read before. Then the batch has it.
+    /// Whether the batch already has the result of the read.
     has_read: bool,
 }
 
-/// Who gives a lease.
+/// Who grants a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Grantor {
     /// This core.
     Here,
     /// Another node, which was asked.
     There,
-    /// Nobody can be reached.
+    /// No owner is reachable.
     Nobody,
 }
 
 impl Coordinator {
-    /// The leases that this core gives, and the readers that wait on it.
+    /// This core's leases and waiting readers.
     pub fn leases(&self) -> &Leases {
         self.local.leases()
     }
 
-    /// The same, to have readers wait or go on.
+    /// Mutable access, to queue or wake readers.
     pub fn leases_mut(&mut self) -> &mut Leases {
         self.local.leases_mut()
     }
@@ -62,7 +62,7 @@ impl Coordinator {
         self.view.protocol() >= LEASES
     }
 
-    /// Whether this core can answer a read without other nodes, by a value that nobody has to compute anew.
+    /// Whether this core can serve a read alone, with a value that needs no recomputing.
     pub fn has_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
         let partition = command.hash.partition();
         let is_own = partition.core(self.config.cores) == self.config.core;
@@ -130,7 +130,7 @@ impl Coordinator {
         }
     }
 
-    /// What this core holds of a key, with the lease unless somebody has it.
+    /// Reads a key locally, and grants its lease if that is due and free.
     fn lease_here(
         &mut self,
         command: &Command<'_>,
@@ -147,8 +147,8 @@ impl Coordinator {
         Outcome::Due { lease, found }
     }
 
-    /// Asks the first owner that can be reached and was not asked yet. Owners that may be down or about to leave come last. The answer
-    /// comes to this slot, or without one to the next that is free.
+    /// Asks the next reachable owner, suspect or draining ones last. The response goes to `slot`,
+    /// or by default to the next free slot.
     fn ask_grantor(
         &mut self,
         command: &Command<'_>,
@@ -186,7 +186,7 @@ impl Coordinator {
         Grantor::Nobody
     }
 
-    /// A read has shown that the value is missing or stale: asks for the lease.
+    /// Requests the lease after a read found the value missing or stale.
     pub(super) fn ask_after_read(&mut self, (batch, index): (usize, usize), ask: LeaseAsk) {
         let now = self.steady.told();
         let mut work = LeaseWork {
@@ -210,8 +210,8 @@ impl Coordinator {
         }
     }
 
-    /// The lease of a key whose value is missing or stale to a quorum. If this core has a fresh one all the same, it was written just
-    /// now: the reader gets no lease, and finds the value when it asks again.
+    /// Requests the lease locally after a quorum found the value missing or stale. A fresh local
+    /// value must be a very recent write: the reader gets no lease and finds the value on retry.
     fn lease_after_read(
         &mut self,
         command: &Command<'_>,
@@ -224,7 +224,7 @@ impl Coordinator {
         }
     }
 
-    /// Calls a function with a batch of this coordinator's and with all the rest of it.
+    /// Takes a batch out of `self`, so `act` can borrow both.
     fn with_batch<R>(
         &mut self,
         slot: usize,
@@ -271,7 +271,7 @@ impl Coordinator {
         }
     }
 
-    /// The owner that was asked cannot tell, or did not answer: asks the next one.
+    /// Tries the next owner after one failed or could not answer.
     pub(super) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
         let Some(Pending {
             work: Work::Lease(work),
@@ -322,7 +322,7 @@ impl Coordinator {
         }
     }
 
-    /// Tells another node what this core holds, and gives it the lease unless somebody has it.
+    /// Serves a peer's read, and grants it the lease if that is due and free.
     pub(in crate::cluster) fn handle_lease(
         &mut self,
         op: &LeaseOp<'_>,

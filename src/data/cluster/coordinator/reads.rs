@@ -14,15 +14,15 @@ use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, ValueView};
 
-/// Bytes of values that may wait for the answers of other owners, on one core.
+/// Per-core limit on value bytes buffered while waiting for other owners.
 pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
 
 /// A read that any one owner may answer.
 #[derive(Debug, Default)]
 pub(super) struct ForwardWork {
-    /// The owners that were asked, by their place in the list.
+    /// Bitmask of the owners already tried.
     tried: u32,
-    /// Whether one of them, or one that could not be asked, may have had the key.
+    /// Whether an owner that may have the key failed or was unreachable.
     failed: bool,
 }
 
@@ -35,26 +35,26 @@ pub(super) struct CollectWork {
     /// Owners that have yet to answer.
     open: usize,
     best: Option<Best>,
-    /// What each owner that answered holds.
+    /// The stamp that each responding owner reported.
     seen: Vec<(NodeIx, Option<Stamp>)>,
     /// Whether enough have answered and only the value is missing.
     fetching: bool,
-    /// Whether one of those that answered goes by another roster.
+    /// Whether a responding owner uses a different roster.
     refused: bool,
-    /// Until when all may be asked anew: for such owners, or when the one with the value is gone.
+    /// Deadline for retries after a roster mismatch or a failed fetch.
     patience: SteadyMs,
 }
 
-/// The newest that a read has seen so far.
+/// The newest item that a read has seen so far.
 #[derive(Debug)]
 pub(super) struct Best {
     pub(super) version: Version,
     pub(super) origin: Origin,
     pub(super) expires_at: Option<UnixMs>,
-    /// What a conditional write made it from, if that is remembered.
+    /// The item's predecessor, if a conditional write made it and an owner remembers.
     pub(super) made_from: Option<Stamp>,
     pub(super) body: BestBody,
-    /// The bytes of what it carries beside the value, if that is here.
+    /// The encoded attributes, if they came with a peer's value.
     pub(super) attributes: Vec<u8>,
 }
 
@@ -63,15 +63,15 @@ pub(super) enum BestBody {
     Tombstone,
     /// In this core's store.
     Local,
-    /// At this node, not yet asked for.
+    /// On the given node, not fetched yet.
     At(NodeIx),
-    /// Nowhere any more.
+    /// Evicted locally, and no other owner reported it.
     Gone,
     Value(Vec<u8>),
 }
 
 impl Best {
-    /// What `node` holds; its value is copied if it has `room`.
+    /// The item that `node` reported. Its value is copied if it fits in `room` bytes.
     pub(super) fn from_held(held: &Held<'_>, node: NodeIx, room: usize) -> Self {
         Self {
             version: held.version,
@@ -109,7 +109,7 @@ impl Best {
 }
 
 impl CollectWork {
-    /// Bytes of the value it keeps.
+    /// Size of the buffered value.
     pub(super) fn best_bytes(&self) -> usize {
         self.best.as_ref().map_or(0, Best::bytes)
     }
@@ -142,7 +142,7 @@ impl Coordinator {
         })
     }
 
-    /// Asks the next owner: those in this node's zone first, those that are suspected last. False when none is left.
+    /// Asks the next owner: same zone first, suspect or draining last. False if none is left.
     fn forward(
         &mut self,
         partition: PartitionId,
@@ -166,7 +166,7 @@ impl Coordinator {
                 {
                     continue;
                 }
-                // One that is asked because it is near does not step in for another.
+                // Preferring a nearby owner does not count as a failover.
                 let steps_in = work.tried != 0 || position > 0 && turn > 0;
                 work.tried |= 1 << position;
                 if self.push(owner, Lane::Data, call, &PeerOp::Read { key, value: true }) {
@@ -179,14 +179,14 @@ impl Coordinator {
         false
     }
 
-    /// Whether what is here answers a read after all owners were asked: the key is here,
-    /// or no owner that may have it is missing among those that answered.
+    /// Whether the local store can answer once all owners were tried: either this node is an owner
+    /// and has the key, or no owner failed.
     fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
         let resident = self.local.resident(command.hash, command.key);
         self.view.owns(command.hash.partition()) && resident.is_some() || !work.failed
     }
 
-    /// The owner that was asked has nothing to say: asks the next one.
+    /// Tries the next owner after one could not answer.
     fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
         let call = self.call(slot);
         let Some(Pending {
@@ -252,7 +252,7 @@ impl Coordinator {
         None
     }
 
-    /// Asks all owners what they hold, this node first, and one of them for the value.
+    /// Asks all owners for their versions, and one for the value if there is no local item.
     fn collect(&mut self, command: &Command<'_>, call: Call, patience: SteadyMs) -> CollectWork {
         let partition = command.hash.partition();
         let targets = Targets::of(&self.view, partition);
@@ -302,7 +302,7 @@ impl Coordinator {
         work
     }
 
-    /// Asks all owners anew, because the rosters have changed. What was answered is void.
+    /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
     pub(super) fn collect_again(&mut self, slot: usize, now: UnixMs) {
         let Some(Pending {
             work: Work::Collect(work),
@@ -351,7 +351,7 @@ impl Coordinator {
             self.read_failed(slot, now);
             return;
         };
-        // Of one that goes by other rosters it says nothing that it holds the partition.
+        // `holding` means nothing from a peer that uses different rosters.
         let holding = holding && agrees;
         if held.is_some_and(|held| !held.version.is_credible(now)) {
             self.counters.versions_refused += 1;
@@ -374,11 +374,11 @@ impl Coordinator {
             Work::Collect(work) if work.fetching => {
                 let sought = work.best.as_ref().map(Best::stamp);
                 match held {
-                    // A node that was restarted since may hold less than it told of.
+                    // A node that has since restarted may have an older item than it reported.
                     Some(held) if Some((held.version, held.origin)) >= sought => {
                         let best = Best::from_held(&held, node, usize::MAX);
                         if best.is_elsewhere() {
-                            // It was asked for the value: by its clock there is none any more.
+                            // The owner omitted the requested value: it expired by its clock.
                             self.finish(slot, Outcome::Missing);
                             return;
                         }
@@ -456,8 +456,7 @@ impl Coordinator {
         }
     }
 
-    /// Enough owners have answered: fetches the newest value if need be, repairs those
-    /// that have something older, and answers.
+    /// Finishes a read with enough responses: fetches the value if needed and does read repair.
     fn conclude(&mut self, slot: usize, now: UnixMs) {
         let Some(Pending {
             work: Work::Collect(work),
@@ -479,7 +478,7 @@ impl Coordinator {
         };
         let command = held.batch.command(index);
         if matches!(best.body, BestBody::Local) && !self.still_holds(&command, &best) {
-            // It was evicted meanwhile: another owner that showed the same has it, or none.
+            // Evicted meanwhile: fall back to an owner that reported the same stamp.
             let me = self.view.me();
             let same = |(node, stamp): &&(NodeIx, Option<Stamp>)| {
                 *node != me && *stamp == Some(best.stamp())
@@ -511,7 +510,7 @@ impl Coordinator {
         self.finish_with_best(slot, &best, now);
     }
 
-    /// Answers with the newest that owners have shown, whose value is on this core.
+    /// Finishes with the newest item, whose value must be on this core.
     pub(super) fn finish_with_best(&mut self, slot: usize, best: &Best, now: UnixMs) {
         match &best.body {
             _ if !best.is_visible(now) => self.finish(slot, Outcome::Missing),
@@ -530,20 +529,20 @@ impl Coordinator {
         }
     }
 
-    /// Whether what was read here is here still, or something newer.
+    /// Whether the local store still has `best` or a newer item.
     fn still_holds(&self, command: &Command<'_>, best: &Best) -> bool {
         let resident = self.local.resident(command.hash, command.key);
         resident.map(|item| (item.version, item.origin)) >= Some(best.stamp())
     }
 
-    /// Asks for a value. From here on only the answer to this counts.
+    /// Fetches the value from `node`. Responses to earlier calls no longer count.
     fn fetch(&mut self, slot: usize, node: NodeIx, key: &[u8]) -> bool {
         self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
         let call = self.call(slot);
         self.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
     }
 
-    /// Sends the newest to those who showed something older.
+    /// Read repair: sends the newest item to the outdated owners.
     fn repair(
         &mut self,
         command: &Command<'_>,
@@ -589,8 +588,8 @@ impl Coordinator {
                 self.take_in(hash, &write, now);
                 continue;
             }
-            // A conditional write that was not acknowledged must not come to one that has promised a
-            // newer one, or has forgotten it.
+            // An unacknowledged conditional write must not reach an owner that has promised a newer
+            // ballot, or has forgotten its promise.
             let op = match best.version.is_conditional() {
                 true => PeerOp::Accept {
                     configuration: self.view.configuration(hash.partition()),
@@ -612,7 +611,7 @@ impl Coordinator {
     }
 }
 
-/// An item of another node, if it has a value that is there.
+/// A peer's item as a hit, if it includes a value and has not expired.
 pub(super) fn visible<'a>(held: &Held<'a>, now: UnixMs) -> Option<Found<ValueView<'a>>> {
     let HeldBody::Value(value) = held.body else {
         return None;

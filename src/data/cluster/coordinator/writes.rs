@@ -11,45 +11,44 @@ use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView, Write};
 
-/// How often one write is stamped anew.
+/// Maximum restamps of one write.
 pub const RESTAMPS_MAX: u32 = 8;
 
-/// A write that waits for owners. Owners are bits, by their places among the targets.
+/// A write that waits for owners. Sets of owners are bitmasks over `targets`.
 #[derive(Debug)]
 pub(super) struct WriteWork {
     version: Version,
     level: Consistency,
     targets: Targets,
     answers: Answers,
-    /// How often it was stamped anew.
     restamps: u32,
-    /// Until when it may be tried again for owners that go by another roster.
+    /// Deadline for retries after a roster mismatch.
     patience: SteadyMs,
-    /// Which processes this node took for the owners when it sent this version.
+    /// This node's configuration when it sent this version.
     configuration: Configuration,
-    /// Other configurations that owners have named since, each with the version that they answered.
+    /// Other configurations that owners reported, each with the version in flight when first seen.
     learned: Vec<(Configuration, Version)>,
 }
 
-/// What became of a write at its owners.
+/// The owners' responses to a write.
 #[derive(Clone, Copy, Debug, Default)]
 struct Answers {
-    /// Those that have it.
+    /// Owners that stored the write.
     stored: u32,
-    /// Those of them that hold the partition.
+    /// The subset of `stored` that holds the partition.
     held: u32,
-    /// Those that have to be asked again: they have something newer, or know of a restart.
+    /// Owners to ask again: they have a newer version, or know of a restart.
     stale: u32,
-    /// Those of them that hold the partition.
+    /// The subset of `stale` that holds the partition.
     stale_held: u32,
-    /// Those that have yet to answer for this version.
+    /// Owners that have yet to respond to this version.
     open: u32,
-    /// Whether one of the others goes by another roster.
+    /// Whether an owner uses a different roster.
     refused: bool,
 }
 
 impl WriteWork {
-    /// Notes an owner's configuration. Returns whether it may tell of a restart since this version was sent.
+    /// Records a configuration. True if it may reflect a restart since this version was sent.
     fn learn(&mut self, configuration: Configuration) -> bool {
         if configuration == self.configuration
             || self.level == Consistency::One
@@ -75,7 +74,7 @@ impl WriteWork {
         self.targets.suffice(self.level, stored, held)
     }
 
-    /// Whether it will be met if all that is open goes well, and so does what is stale.
+    /// Whether the level is met if all open owners succeed, plus the stale ones if `with_stale`.
     fn can_be_met(&self, with_stale: bool) -> bool {
         let Answers {
             stored,
@@ -94,7 +93,7 @@ impl WriteWork {
         self.targets.suffice(self.level, stored, held)
     }
 
-    /// Whether enough have answered to know how new it must be.
+    /// Whether enough owners have responded to know which version a restamp must exceed.
     fn is_answered(&self) -> bool {
         let Answers {
             stored,
@@ -156,7 +155,7 @@ impl Coordinator {
         }
         let in_reach = self.in_reach(&targets);
         if !targets.suffice(command.consistency, in_reach, in_reach) {
-            // It would be refused in the end: nobody is troubled with it.
+            // The write cannot succeed, so fail without sending it.
             self.counters.write_quorum_failures += 1;
             return Some(targets.shortage(command.consistency, 0, 0));
         }
@@ -201,7 +200,7 @@ impl Coordinator {
         None
     }
 
-    /// Those that a write can be sent to.
+    /// Bitmask of the reachable targets.
     pub(super) fn in_reach(&self, targets: &Targets) -> u32 {
         let owners = targets.as_slice().iter().enumerate();
         owners.fold(0, |bits, (position, &owner)| {
@@ -215,8 +214,7 @@ impl Coordinator {
         })
     }
 
-    /// Applies a write here if this node takes it and sends it to the others that do, or
-    /// keeps hints for them.
+    /// Applies a write locally if this node is a target, and sends or hints it to the others.
     fn send_write(
         &mut self,
         command: &Command<'_>,
@@ -302,7 +300,7 @@ impl Coordinator {
         }
     }
 
-    /// Keeps a hint for an owner that did not take a write it will have to take in the end.
+    /// Queues a hint if the owner rejected a write that it will eventually need.
     pub(super) fn keep_hint_of_untaken(
         &mut self,
         node: NodeIx,
@@ -310,8 +308,7 @@ impl Coordinator {
         answer: &Answer<'_>,
     ) {
         let untaken = match *answer {
-            // Of two writes of one version this is the one that stays.
-            // Nor may what was promised to a conditional write ever come.
+            // Our write wins the version tie, or the promised conditional write may never arrive.
             Answer::Stale {
                 version, origin, ..
             } => (version, origin) < (write.version, write.origin) || version.is_conditional(),
@@ -323,7 +320,6 @@ impl Coordinator {
         }
     }
 
-    /// An owner answered a write.
     pub(super) fn write_answered(
         &mut self,
         slot: usize,
@@ -354,7 +350,7 @@ impl Coordinator {
         };
         match *answer {
             Answer::Stale { version, .. } if !version.is_credible(now) => {
-                // Nothing this node may stamp is newer: not acknowledged.
+                // No restamp can exceed that version, so this owner does not count.
                 self.counters.versions_refused += 1;
             }
             Answer::Stored { .. } | Answer::Stale { .. } if !peer.agrees => {
@@ -366,10 +362,9 @@ impl Coordinator {
                 holding,
             } => {
                 self.local.observe(known);
-                // Of a write that was stamped anew: it was newer than all that a quorum
-                // held after it had begun. What is newer was written at the same time, and
-                // ours came before it.
-                // But a conditional write would have had to see ours.
+                // A restamped write is newer than everything a quorum had after it began. A still
+                // newer write is concurrent, and ours is ordered first. That does not apply to a
+                // conditional write, which would have had to see ours.
                 let is_plain = !known.is_conditional() || planted(Mutation::CountOvertaken);
                 let is_newer = (known, origin) > (version, own_origin);
                 let came_before = work.restamps > 0 && is_newer && is_plain && !tells_of_restart;
@@ -455,9 +450,9 @@ impl Coordinator {
         }
     }
 
-    /// Sends a write again under a newer version, because an owner holds something newer or the
-    /// rosters have changed. What was answered so far is void. (Under the same version it
-    /// could be taken for stored where only a hint of it has won a tie.)
+    /// Restamps and resends a write because an owner has a newer version or the rosters changed.
+    /// Earlier responses are discarded. (Under the old version, the write could appear stored where
+    /// only its hint had won a tie.)
     pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
         let version = self.local.stamp(now);
         let Some(Pending {
@@ -470,7 +465,7 @@ impl Coordinator {
         };
         work.version = version;
         let (batch_slot, index) = (*batch, *index);
-        // The batch is out of its place while it is read and the rest of self changes.
+        // Take the batch out so it can be read while `self` is mutated.
         let Some(held) = self.batches[batch_slot].take() else {
             return;
         };
@@ -488,14 +483,13 @@ impl Coordinator {
         {
             work.targets = targets;
             work.configuration = self.view.configuration(partition);
-            // It fitted before; if it does not any more, nobody has it under this version.
+            // If the write no longer fits, no owner has this version.
             work.answers = sent.unwrap_or_default();
         }
         self.check_write(slot, now);
     }
 }
 
-/// What an item that is put carries beside its value.
 pub(super) fn attributes_of<'a>(given: &'a Option<ValueIn<'_>>) -> Attributes<'a> {
     let bytes = given.as_ref().map(ValueIn::bytes);
     bytes.map_or(Attributes::NONE, Attributes::of)

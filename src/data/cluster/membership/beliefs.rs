@@ -1,4 +1,4 @@
-//! Beliefs: SWIM section 4.2.
+//! Member state updates, suspicion and refutation: SWIM section 4.2.
 
 use std::sync::Arc;
 
@@ -11,11 +11,11 @@ use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
 
 impl Membership {
-    /// Any message is news of its sender, at first hand. Tells whether it is a sign of life
-    /// of the member known here: not when the sender is outdated, or another with its id.
+    /// Applies a message as a first-hand update about its sender. Returns whether it is a sign of
+    /// life from the known member: false for an old incarnation or another process with its id.
     pub(super) fn hear(&mut self, message: &Message, rng: &mut Rng) -> bool {
         let (from, incarnation) = (&message.from, message.incarnation);
-        // What speaks from this machine may be a proxy on it.
+        // A loopback source may be a local proxy.
         let ip = message.ip.filter(|ip| !ip.is_loopback());
         let state = match message.kind {
             Kind::Leave => State::Left,
@@ -57,7 +57,7 @@ impl Membership {
         if message.kind == Kind::Ping {
             said.pinged_ms = Some(self.now_ms);
         }
-        // One that has several would move with each message.
+        // Keep the first IP, or a multihomed member's address would flap.
         let is_first = said.from_ip.is_none() && ip.is_some();
         let moved = is_first && member.ip != ip;
         if is_first {
@@ -88,7 +88,7 @@ impl Membership {
                 self.revise(update);
             }
         }
-        // A newcomer gets a place by chance among those still to be probed (section 4.3).
+        // Insert a new member at a random position in the probe order (section 4.3).
         let is_probed = self.state_of(&id).is_some_and(State::is_probed);
         if is_probed && !was.is_some_and(State::is_probed) && !self.order.contains(&id) {
             let place = rng.below(self.order.len() + 1);
@@ -96,7 +96,7 @@ impl Membership {
         }
     }
 
-    /// Takes over what is news of the very process that is a member.
+    /// Merges the update's standing if it describes the member's current process.
     fn note(&mut self, update: &Update) {
         let Some(peer) = self.others.get_mut(&update.identity.id) else {
             return;
@@ -109,7 +109,7 @@ impl Membership {
             true => update.standing,
             false => known,
         };
-        // News that came by way of an older release do not tell these.
+        // Updates relayed by an older release lack the protocol and zone.
         let protocol = known.protocol.max(update.standing.protocol);
         let zone = match known.zone.is_none() {
             true => update.standing.zone,
@@ -126,12 +126,12 @@ impl Membership {
         }
     }
 
-    /// Defends this node against what is said of it, by an incarnation that outranks it.
+    /// Refutes a wrong update about this node by raising its incarnation.
     pub(super) fn answer_for_me(&mut self, update: Update) {
         if !self.may_contradict(&update) {
             return;
         }
-        // A clock that stepped back between two lives of this node.
+        // The clock stepped back between two starts of this node.
         if update.standing.life > self.me.standing.life {
             self.me.standing.life = update.standing.life.saturating_add(1);
             self.mark_changed();
@@ -152,7 +152,7 @@ impl Membership {
 
     pub(super) fn admit(&mut self, update: Update) {
         if update.state == State::Left && update.places.marks == 0 {
-            // Or those that left would be told from one to the other for ever.
+            // Otherwise Left members would be gossiped back and forth forever.
             return;
         }
         if self.others.len() + 1 >= MEMBERS_MAX {
@@ -207,7 +207,7 @@ impl Membership {
         self.spread(id);
     }
 
-    /// This node's own finding about a member.
+    /// Changes a member's state based on this node's own observation.
     pub(super) fn declare(&mut self, id: &str, state: State) {
         if let Some(peer) = self.others.get(id) {
             self.revise(Update {
@@ -217,8 +217,9 @@ impl Membership {
         }
     }
 
-    /// How long one has to refute of whose suspicion this node was told. In a large cluster it takes longer until the
-    /// member has heard of it and all have heard its answer; if it is gone, those that probe it say so before.
+    /// Heartbeats allowed for refuting a suspicion learned by gossip. Grows with the cluster, since
+    /// suspicion and refutation take longer to spread. Nodes that probe a failed member declare it
+    /// dead sooner.
     fn hearsay_heartbeats(&self) -> u64 {
         let doublings = (self.others.len() + 1).ilog2();
         SUSPECT_HEARTBEATS + u64::from(doublings.saturating_sub(2))
@@ -226,7 +227,7 @@ impl Membership {
 
     pub(super) fn suspect(&mut self, id: &str) {
         self.declare(id, State::Suspect);
-        // The round that failed was the first part of its time to be heard.
+        // The failed round counts towards the refutation timeout.
         let until_ms = later(
             self.round_started_ms,
             self.config.heartbeat_ms,

@@ -1,34 +1,39 @@
-//! What the cluster has cleared: everything up to a version, and by [marks](crate::store::Marks) what has a name.
+//! Cluster-wide invalidation: of everything up to a version, or by name with
+//! [marks](crate::store::Marks).
 //!
-//! **Everything.** Each message has the version. So a node that was away knows it before it is a member again.
+//! **Clears.** Every message carries the cleared version, so a returning node learns it before it
+//! rejoins.
 //!
-//! **Marks.** There may be thousands, so each message has only a digest of them. The node that was asked for a mark tells it to all that are
-//! there. A node that was away learns it in its next exchange with any other, because their digests differ: the answer has
-//! the whole list, and the node that had asked sends its own list back if that has more. A node that starts, or stood still for
-//! long, is no member again before it knows as much as the node that tells it of the cluster.
+//! **Marks.** There may be thousands, so messages normally carry only their digest. The node that
+//! creates a mark sends it to all live members. A node that was away learns it in its next
+//! exchange, because the digests differ: the reply has the full list, and the requester sends its
+//! own list back if it has more. After a start or a long stall, a node rejoins only once its marks
+//! match those of the peer that sends it the cluster state.
 //!
-//! Versions only grow, so nodes may hear of them in any order.
+//! Versions only grow, so delivery order does not matter.
 //!
-//! **Which version?** One above all that any node has acknowledged. Clocks of nodes are a little apart, so it lies a little ahead
-//! of the time. Where versions themselves have run ahead of the time, every message says how far. A node that has heard of
-//! the version stamps later writes above it. Most of what others write before they have heard is below, and is cleared as well.
+//! **The version** must exceed every acknowledged write, so it is set slightly in the future to
+//! allow for clock skew. If versions have run ahead of the clock, every message carries the newest.
+//! A node that has learned the version stamps later writes above it. Most writes on nodes that have
+//! not learned it yet fall below it and are cleared too.
 //!
-//! # How marks end
+//! # How marks expire
 //!
 //! ```text
-//!            its time is over, this node is in touch with most of
-//!            the roster, and its cores have carried the mark out
+//!            it has expired, this node is in contact with most of
+//!            the roster, and its cores have applied the mark
 //!  remembered ────────────────────────────────────────────────────► retired
 //!    ▲     │ this node was cut off, or its cores are behind
-//!    └─────┘ all remember it for its whole time once more
+//!    └─────┘ all nodes retain it for another full period
 //! ```
 //!
-//! A mark is remembered for [`Config::remember_ms`](super::Config::remember_ms), which is no shorter than for a deletion: by then no hint is
-//! left that is older than the mark. So a node can miss a mark only if it was away for that long while most others were in touch.
+//! A mark is retained for [`Config::remember_ms`](super::Config::remember_ms), at least as long as
+//! a tombstone, so it outlives all older hints. A node can therefore miss a mark only by being away
+//! that long while a majority stayed connected.
 //!
-//! Every message tells until when the last retired mark was remembered. A node that has not heard from most of its roster since then
-//! may hold what was cleared, and no other can tell it any more what that is. It has to
-//! [start over](super::Action::StartOver), empty.
+//! Every message carries the expiry of the last retired mark. A node that has not heard from a
+//! majority since that mark was made may have invalidated items, and can no longer learn which. It
+//! must [start over](super::Action::StartOver), empty.
 
 use std::sync::Arc;
 
@@ -38,12 +43,12 @@ use crate::clock::{UnixMs, Version};
 use crate::mutation::{Mutation, planted};
 use crate::store::{MARKS_MAX, Mark, Marks, Name};
 
-/// The [`PROTOCOL`](super::PROTOCOL) from which on nodes know marks.
+/// The first [`PROTOCOL`](super::PROTOCOL) with marks.
 const KNOWS_MARKS: u8 = 3;
-/// That from which on they know soft ones.
+/// The first protocol with soft marks.
 const KNOWS_SOFT_MARKS: u8 = 5;
 
-/// Whether nodes that speak this [`PROTOCOL`](super::PROTOCOL) know marks of this kind.
+/// Whether this [`PROTOCOL`](super::PROTOCOL) supports this kind of mark.
 pub fn knows_mark(protocol: u8, name: &Name) -> bool {
     let needed = match name.is_soft() {
         true => KNOWS_SOFT_MARKS,
@@ -52,43 +57,45 @@ pub fn knows_mark(protocol: u8, name: &Name) -> bool {
     protocol >= needed
 }
 
-/// How many a node takes over from others. This does not depend on how many it lets clients make, because a mark that is
-/// refused here is missed.
+/// Maximum marks accepted from peers. Independent of the limit set for clients, because refusing a
+/// peer's mark loses an invalidation.
 const HEARD_MAX: usize = 2 * MARKS_MAX;
 
-/// How far the versions that two nodes stamp at the same time can be apart, if they have heard of each other lately.
+/// Maximum skew between versions stamped simultaneously by two nodes in recent contact.
 const STAMPS_APART_MS: u64 = 1_500;
 
-/// Digests differ for a moment whenever marks end. So marks end together, this often in the time for which one is remembered.
+/// Marks expire in batches, this many per retention period, because digests briefly differ at each
+/// expiry.
 const ENDS_PER_LIFE: u64 = 16;
 
-/// What a node knows of all that was cleared.
+/// A node's invalidation state.
 #[derive(Debug, Default)]
 pub(super) struct Cleared {
     /// Everything up to this version is cleared.
     pub(super) everything: Version,
     pub(super) marks: Arc<Marks>,
-    /// Until when the last retired mark was remembered.
+    /// Expiry of the last retired mark.
     pub(super) retired: UnixMs,
-    /// This node has surely heard of all marks that were made until then; none while it knows no cluster.
+    /// This node is sure to know all marks made up to this time; `None` before joining.
     pub(super) complete: Option<UnixMs>,
-    /// Since when it is in touch with most of its roster; none while it is cut off.
+    /// When contact with a majority began; `None` while cut off.
     in_touch_since: Option<UnixMs>,
     /// The newest version that any core of any node has seen, as far as this node knows.
     pub(super) newest: Version,
 }
 
-/// What all cores of this node know together.
+/// Invalidation state aggregated over this node's cores.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoresKnow {
-    /// Since when one of them has yet to carry out a mark ([`Shard::removing_since`](crate::store::Shard::removing_since)).
+    /// Since when any core has had an unapplied mark
+    /// ([`Shard::removing_since`](crate::store::Shard::removing_since)).
     pub removing_since: Option<UnixMs>,
-    /// The newest version that one has seen.
+    /// The newest version any core has seen.
     pub newest: Version,
 }
 
 impl CoresKnow {
-    /// What these and others know.
+    /// Merges the state of two sets of cores.
     #[must_use]
     pub fn with(self, others: Self) -> Self {
         let since = [self.removing_since, others.removing_since];
@@ -100,8 +107,8 @@ impl CoresKnow {
 }
 
 impl Membership {
-    /// Clears everything in the cluster that was written up to this version. The nodes that are there are told at once, the others by
-    /// the first message that reaches them. False if that is cleared already.
+    /// Clears all writes up to `version` cluster-wide. Live nodes are notified at once, others by
+    /// the first message that reaches them. Returns false if already cleared.
     pub fn clear(&mut self, now_ms: u64, version: Version) -> bool {
         self.advance(now_ms);
         if version <= self.cleared.everything {
@@ -114,7 +121,7 @@ impl Membership {
         true
     }
 
-    /// Marks these names up to this version, and tells it in the same way.
+    /// Marks `names` up to `version` and notifies live nodes. Returns false if nothing is new.
     pub fn mark(&mut self, now_ms: u64, names: Vec<Name>, version: Version) -> bool {
         self.advance(now_ms);
         let until = self.remembered_until();
@@ -137,7 +144,7 @@ impl Membership {
         true
     }
 
-    /// Up to which version everything is cleared, as far as this node knows. It only grows.
+    /// The version up to which everything is known to be cleared. It only grows.
     pub fn cleared(&self) -> Version {
         self.cleared.everything
     }
@@ -147,9 +154,9 @@ impl Membership {
         &self.cleared.marks
     }
 
-    /// What to tell the cores of this node when everything is to be cleared, or these names are to be marked: up to a version that
-    /// covers what any node has acknowledged by now. The cores then say up to which version they did it, which
-    /// [`Membership::clear`] and [`Membership::mark`] tell to the others.
+    /// Builds the request for the local cores to clear everything or mark `names`, at a version
+    /// that covers all acknowledged writes. The cores return the version they used, which
+    /// [`Membership::clear`] and [`Membership::mark`] send to the peers.
     pub fn to_forget(&mut self, now_ms: u64, everything: bool, names: Vec<Name>) -> Forget {
         self.advance(now_ms);
         let mark = Mark {
@@ -163,13 +170,13 @@ impl Membership {
         }
     }
 
-    /// A version above all that other nodes have acknowledged by now. The cores of this one know themselves what they have stamped.
+    /// A version covering all writes acknowledged by other nodes. Local cores cover their own.
     pub(super) fn covering(&self) -> Version {
         let time = Version::at(self.cluster_time()).later(STAMPS_APART_MS);
         self.cleared.newest.max(time)
     }
 
-    /// Retires marks whose time is over, or has all remember them for longer. To be called about as often as [`Membership::tick`].
+    /// Retires or renews expired marks. Call about as often as [`Membership::tick`].
     pub fn mind_marks(&mut self, now_ms: u64, cores: CoresKnow) {
         self.advance(now_ms);
         self.cleared.newest = cores.newest.max(self.cleared.newest);
@@ -187,7 +194,7 @@ impl Membership {
         }
         let was_cut_off = self.cleared.in_touch_since.is_none();
         let since = *self.cleared.in_touch_since.get_or_insert(now);
-        // A node that is cut off takes a while to notice, and one that is back takes a while to hear everything.
+        // Leave margins: it takes time to notice being cut off, and to catch up afterwards.
         if now.0.saturating_sub(since.0) >= remember_ms / 8 {
             let complete = UnixMs(now.0.saturating_sub(remember_ms / 4));
             self.cleared.complete = self.cleared.complete.max(Some(complete));
@@ -203,7 +210,7 @@ impl Membership {
             .removing_since
             .is_some_and(|since| now.0.saturating_sub(since.0) >= remember_ms / 4 * 3);
         if was_cut_off && !marks.is_empty() || is_behind && last_over.is_some() {
-            // Others may not have heard of them yet.
+            // Peers may not have these marks yet.
             let until = self.remembered_until();
             Arc::make_mut(&mut self.cleared.marks).renew(until);
             self.mark_changed();
@@ -214,7 +221,7 @@ impl Membership {
         }
     }
 
-    /// The newest version that any core has seen, if it lies so far ahead of the time that others have to be told.
+    /// The newest version seen, if it is so far ahead of the clock that peers need it; else zero.
     pub(super) fn newest_if_ahead(&self) -> Version {
         let time = Version::at(self.cluster_time()).later(STAMPS_APART_MS);
         match self.cleared.newest > time {
@@ -227,7 +234,7 @@ impl Membership {
         self.time_at(self.clock.told().0)
     }
 
-    /// Until when a mark that is made now is remembered.
+    /// The expiry for a mark made now.
     pub(super) fn remembered_until(&self) -> UnixMs {
         let remember_ms = self.config.remember_ms;
         let step = (remember_ms / ENDS_PER_LIFE).max(1);
@@ -235,8 +242,8 @@ impl Membership {
         UnixMs(until.div_ceil(step).saturating_mul(step))
     }
 
-    /// Takes over what another node knows to be cleared, unless it is nonsense. Says whether the other node knows other marks than
-    /// this one does now.
+    /// Merges the sender's clears and marks, refusing implausible ones. Returns whether the two
+    /// nodes' marks still differ.
     pub(super) fn hear_cleared(&mut self, message: &Message) -> bool {
         let now = self.cluster_time();
         if message.cleared > self.cleared.everything {
@@ -262,8 +269,9 @@ impl Membership {
             && !planted(Mutation::TellClearsOnce)
     }
 
-    /// Learns until when the last retired mark was remembered. Says whether this node may have missed it, and so has to start over. This
-    /// comes first: what the same message says of members may make this node believe that it is in touch.
+    /// Records the expiry of the last retired mark. If this node may have missed that mark, starts
+    /// over and returns true. Call before applying the message's member updates, which could make
+    /// this node believe it is in contact again.
     pub(super) fn has_missed_marks(&mut self, message: &Message) -> bool {
         let retired = message.retired.min(message.time);
         self.cleared.retired = retired.max(self.cleared.retired);
@@ -295,7 +303,7 @@ impl Membership {
         }
     }
 
-    /// The answer to a node, with all marks if that node `differs` in them.
+    /// Attaches all marks to `answer` if the peer's digest `differs`.
     pub(super) fn with_marks(&self, differs: bool, mut answer: Message) -> Message {
         if differs {
             answer.marks = self.all_marks();
@@ -303,7 +311,7 @@ impl Membership {
         answer
     }
 
-    /// Tells another node of all marks.
+    /// Sends all marks to a peer.
     pub(super) fn list_marks_to(&mut self, id: &Arc<str>) {
         self.tell_marks(id, self.all_marks());
     }

@@ -1,31 +1,29 @@
-//! How a node comes to know its cluster, or founds one.
+//! Joining or founding a cluster.
 //!
-//! A node that starts knows its cluster ([`Membership::joined`]) when a member that knows it
-//! has told it of all members. While one is there that could, it waits to be told. Where none
-//! is, those that start found a cluster.
+//! A starting node joins ([`Membership::joined`]) when a joined member sends it the full member
+//! list. While any such member is up, the node waits for it. Otherwise the starting nodes found a
+//! cluster.
 //!
-//! **Nodes never found two clusters whose quorums do not meet**, whatever they have met of each
-//! other, if their settings name the same seeds by id:
+//! **Nodes never found two clusters with disjoint quorums**, whichever peers they have met,
+//! provided their settings name the same seeds by id:
 //!
-//! - The first roster is made of the seeds that are named and of this node, whether they are
-//!   there or not. So all that found have the same one.
-//! - A node founds when most members of that roster are there, know this node and would found
-//!   the same. Who is not among the seeds finds nobody who would, and is told later.
-//! - It founds at once when all of its seeds are there, else when they were waited for: since it started, and since the last
-//!   one came. While more are coming it is cheaper to wait than to change owners for each.
+//! - The first roster consists of the named seeds, up or not, and this node. So all founders have
+//!   the same roster.
+//! - A node founds when a majority of that roster is alive, knows this node and proposes the same
+//!   roster. A node that is not a seed finds no such majority, and joins later.
+//! - It founds at once if all seeds are up. Otherwise it waits for the join timeout, which restarts
+//!   with each new seed: waiting is cheaper than a rebalance per arrival.
 //!
-//! Members that are not there have left, for all that is known, and lose their places at once, by
-//! a change of owners like any other. That waits for all that are known to be there
-//! ([`placing`](super::placing)), and any two nodes that found have met a third, or each other,
-//! that knew both before: so no such change leaves out one that serves.
+//! Absent members count as Left and lose their places at once, through a normal rebalance. That
+//! waits for all members known to be up ([`placing`](super::placing)). Any two founders have met
+//! each other, or a third node that already knew both, so the rebalance never omits a serving node.
 //!
-//! So of the halves of a partition at most one founds a cluster anew, and a restarted node
-//! never takes the first few it meets for all there are.
+//! So at most one side of a network partition founds a cluster, and a restarted node never mistakes
+//! the first few peers it meets for the whole cluster.
 //!
-//! Where settings differ, most may never agree: a node founds a cluster by its own when all of
-//! its seeds have been there for as long as it waits for them. And where seeds have no ids,
-//! nothing is known of how many there should be: it founds one with those that are there. What
-//! is founded apart merges when it meets.
+//! If seed lists differ, a majority may never agree. A node then founds with its own list once all
+//! its seeds have been up for the join timeout. If seeds have no ids, the cluster size is unknown,
+//! so it founds with the nodes that are up. Separately founded clusters merge when they meet.
 
 use std::sync::Arc;
 
@@ -40,7 +38,7 @@ impl Membership {
         Some(Roster::founded(named?.into_iter().chain([me])))
     }
 
-    /// How many of the seeds are alive, and how many there are.
+    /// Returns (live seeds, total seeds).
     pub fn seeds_met(&self) -> (usize, usize) {
         let met = self.seeds.iter().filter(|seed| self.is_met(seed)).count();
         (met, self.seeds.len())
@@ -77,8 +75,8 @@ impl Membership {
         }
     }
 
-    /// Has a member that knows its cluster tell of all members, if this node knows none. One at a time: most that a
-    /// node hears of know it.
+    /// Requests the full state from a joined member if this node has not joined. Rate-limited,
+    /// because most incoming messages would trigger a request.
     pub(super) fn ask_for_cluster(&mut self, member: &Message) {
         if !self.joined && self.now_ms >= self.next_question_ms {
             self.next_question_ms = self.now_ms.saturating_add(self.config.heartbeat_ms / 4);
@@ -87,7 +85,7 @@ impl Membership {
         }
     }
 
-    /// This node knows its cluster from now on, and is the one that has its id.
+    /// Marks this node as joined and claims its id.
     pub(super) fn become_member(&mut self) {
         self.joined = true;
         self.me.incarnation = self.me.incarnation.max(self.born);
@@ -126,7 +124,7 @@ impl Membership {
         self.find(seed, is_wanted).is_some()
     }
 
-    /// The member that a seed names, by its id or else by its address, if it is as wanted.
+    /// Finds a seed's member by id, or else by address, if it satisfies `is_wanted`.
     pub(super) fn find(&self, seed: &Seed, is_wanted: impl Fn(&Member) -> bool) -> Option<&Peer> {
         if let Some(named) = seed.id.as_ref().and_then(|id| self.others.get(id)) {
             return Some(named).filter(|peer| is_wanted(&peer.member));

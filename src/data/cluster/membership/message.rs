@@ -1,4 +1,4 @@
-//! What one node says to another, and its binary form.
+//! Membership messages and their wire format.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -14,25 +14,25 @@ use crate::store::{Mark, NAME_BYTES_MAX, Name};
 
 pub use crate::bytes::Malformed;
 
-/// One piece of news: what somebody believes of a member.
+/// The sender's record of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Update {
-    /// Whom it is about.
+    /// The member.
     pub identity: Identity,
-    /// The address it was seen to speak from.
+    /// Its observed source IP.
     pub ip: Option<IpAddr>,
-    /// What is believed.
+    /// Its liveness.
     pub state: State,
-    /// Of which incarnation.
+    /// The incarnation `state` applies to.
     pub incarnation: u64,
-    /// The last that was heard of where it stands.
+    /// Its last known rebalance status.
     pub standing: Standing,
-    /// Its part in the teller's rosters.
+    /// Its role in the sender's rosters.
     pub places: Places,
 }
 
 impl Update {
-    /// A member of a roster that nobody has met. Whatever is known of it outranks this.
+    /// A placeholder for a roster member not met yet. Any real update overrides it.
     pub(super) fn of_nobody(id: Arc<str>, address: Arc<str>, places: Places) -> Self {
         Self {
             identity: Identity {
@@ -50,48 +50,48 @@ impl Update {
     }
 }
 
-/// What one node says to another.
+/// A membership message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
     /// The sender.
     pub from: Identity,
-    /// The address it came from, as the receiver's socket says; it is not sent.
+    /// The source IP, from the receiver's socket; not encoded.
     pub ip: Option<IpAddr>,
     /// The sender's incarnation.
     pub incarnation: u64,
-    /// Whether the sender knows its cluster.
+    /// Whether the sender has joined a cluster.
     pub joined: bool,
-    /// What the sender says of where it stands.
+    /// The sender's rebalance status.
     pub standing: Standing,
     /// The first roster of the cluster that the sender belongs to, or would found.
     pub founding: RosterId,
-    /// How many rosters were settled before the sender's old one.
+    /// The epoch of the sender's old roster.
     pub epoch: u64,
     /// The sender's old roster.
     pub roster: RosterId,
-    /// The sender's part in its own rosters.
+    /// The sender's role in its own rosters.
     pub places: Places,
-    /// Up to which version the sender knows everything to be cleared.
+    /// The version up to which everything is cleared.
     pub cleared: Version,
     /// A digest of the marks that the sender knows.
     pub marks_digest: u64,
-    /// Some of them; all, where digests were not the same.
+    /// New marks, or all marks if the digests differed.
     pub marks: Vec<(Name, Mark)>,
-    /// Until when the last mark was remembered that the sender knows to be retired.
+    /// Expiry of the last mark the sender knows to be retired.
     pub retired: UnixMs,
-    /// The newest version that there is, if it is ahead of the time.
+    /// The newest known version if it is ahead of the clock; else zero.
     pub newest: Version,
-    /// A digest of all that the sender knows of the members and their rosters; 0 if it tells none.
+    /// A digest of the sender's members and rosters; 0 if absent.
     pub digest: u64,
-    /// From when on the cluster remembers what was deleted and forgotten, as far as the sender knows; 0 if it does not.
+    /// The time since which the cluster remembers deletes and marks; 0 if unknown.
     pub remembered_from: UnixMs,
-    /// What time it is in the cluster, by the sender.
+    /// The sender's cluster time.
     pub time: UnixMs,
-    /// What the sender's wall clock reads.
+    /// The sender's wall time.
     pub wall: UnixMs,
-    /// What it wants or answers.
+    /// The message type.
     pub kind: Kind,
-    /// News that ride along.
+    /// Piggybacked updates.
     pub updates: Vec<Update>,
 }
 
@@ -118,7 +118,7 @@ pub enum Kind {
     Gossip,
     /// The answer to gossip: here is all I know.
     GossipReply,
-    /// This is new with me; no answer is needed.
+    /// My state changed; no answer is needed.
     News,
     /// I am going for good.
     Leave,
@@ -126,7 +126,7 @@ pub enum Kind {
     Away,
 }
 
-/// The binary form. All numbers are little endian, a text is behind its length:
+/// The wire format. Numbers are little endian and strings are length-prefixed:
 ///
 /// ```text
 /// message   version u8 = 4, kind u8, joined u8, from identity, incarnation u64,
@@ -139,27 +139,27 @@ pub enum Kind {
 ///           stage (2 bits), holding, draining, gone (1 bit each) in u8
 /// identity  id text, peer address text, client address text, process u64
 /// text      length u16, UTF-8
-/// field     tag u8, length u16, as many bytes; who does not know the tag skips it
+/// field     tag u8, length u16, payload; receivers skip unknown tags
 /// ```
 ///
-/// What is added to messages is a field:
+/// Extensions are tagged fields:
 ///
 /// | tag | |
 /// |---|---|
-/// | 1 | the [`PROTOCOL`] of the sender and of each member told of, one byte each |
+/// | 1 | the [`PROTOCOL`] of the sender and of each update's member, one byte each |
 /// | 2 | the digest of all marks, u64; left out when there are none |
-/// | 3 | some marks: length u8, name, version u64 and end u64 of each; there may be several such fields |
-/// | 4 | until when the last retired mark was remembered, u64; left out when none was |
-/// | 5 | the newest version, u64; left out unless it is ahead of the time |
-/// | 6 | for the sender and each member told of: places u8, its zone, that in the old roster, that in the new one. Each zone is a length u8 and a name; 255 stands for the zone before. Left out when there are no zones; there may be several such fields |
-/// | 7 | a digest of what the sender knows of the members and their rosters, u64 |
-/// | 8 | from when on the cluster remembers what was deleted, u64; left out if the sender does not know |
+/// | 3 | marks, each as length u8, name, version u64, expiry u64; the field may repeat |
+/// | 4 | expiry of the last retired mark, u64; left out if there is none |
+/// | 5 | the newest version, u64; left out unless it is ahead of the clock |
+/// | 6 | for the sender and each update: places u8, own zone, zone in the old roster, zone in the new roster. A zone is a length u8 and a name; 255 repeats the previous zone. Left out when there are no zones; the field may repeat |
+/// | 7 | a digest of the sender's members and rosters, u64 |
+/// | 8 | the time since which the cluster remembers deletes, u64; left out if unknown |
 ///
-/// Where rosters have zones the places are told in field 6 alone: a release that does not know it would place
-/// partitions on other members.
+/// If the rosters have zones, places are sent only in field 6, because a release without zones
+/// would compute different owners from them.
 impl Message {
-    /// Appends the message. Texts longer than allowed, which settings refuse, give a message
-    /// that every receiver refuses; updates beyond [`UPDATES_MAX`] are left out.
+    /// Appends the message, omitting updates beyond [`UPDATES_MAX`]. Overlong strings, which the
+    /// settings reject, produce a message that every receiver refuses.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend([FORMAT, self.kind.code(), u8::from(self.joined)]);
         self.from.encode(out);
@@ -245,7 +245,7 @@ impl Message {
         }
     }
 
-    /// Reads the message that `bytes` begin with.
+    /// Decodes a message that fills all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(bytes);
         if reader.u8()? != FORMAT {
@@ -343,27 +343,27 @@ impl Message {
 }
 
 pub(super) const FORMAT: u8 = 4;
-/// The tag of the field that tells who speaks which protocol.
+/// Field tag: each member's protocol version.
 const PROTOCOLS: u8 = 1;
-/// Those of the fields about marks.
+/// Field tags for marks.
 const MARKS_DIGEST: u8 = 2;
 const SOME_MARKS: u8 = 3;
 const RETIRED: u8 = 4;
-/// That of the newest version.
+/// Field tag: the newest version.
 const NEWEST: u8 = 5;
-/// That of the zones.
+/// Field tag: zones.
 const ZONES: u8 = 6;
-/// Stands for the zone before.
+/// A length byte that repeats the previous zone.
 const SAME_ZONE: u8 = u8::MAX;
-/// So many members' zones fit into one field, whatever their names.
+/// Members per zones field, assuming the longest names.
 const ZONED_PER_FIELD: usize = u16::MAX as usize / (1 + 3 * (1 + ZONE_BYTES_MAX));
-/// That of the digest of the members.
+/// Field tag: the membership digest.
 const MEMBERS_DIGEST: u8 = 7;
-/// That of the time from which on deletes are remembered.
+/// Field tag: the time since which deletes are remembered.
 const REMEMBERED_FROM: u8 = 8;
-/// The length of a name, a version, an end.
+/// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
-/// So many fit into one field, whatever their names.
+/// Marks per field, assuming the longest names.
 const MARKS_PER_FIELD: usize = u16::MAX as usize / (MARK_BYTES_MIN + NAME_BYTES_MAX);
 /// An identity of one letter without addresses, an IP address, a state, an incarnation, a
 /// standing, places.
@@ -571,7 +571,7 @@ impl<'a> Reader<'a> {
         }
         Ok(Standing {
             life,
-            // Fields tell these, if anything does.
+            // Set later from tagged fields, if present.
             protocol: 0,
             zone: Zone::NONE,
             sequence,

@@ -1,4 +1,4 @@
-//! Dissemination: SWIM section 4.1, and exchanges of everything beside it.
+//! Dissemination: SWIM section 4.1, plus full-state exchanges.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
@@ -12,8 +12,9 @@ use crate::cluster::rng::Rng;
 use crate::hash::splitmix64;
 
 impl Membership {
-    /// Looks for members at the addresses that the settings name: while this node knows no cluster, at all from which it
-    /// has not heard that they know it, so that in the end any two have met; else now and then at those that nobody here knows.
+    /// Pings seeds. While this node is alone or not joined, pings every seed that has not shown it
+    /// knows this node, so that all pairs eventually meet. Otherwise periodically pings unknown
+    /// seeds.
     pub(super) fn knock_at_seeds(&mut self, rng: &mut Rng) {
         let alone = !self
             .others
@@ -46,10 +47,10 @@ impl Membership {
         }
     }
 
-    /// Exchanges everything with a member that knows something else than this node, or does not say: one of those that
-    /// have spoken lately, because what the others said may be out of date.
+    /// Exchanges full state with a member whose digest differs or is unknown. Prefers members heard
+    /// from recently, since other digests may be stale.
     pub(super) fn gossip(&mut self, rng: &mut Rng) {
-        // Kept even, as rounds are: then both are due in one tick where they are as long.
+        // Keep a fixed cadence, like probe rounds, so equal intervals share a tick.
         let interval_ms = self.config.gossip_interval_ms;
         self.next_gossip_ms = self.next_gossip_ms.saturating_add(interval_ms);
         if self.next_gossip_ms <= self.now_ms {
@@ -78,7 +79,7 @@ impl Membership {
         self.post(address, ip, message);
     }
 
-    /// Sends to a member what it is to know first: what is believed of it, and of `subject`.
+    /// Sends a message that leads with this node's records of the receiver and `subject`.
     pub(super) fn send(&mut self, to: &Arc<str>, kind: Kind, subject: Option<&Arc<str>>) {
         let Some(peer) = self.others.get(to) else {
             return;
@@ -104,7 +105,7 @@ impl Membership {
         }
     }
 
-    /// A message with what is believed of the members `first`, whose first one is its receiver, and news.
+    /// Builds a message with the records of `first` (receiver first), followed by rumors.
     pub(super) fn compose(&mut self, kind: Kind, first: &[&Arc<str>]) -> Message {
         let receiver = first.first().and_then(|id| self.others.get(*id));
         let knows_all = receiver.is_some_and(|peer| peer.said.digest == self.digest());
@@ -114,6 +115,7 @@ impl Membership {
             .filter(|(id, _)| !first.contains(id))
             .map(|(id, rumor)| (rumor.told, Reverse(rumor.version), Arc::clone(id)))
             .collect();
+        // Prefer the rumors sent least often, then the newest.
         told.sort_unstable();
         told.truncate(PIGGYBACK_MAX.saturating_sub(first.len()));
 
@@ -173,8 +175,8 @@ impl Membership {
         }
     }
 
-    /// How often a rumor is told: ⌈log₂(n + 1)⌉ + 5 times for n members, by which it has
-    /// reached all with high probability.
+    /// How often a rumor is sent: ⌈log₂(n + 1)⌉ + 5 times for n members, enough to reach all of
+    /// them with high probability.
     pub(super) fn tellings_max(&self) -> u32 {
         let members = self
             .members()
@@ -183,8 +185,7 @@ impl Membership {
         (members + 1).next_power_of_two().trailing_zeros() + 5
     }
 
-    /// Stands for all that this node would tell another one of the members and of their rosters, but for where they were seen to
-    /// speak from. It is never 0.
+    /// A hash of the members and rosters this node gossips, excluding observed IPs. Never 0.
     pub(super) fn digest(&self) -> u64 {
         let (version, digest) = self.digest.get();
         if version == self.version {

@@ -1,62 +1,59 @@
-//! Which members own the partitions, and how that changes without a write being lost.
+//! Rebalancing: how partition ownership changes without losing a write.
 //!
-//! A *roster* is a set of members; with the ring it says who owns what
-//! ([`super::super::placement`]). Nodes hear of joins and leaves at different times, and
-//! two that went by different rosters could each find a quorum that the other does not
-//! see. So a change from one roster to the next goes through stages, and no node is ever
-//! more than one stage ahead of another (the idea is that of Rae et al., "Online,
-//! Asynchronous Schema Change in F1", 2013):
+//! A *roster* is a set of members; with the ring it determines the owners
+//! ([`super::super::placement`]). Nodes learn of joins and leaves at different times, and two nodes
+//! on different rosters could form disjoint quorums. So a rebalance proceeds in stages, and no node
+//! is ever more than one stage ahead of another (after Rae et al., "Online, Asynchronous Schema
+//! Change in F1", 2013):
 //!
 //! ```text
-//!              reads from   writes to      goes on when
-//!   Settled    old          old            the members make up another roster
+//!              reads from   writes to      advances when
+//!   Settled    old          old            the membership calls for a new roster
 //!   Joint      old          old and new    all are Joint, and hold what they own by the new one
 //!   Ready      old          old and new    all are Ready
 //!   Switched   new          old and new    all are Switched
 //!   Settled    new          new
 //! ```
 //!
-//! "Writes to old and new" means a quorum of each. Nodes in neighbouring stages find each
-//! other's writes: each writes where the other reads ([`Terms::agree`]). What new owners
-//! copy while all are Joint, together with what they are sent meanwhile, is all that was
-//! ever acknowledged. Each node says in its [`Standing`] where it stands, and only once all
-//! its cores go by it; standings spread like all news.
+//! "Writes to old and new" means a quorum of each. Nodes in adjacent stages see each other's
+//! writes, because each writes where the other reads ([`Terms::agree`]). The data new owners copy
+//! while all are Joint, plus the writes they receive meanwhile, covers every acknowledged write. A
+//! node gossips its stage in its [`Standing`], but only once all its cores have applied it.
 //!
-//! **All** are those that serve or may serve: also members that are dead within the grace,
-//! which may be wrong; not those that said goodbye. When the grace is over the dead are
-//! removed, and by then they are fenced.
+//! **All** means every member that may be serving. That includes members presumed dead, perhaps
+//! wrongly, but not those that said goodbye. Dead members are removed after the grace period, and
+//! by then they are fenced.
 //!
-//! **Exclusive.** Stages advance, and members are removed, only where more than half of the
-//! old roster is alive, so at most one side of a partition changes owners. A node that sees
-//! more than half of the roster dead for half of the grace is *fenced*: by the end of the
-//! grace the others may have gone on without it, so it stops serving quorums. So is one whose
-//! process stood still for as long, until it hears of the others.
+//! **Exclusive.** Becoming Ready or Switched, or removing a member, requires a live majority of the
+//! old roster, so at most one side of a network partition changes owners. A node that sees a
+//! majority of the roster dead for half the grace period is *fenced*: it stops serving quorums,
+//! because the others may remove it when the period ends. A node whose process stalled that long is
+//! also fenced, until it hears from a majority.
 //!
-//! **Turning back.** A change goes to its end before the next begins, unless nobody can have
-//! switched: while this node has not said that it is Ready, or when another has turned to
-//! another roster and so never said it. A node that was told of a change by others does not
-//! know what an earlier life of it has said, and does not turn by itself.
+//! **Aborting.** A rebalance finishes before the next begins, unless no node can have switched:
+//! either this node has not announced Ready, or another node has changed target and so never
+//! announced it. A node that adopted the rebalance from a peer cannot know what it announced before
+//! a restart, so it does not abort on its own.
 //!
-//! **Copies** count only with those they were made with ([`Membership::copying`]): when one
-//! of them turned away meanwhile, or restarted, what it wrote past a new owner is not
-//! there. Comparing anew costs little.
+//! **Copies** are valid only while the participants stay the same ([`Membership::copying`]). If one
+//! of them changed target or restarted, its writes may have bypassed a new owner. Comparing again
+//! is cheap.
 //!
-//! **Left behind.** Rosters are counted: the epoch grows with each that is settled. A node
-//! that hears of a greater epoch, or starts, takes over where the one that told it stands,
-//! and so does one that is told of a later stage than it may know of. A roster is named by
-//! what came before it ([`Roster`]), so that a node that was away while members left and came
-//! back sees that it is not the roster it knew. Of two clusters founded apart the larger goes
-//! on.
+//! **Catching up.** The epoch increases with each settled roster. A node adopts a peer's rosters
+//! and stage when it starts, or when it sees a greater epoch or a later stage that it may have
+//! missed. A [`Roster`]'s id depends on its predecessor's, so a node that was away while members
+//! left and returned still sees a different roster. When two separately founded clusters meet, the
+//! larger wins.
 //!
-//! **Zones.** A roster has the members' zones ([`Placed`]) once all members have one; as long as one has none it has
-//! none of any. So zones that are made known one member after the other change the owners once. A release that knows no
-//! zones is not told of a roster that has them: such a member serves nothing until the others, who count it as one
-//! without a zone, have gone to a roster without them. They do not wait for it meanwhile.
+//! **Zones.** A roster records zones ([`Placed`]) only when every member has one, so rolling them
+//! out node by node causes a single rebalance. A release without zone support cannot see a roster
+//! with zones. Such a member counts as having no zone, and serves nothing until the others have
+//! moved to a roster without zones. They do not wait for it meanwhile.
 //!
-//! **Places.** One that died keeps its place for the grace; one that drains keeps it because
-//! it is most likely restarted. But when the roster could not spare all that are away and
-//! drain together with a quorum left for every key, those that drain lose their places, and
-//! wait until others hold what they had. Nobody leaves before all agree on who is about to.
+//! **Places.** A dead member keeps its place for the grace period. A draining member keeps it too,
+//! since it is most likely restarting. But if the dead and draining members together would cost a
+//! key its quorum, the draining ones lose their places and wait until others hold their data. No
+//! member leaves until all agree on who is leaving.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,31 +66,31 @@ use crate::commands::Consistency;
 use crate::hash::splitmix64;
 use crate::mutation::{Mutation, planted};
 
-/// How many members are told of a new standing directly; the others hear of it.
+/// Members sent a new standing directly; the rest learn it by gossip.
 const TOLD_AT_ONCE: usize = 8;
 
-/// Names a roster by its members and by what came before it.
+/// A hash of a roster's members and its predecessor's id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RosterId(pub u64);
 
-/// The members that share the partitions among them.
+/// The members that own partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roster {
-    /// By id.
+    /// Sorted by id.
     members: Arc<[Placed]>,
     id: RosterId,
 }
 
 impl Roster {
-    /// The first roster of a cluster. Those that found it need not know each other's zones.
+    /// The first roster of a cluster. It has no zones: founders may not know each other's.
     pub fn founded(members: impl IntoIterator<Item = Arc<str>>) -> Self {
         let zone = Zone::NONE;
         let members = members.into_iter().map(|id| Placed { id, zone });
         Self::after(RosterId::default(), members)
     }
 
-    /// The roster of these members that comes after another one. Its name tells it from any
-    /// other of the same members: what happened in between has not happened to it.
+    /// The successor of `previous`. Its id differs from that of any roster with the same members
+    /// but a different history.
     fn after(previous: RosterId, members: impl IntoIterator<Item = Placed>) -> Self {
         let roster = Self::named(previous, members);
         let mut named = previous.0.to_le_bytes().to_vec();
@@ -103,7 +100,7 @@ impl Roster {
         };
         roster.members.iter().for_each(|member| name(&member.id));
         if roster.has_zones() {
-            // No id is empty.
+            // An unambiguous separator, since no id is empty.
             name("");
             let zones = roster.members.iter().map(|member| &member.zone);
             zones.for_each(|zone| name(zone.name()));
@@ -115,7 +112,7 @@ impl Roster {
         }
     }
 
-    /// A roster as another node has it.
+    /// A roster with a given id, as received from a peer.
     fn named(id: RosterId, members: impl IntoIterator<Item = Placed>) -> Self {
         let mut members: Vec<_> = members.into_iter().collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
@@ -124,22 +121,22 @@ impl Roster {
         Self { members, id }
     }
 
-    /// The members, by id.
+    /// The members, sorted by id.
     pub fn members(&self) -> &[Placed] {
         &self.members
     }
 
-    /// Its name.
+    /// The roster's id.
     pub fn id(&self) -> RosterId {
         self.id
     }
 
-    /// Whether a member belongs to it.
+    /// Whether `id` is in the roster.
     pub fn contains(&self, id: &str) -> bool {
         self.zone_of(id).is_some()
     }
 
-    /// The zone that a member has in it, if it belongs to it.
+    /// The zone recorded for `id`; `None` if it is not in the roster.
     fn zone_of(&self, id: &str) -> Option<Zone> {
         let index = self.members.binary_search_by(|member| (*member.id).cmp(id));
         index.ok().map(|index| self.members[index].zone)
@@ -150,17 +147,17 @@ impl Roster {
     }
 }
 
-/// How far a node has gone from one roster to the next.
+/// A node's stage in a rebalance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// It reads from the old roster and writes to both.
+    /// Reads from the old roster and writes to both.
     Joint,
-    /// The same, and all that serve hold what they own by the new roster: it does not turn
-    /// back any more.
+    /// Like Joint, but all serving nodes hold their partitions in the new roster. The node no
+    /// longer aborts on its own.
     Ready,
-    /// It reads from the new roster and writes to both.
+    /// Reads from the new roster and writes to both.
     Switched,
-    /// It goes by one roster.
+    /// Uses a single roster.
     #[default]
     Settled,
 }
@@ -172,57 +169,57 @@ impl Stage {
     }
 }
 
-/// What this release can say to other nodes. It grows when something is added that is of use only where
-/// all know it; [`View::protocol`](crate::cluster::View::protocol) tells what all know.
+/// This release's peer protocol version, raised for features that every node must support.
+/// [`View::protocol`](crate::cluster::View::protocol) returns the cluster's minimum.
 ///
 /// | | adds |
 /// |---|---|
-/// | 0 | what the first release said |
+/// | 0 | the first release's protocol |
 /// | 1 | conditional operations |
 /// | 2 | attributes of items |
-/// | 3 | marks: what is forgotten by name |
+/// | 3 | marks: invalidation by name |
 /// | 4 | leases |
-/// | 5 | soft marks: what is stale by name |
+/// | 5 | soft marks: staleness by name |
 /// | 6 | zones |
 /// | 7 | versions in key listings |
 pub const PROTOCOL: u8 = 7;
 
-/// The [`PROTOCOL`] from which on nodes know zones.
+/// The first [`PROTOCOL`] with zones.
 const KNOWS_ZONES: u8 = 6;
 
-/// What a node says of itself, so that others know how far they may go.
+/// The status a node gossips about itself, so that others know when to advance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// When its process started: tells one life of a node from the next.
+    /// Its process start time, which distinguishes restarts.
     pub life: u64,
     /// The [`PROTOCOL`] of its release.
     pub protocol: u8,
     /// Its zone; none while it is not known.
     pub zone: Zone,
-    /// Grows with each change within one life; 0 while it knows no cluster.
+    /// Increases with each change within one process; 0 before joining.
     pub sequence: u32,
-    /// How many rosters were settled before the one it comes from.
+    /// The epoch of its old roster.
     pub epoch: u64,
-    /// The roster it goes to, or has settled in.
+    /// The roster it is moving to, or has settled in.
     pub target: RosterId,
-    /// How far it has gone.
+    /// Its rebalance stage.
     pub stage: Stage,
-    /// How often it has entered [`Stage::Joint`] in this life.
+    /// How many rebalances this process has started by entering [`Stage::Joint`].
     pub attempt: u32,
-    /// Whether it holds all that it owns.
+    /// Whether it holds every partition it owns.
     pub holding: bool,
-    /// With whom it copied that, see [`Membership::copying`].
+    /// The participants for which `holding` is valid; see [`Membership::copying`].
     pub copying: u64,
     /// Whether it is going to leave.
     pub draining: bool,
-    /// Whether it has left: its goodbye, for those that hear of it from others.
+    /// Whether it said goodbye. Lets the goodbye spread by gossip.
     pub gone: bool,
-    /// Of whom it knows that they are going to leave; see [`Membership::leavers_agreed`].
+    /// A hash of the members it knows are draining; see [`Membership::leavers_agreed`].
     pub leavers: u64,
 }
 
 impl Standing {
-    /// Whether it knows its cluster.
+    /// Whether the node has joined a cluster.
     pub fn serves(&self) -> bool {
         self.sequence > 0
     }
@@ -231,7 +228,7 @@ impl Standing {
         (self.life, self.sequence) > (other.life, other.sequence)
     }
 
-    /// Whether it has come as far as this on the way from the roster of `epoch`.
+    /// Whether the node is at or past `stage` in the rebalance from `epoch` to `target`.
     fn reached(&self, epoch: u64, target: RosterId, stage: Stage) -> bool {
         self.epoch > epoch
             || self.epoch == epoch
@@ -240,8 +237,8 @@ impl Standing {
                 && self.stage != Stage::Settled
     }
 
-    /// Whether it holds all it owns by the new roster, from copies that count for one
-    /// that copies with the same companions.
+    /// Whether the node has switched, or holds its partitions in `target` from copies made with the
+    /// same `companions`.
     fn has_copied(&self, epoch: u64, target: RosterId, companions: u64) -> bool {
         self.reached(epoch, target, Stage::Switched)
             || self.reached(epoch, target, Stage::Joint)
@@ -250,12 +247,12 @@ impl Standing {
     }
 }
 
-/// By which rosters a node reads and writes.
+/// The rosters a node reads from and writes to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// It reads from this one, and writes to it.
+    /// The roster for reads and writes.
     pub reading: RosterId,
-    /// It writes to this one as well; the default for none.
+    /// A second roster for writes; the default id if none.
     pub also: RosterId,
 }
 
@@ -265,40 +262,40 @@ impl Terms {
         self.writes_to(other.reading) && other.writes_to(self.reading)
     }
 
-    /// Whether what is written by these terms can be found in this roster.
+    /// Whether writes under these terms reach `roster`.
     pub fn writes_to(self, roster: RosterId) -> bool {
         roster != RosterId::default() && (self.reading == roster || self.also == roster)
     }
 }
 
-/// Where this node stands.
+/// This node's rebalance state.
 #[derive(Debug)]
 pub(super) struct Placing {
-    /// Names the cluster by the roster it was founded with.
+    /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
-    /// How many rosters were settled before `base`; 0 while it knows none.
+    /// Rosters settled so far, including `base`; 0 before joining.
     pub(super) epoch: u64,
     base: Roster,
     /// The same as `base` when settled.
     target: Roster,
     stage: Stage,
-    /// Whether this node turned to the target by itself; else it was told of it, and
-    /// cannot know what an earlier life of it has said.
+    /// Whether this process chose the target. If it adopted it from a peer instead, it cannot know
+    /// what this node announced before a restart.
     turned_here: bool,
     attempt: u32,
     /// See [`Membership::copying`].
     copying: u64,
-    /// The version of the membership from which on all this is so.
+    /// The membership version at which this state last changed.
     version: u64,
-    /// Up to which version the cores follow, and whether they hold all they own by it.
+    /// The version the cores have applied, and whether they hold all their partitions in it.
     followed: (u64, bool),
-    /// The version that was reviewed last: without a change there is nothing to go on for.
+    /// The last version reviewed. No progress is possible until the version changes.
     reviewed: u64,
     draining: bool,
-    /// Since when most of the roster is dead.
+    /// When a majority of the roster became dead.
     majority_dead_since_ms: Option<u64>,
-    /// Of whom this node has heard since its process stood still for so long that the others
-    /// may have gone on; nothing once they are more than half of the roster, or it never did.
+    /// Members heard from since a stall long enough to risk this node's removal. `None` if there
+    /// was no stall, or once they and this node form a majority of the roster.
     stalled: Option<BTreeSet<Arc<str>>>,
     fenced: bool,
 }
@@ -335,7 +332,7 @@ impl Membership {
         }
     }
 
-    /// The roster this node writes to besides.
+    /// The second roster this node writes to during a rebalance.
     pub fn also(&self) -> Option<&Roster> {
         match self.placing.stage {
             Stage::Joint | Stage::Ready => Some(&self.placing.target),
@@ -344,7 +341,7 @@ impl Membership {
         }
     }
 
-    /// How far it is on its way from one roster to the next.
+    /// This node's rebalance stage.
     pub fn stage(&self) -> Stage {
         self.placing.stage
     }
@@ -354,30 +351,30 @@ impl Membership {
         self.placing.epoch
     }
 
-    /// Stands for the nodes that are all known to write to the new roster too, so that what
-    /// is copied now counts; 0 while there is one that is not known to. It is another when one
-    /// of them has turned away meanwhile, though it came back.
+    /// A hash of the rebalance's participants once all are known to write to the new roster too,
+    /// which makes copies valid; 0 until then. It changes if a participant abandons the target,
+    /// even temporarily.
     pub fn copying(&self) -> u64 {
         self.placing.copying
     }
 
-    /// Names the roster that this node comes from.
+    /// The id of the old roster.
     pub(super) fn base_id(&self) -> RosterId {
         self.placing.base.id
     }
 
-    /// Whether all cores stand where this node stands.
+    /// Whether all cores have applied the current rebalance state.
     pub fn is_followed(&self) -> bool {
         self.placing.followed.0 >= self.placing.version
     }
 
-    /// Whether this node has settled in the roster that the members make up now.
+    /// Whether no rebalance is running or needed.
     pub fn placed(&self) -> bool {
         self.placing.stage == Stage::Settled && self.wanted() == *self.placing.base.members
     }
 
-    /// Whether others may have gone on without this node: most of its roster has been dead
-    /// for half of the grace.
+    /// Whether the others may have removed this node: for half the grace period, most of its roster
+    /// was dead or its process was stalled.
     pub fn fenced(&self) -> bool {
         self.placing.fenced
     }
@@ -392,8 +389,8 @@ impl Membership {
         self.placing.base.contains(id) || self.placing.target.contains(id)
     }
 
-    /// The cores of this node go by the membership of this version, and by it hold all
-    /// that they own or not.
+    /// Records that all cores have applied membership `version`, and whether they hold every
+    /// partition they own in it.
     pub fn follow(&mut self, now_ms: u64, rng: &mut Rng, version: u64, holding: bool) {
         self.advance(now_ms);
         if self.placing.followed != (version, holding) {
@@ -403,7 +400,7 @@ impl Membership {
         self.review(rng);
     }
 
-    /// This node is going to leave: others read elsewhere, and take over what only it has.
+    /// Starts draining: other nodes read elsewhere and take over data that only this node has.
     pub fn drain(&mut self, now_ms: u64, rng: &mut Rng) {
         self.advance(now_ms);
         if !self.placing.draining {
@@ -413,9 +410,9 @@ impl Membership {
         }
     }
 
-    /// Whether all that are there know of the same members that they are going to leave: then
-    /// no two leave that could not be spared together, neither knowing of the other. And
-    /// whether they have come as far as this node: nobody waits for what only it could say.
+    /// Whether all live members agree on who is draining and have reached this node's epoch. The
+    /// first stops two nodes from breaking a quorum by leaving unaware of each other. The second
+    /// ensures that no member still waits for this node's standing.
     pub fn leavers_agreed(&self) -> bool {
         let leavers = self.leavers();
         let agrees = |member: &Member| {
@@ -426,7 +423,7 @@ impl Membership {
             || planted(Mutation::LeaveUnannounced)
     }
 
-    /// Stands for the set of those that are known to be going to leave.
+    /// A hash of the members known to be draining.
     fn leavers(&self) -> u64 {
         let others = self.others_needed();
         let others = others.filter(|member| member.standing.draining);
@@ -442,7 +439,7 @@ impl Membership {
         self.placing.base.contains(id) && self.placing.target.contains(id)
     }
 
-    /// Begins a cluster of those that all agree on, or else of those that are here.
+    /// Founds a cluster from the seeds if all have ids, otherwise from the live members.
     pub(super) fn found(&mut self) {
         let here = self.members().filter(|member| {
             member.state == State::Alive || member.identity.id == self.me.identity.id
@@ -473,13 +470,13 @@ impl Membership {
         self.changed_here();
     }
 
-    /// This node stands elsewhere, and says so once its cores do.
+    /// Records a change of rebalance state, to be published once the cores apply it.
     fn changed_here(&mut self) {
         self.mark_changed();
         self.placing.version = self.version;
     }
 
-    /// Takes over where the sender of a full message stands, if it is ahead.
+    /// Adopts the rosters and stage from a full-state message if its sender is ahead.
     pub(super) fn adopt(&mut self, message: &Message) {
         if !message.joined {
             return;
@@ -521,10 +518,11 @@ impl Membership {
         }
     }
 
-    /// Whether another node, which is in this stage on the way to this roster, is ahead.
+    /// Whether the sender, at `stage` between `base` and `target`, is ahead of this node.
     fn is_behind(&self, message: &Message, base: &Roster, stage: Stage, target: &Roster) -> bool {
         let rank = |roster: &Roster| (roster.members.len(), roster.id);
         let own = &self.placing;
+        // Separately founded clusters have unrelated epochs, so the larger cluster wins.
         if message.founding != own.founding {
             let theirs = (base.members.len(), message.founding);
             return theirs > (own.base.members.len(), own.founding);
@@ -535,13 +533,13 @@ impl Membership {
         match (stage, own.stage) {
             (Stage::Switched, Stage::Switched) => rank(target) > rank(&own.target),
             (Stage::Switched, _) => true,
-            // It was told to be Joint, and an earlier life of it may have been Ready.
+            // If this node only adopted Joint, it may have been Ready before a restart.
             (Stage::Ready, Stage::Joint) => !own.turned_here,
             _ => false,
         }
     }
 
-    /// The places of a member in a message.
+    /// A member's roster flags and zones, for an outgoing message.
     pub(super) fn places(&self, id: &str) -> Places {
         let Placing {
             base,
@@ -569,7 +567,7 @@ impl Membership {
             && !self.placing.fenced
     }
 
-    /// Goes on as far as what is known allows, and says so.
+    /// Advances the rebalance as far as possible and publishes the standing.
     pub(super) fn review(&mut self, rng: &mut Rng) {
         if !self.joined || self.me.state != State::Alive {
             return;
@@ -582,7 +580,7 @@ impl Membership {
         }
     }
 
-    /// Takes one step, if one is to be taken.
+    /// Takes one rebalance step. Returns false if none is possible.
     fn go_on(&mut self) -> bool {
         let wanted = self.wanted();
         let Placing {
@@ -636,7 +634,7 @@ impl Membership {
         true
     }
 
-    /// Goes to another roster, or back to the one it comes from.
+    /// Starts a rebalance to `wanted`, or aborts if that is the old roster.
     fn turn(&mut self, wanted: Vec<Placed>) {
         let base = self.placing.base.clone();
         if wanted == *base.members {
@@ -648,7 +646,7 @@ impl Membership {
         self.placing.turned_here = true;
     }
 
-    /// Says where this node stands, once its cores stand there.
+    /// Gossips this node's standing. Rebalance progress is included only once the cores apply it.
     fn publish(&mut self, rng: &mut Rng) {
         let Placing {
             epoch,
@@ -691,15 +689,15 @@ impl Membership {
         }
     }
 
-    /// Whether all that have to come along, this node among them, have come so far.
+    /// Whether `has` is true for every participant, including this node.
     fn all_needed(&self, has: impl Fn(&Standing) -> bool) -> bool {
         let others = &mut self.others_needed();
         has(&self.me.standing) && others.all(|member| has(&member.standing))
     }
 
-    /// The other members without whom this node does not go on: those that serve, those of the
-    /// old roster that may have begun to, and those that are dead and may serve somewhere all
-    /// the same. When the grace is over these are removed, and by then they serve no quorums.
+    /// The other participants in a rebalance: members that serve, members of the old roster that
+    /// may have started to, and dead members that may still be serving elsewhere. The dead are
+    /// removed after the grace period, and by then they are fenced.
     fn others_needed(&self) -> impl Iterator<Item = &Member> {
         let others = self.others.values().map(|peer| &peer.member);
         others.filter(|member| {
@@ -710,8 +708,9 @@ impl Membership {
         })
     }
 
-    /// Whether a member is told of neither roster, because its release knows no zones. One that serves by the old roster,
-    /// which had none yet, is waited for all the same: it may write past the new owners. Then the others turn back.
+    /// Whether a member cannot see the rosters because its release lacks zones. If it serves an old
+    /// roster without zones it is still awaited, since its writes may bypass the new owners. The
+    /// others then abort.
     fn cannot_know_rosters(&self, member: &Member) -> bool {
         let Placing { base, target, .. } = &self.placing;
         member.standing.protocol < KNOWS_ZONES
@@ -733,8 +732,8 @@ impl Membership {
         companions.max(1)
     }
 
-    /// Whether each member of the new roster that is not in the old one is there, and holds
-    /// what it will own: going on without would leave keys with an owner less.
+    /// Whether every member added by the new roster is up and holds its future partitions.
+    /// Advancing earlier would leave keys one owner short.
     fn newcomers_have_copied(&self) -> bool {
         let Placing {
             epoch,
@@ -757,10 +756,10 @@ impl Membership {
         newcomers.all(has_copied)
     }
 
-    /// Whether this node can go to another roster than its target: nobody can have switched.
-    /// So it is when this node never said that it is Ready, in this life or, if it was told of
-    /// the change, by what all others say that know this life; or when a member of the old
-    /// roster has turned away, which never said it either.
+    /// Whether this node may abandon its target because no node can have switched. That holds if it
+    /// never announced Ready: it chose the target itself, or all participants know this process and
+    /// are still Joint. It also holds if a member of the old roster has a different target, and so
+    /// never announced Ready either.
     fn may_turn(&self) -> bool {
         let Placing {
             epoch,
@@ -797,20 +796,20 @@ impl Membership {
         alive.count() * 2 > base.members.len()
     }
 
-    /// Whether it hears of all that most of the roster knows.
+    /// Whether this node is in contact with a majority and has recovered from any stall.
     pub(super) fn is_in_touch(&self) -> bool {
         self.placing.stalled.is_none() && self.sees_majority()
     }
 
-    /// The process stood still: others on this machine may have as well. Under a new
-    /// incarnation it can tell what was said since from what waited in its sockets.
+    /// Handles a long process stall, which may have hit other nodes on this machine too. A new
+    /// incarnation distinguishes fresh messages from those buffered in sockets.
     pub(super) fn stood_still(&mut self) {
         self.placing.stalled = Some(BTreeSet::new());
         self.me.incarnation = self.me.incarnation.saturating_add(1);
         self.mark_changed();
     }
 
-    /// Names the rosters this node goes by, and how far it is from one to the next.
+    /// A hash of this node's rosters, epoch and stage.
     pub(super) fn rosters(&self) -> u64 {
         let Placing {
             founding,
@@ -824,7 +823,7 @@ impl Membership {
         parts.iter().fold(0, |sum, part| splitmix64(sum ^ part))
     }
 
-    /// A member has told all it knows, or that it knows the same as this node.
+    /// Counts a member's full state or matching digest towards recovery from a stall.
     pub(super) fn heard_all(&mut self, message: &Message, knows_the_same: bool) {
         let me = &self.me;
         let knows_me = knows_the_same
@@ -864,7 +863,7 @@ impl Membership {
         }
     }
 
-    /// The members that, as they are, should share the partitions.
+    /// The roster that the current membership calls for.
     fn wanted(&self) -> Vec<Placed> {
         let base = &self.placing.base;
         let has_place = |member: &Member| base.contains(&member.identity.id);
@@ -887,7 +886,7 @@ impl Membership {
             && self.sees_majority();
         let is_wanted = |member: &&Member| match member.state {
             State::Left => false,
-            // Without a goodbye it is only away for now.
+            // Without a goodbye, assume the outage is temporary.
             State::Dead if !member.said_goodbye() => has_place(member),
             _ if drains(member) => has_place(member) && !too_many_away,
             State::Dead => has_place(member),
@@ -916,26 +915,26 @@ fn name_of(member: &Member) -> u64 {
     xxhash_rust::xxh3::xxh3_64(member.identity.id.as_bytes())
 }
 
-/// The part that a member has in the rosters of whoever tells of it.
+/// A member's role in the sender's rosters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Places {
-    /// To which of them it belongs. Of the sender also whether it is ready or has switched.
+    /// Flags: which rosters contain it and, for the sender, whether it is Ready or Switched.
     pub marks: u8,
-    /// Its zone in the old one.
+    /// Its zone in the old roster.
     pub base_zone: Zone,
-    /// Its zone in the new one.
+    /// Its zone in the new roster.
     pub target_zone: Zone,
 }
 
 impl Places {
-    /// Those of a member of the old roster.
+    /// A member of the old roster only.
     pub(super) const IN_BASE: Self = Self {
         marks: BASE,
         base_zone: Zone::NONE,
         target_zone: Zone::NONE,
     };
 
-    /// Whether a roster that it tells of has zones.
+    /// Whether the member has a zone in either roster.
     pub fn have_zones(&self) -> bool {
         !self.base_zone.is_none() || !self.target_zone.is_none()
     }
@@ -945,11 +944,11 @@ impl Places {
 const BASE: u8 = 1;
 /// A member of the sender's new roster.
 const TARGET: u8 = 2;
-/// The sender itself, when it reads from the new roster.
+/// Set on the sender when it is Switched.
 const SWITCHED: u8 = 4;
-/// The sender itself, when it is ready to.
+/// Set on the sender when it is Ready.
 const READY: u8 = 8;
-/// All the marks there are.
+/// All valid flags.
 pub(super) const MARKS: u8 = BASE | TARGET | SWITCHED | READY;
 
 fn mark(mark: u8, is_set: bool) -> u8 {

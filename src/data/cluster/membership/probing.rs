@@ -8,11 +8,11 @@ use super::{
 };
 use crate::cluster::rng::Rng;
 
-/// From so many other members on a node that hears none of those it has probed doubts itself. In a small cluster it is
-/// rather cut off, and has to find out soon.
+/// With at least this many peers, a node assumes it is slow itself when most probes fail. In a
+/// small cluster it is more likely cut off, and must find out quickly.
 const LARGE: usize = 10;
 
-/// How many members are asked again in one heartbeat to reach this node.
+/// Maximum members per heartbeat that are asked again to ping this node.
 pub(super) const REACH_ASKED_MAX: usize = 8;
 
 impl Membership {
@@ -36,10 +36,9 @@ impl Membership {
         }
     }
 
-    /// Who is probed: first those that did not answer, until they do or are dead, then
-    /// the next in turn, but for those that have pinged this node just now: of two that probe
-    /// each other one ping per heartbeat tells both. A suspect takes nobody's turn: it is pinged so that it hears of
-    /// the suspicion.
+    /// Picks the probe targets: first members that did not answer, until they do or are dead, then
+    /// the next in turn. Skips members that just pinged this node, since one ping per heartbeat
+    /// serves both sides. Retried suspects use no slot; they are pinged so that they can refute.
     pub(super) fn draw_targets(&mut self, unanswered: Vec<Probe>, rng: &mut Rng) -> Vec<Arc<str>> {
         let mut targets: Vec<Arc<str>> = unanswered
             .into_iter()
@@ -69,13 +68,12 @@ impl Membership {
         targets
     }
 
-    /// Whether a member that is alive has pinged this node within half a heartbeat: of two that
-    /// probe each other exactly one finds that, however their rounds lie. Before silence counts
-    /// ([`SUSPECT_HEARTBEATS`]) it is probed again: what fails is found at most half a
-    /// heartbeat later.
+    /// Whether a live member pinged this node within the last half heartbeat. For two nodes that
+    /// probe each other, this holds for exactly one, whatever their phase. The member is probed
+    /// again within [`SUSPECT_HEARTBEATS`], so detection is delayed by at most half a heartbeat.
     ///
-    /// Who is not pinged hears of this node by its answers only, and if those are lost or late, by
-    /// relays. So it is pinged all the same where there are none.
+    /// Always false without indirect probes: a skipped member hears from this node only through
+    /// acks, and needs relays if those are lost or late.
     fn has_pinged_just_now(&self, id: &str) -> bool {
         self.config.indirect_probes > 0
             && self.others.get(id).is_some_and(|peer| {
@@ -86,13 +84,13 @@ impl Membership {
             })
     }
 
-    /// Whether all that may own partitions have reached this process since it joined: that it
-    /// reaches them is of no use to a client that asks one of them.
+    /// Whether this node has joined and all live owners have connected to it. Outbound connectivity
+    /// alone does not help a client of those owners.
     pub fn is_reached(&self) -> bool {
         self.reached || self.joined && self.unreached().next().is_none()
     }
 
-    /// Those that have not.
+    /// The live owners that have not connected to this process.
     pub fn unreached(&self) -> impl Iterator<Item = &Arc<str>> {
         let others = self.others.iter().filter(|(id, peer)| {
             peer.member.state == State::Alive && self.may_own(id) && !peer.said.reaches_me
@@ -100,8 +98,8 @@ impl Membership {
         others.map(|(id, _)| id)
     }
 
-    /// Has others ping this process that have not reached it yet, so many at most. Each node begins with those behind it
-    /// in the order of ids, so that not all ask the same.
+    /// Requests a ping from up to `asked_max` members that have not reached this process. Each node
+    /// starts after its own id, to spread the load.
     pub(super) fn ask_to_be_reached(&mut self, asked_max: usize) {
         if !self.joined || self.reached {
             return;
@@ -117,9 +115,8 @@ impl Membership {
         }
     }
 
-    /// In a large cluster a member's turn comes rarely. Had it been probed in each round, it
-    /// would have been heard a heartbeat ago: one lost probe after a long while without any
-    /// is no reason to suspect it.
+    /// Caps a live member's silence at one heartbeat when its turn comes. Turns are rare in a large
+    /// cluster, and one lost probe after a long gap is no reason for suspicion.
     pub(super) fn count_silence_anew(&mut self, id: &str) {
         let from_ms = self.now_ms.saturating_sub(self.config.heartbeat_ms);
         if let Some(peer) = self.others.get_mut(id)
@@ -129,7 +126,7 @@ impl Membership {
         }
     }
 
-    /// Nobody expects an answer, but one that is back hears what is said of it and refutes.
+    /// Pings a few dead members, so that any that are back learn their state and refute it.
     pub(super) fn ping_the_dead(&mut self, rng: &mut Rng) {
         let mut dead = self.ids_where(|state| state == State::Dead);
         rng.shuffle(&mut dead);
@@ -138,8 +135,8 @@ impl Membership {
         }
     }
 
-    /// Half a heartbeat without an answer: others may have a better way to the member. When most do not answer it is
-    /// more likely that this node is slow, or all are: then one question to one other will do.
+    /// Requests indirect probes after half a heartbeat without an ack. If most probes are
+    /// unanswered, this node or the whole cluster is probably slow, so it sends only one request.
     pub(super) fn ask_relays(&mut self, rng: &mut Rng) {
         let waited_ms = self.now_ms.saturating_sub(self.round_started_ms);
         if self.config.indirect_probes == 0 || waited_ms < self.config.heartbeat_ms / 2 {
@@ -181,16 +178,16 @@ impl Membership {
         }
     }
 
-    /// Whether most probes of this round are unanswered: then it is more likely that this node is slow, or all are, than that most
-    /// are gone.
+    /// Whether most of this round's probes are unanswered, which suggests local or cluster-wide
+    /// slowness rather than mass failure.
     fn most_are_silent(&self) -> bool {
         let answered = |probe: &&Probe| probe.progress == Progress::Answered;
         let answered = self.round.iter().filter(answered).count();
         self.round.len() > 2 && answered * 2 < self.round.len()
     }
 
-    /// Counts the probes that nobody answered, suspects members that have also been silent
-    /// for long, and leaves in the round those that failed.
+    /// Counts failed probes and suspects targets that have been silent long enough. Leaves only the
+    /// failed probes in the round.
     pub(super) fn judge_round(&mut self) {
         if self.others.len() >= LARGE && self.most_are_silent() {
             self.excuse(self.config.heartbeat_ms / 2);
@@ -231,7 +228,7 @@ impl Membership {
             .into_iter()
             .partition(|ping| ping.target == *target);
         self.relayed_pings = waiting;
-        // Who asked to be pinged itself has seen that it was.
+        // A member that requested a ping to itself needs no indirect ack.
         let done = done.into_iter().filter(|ping| ping.asker != *target);
         for ping in done {
             let kind = Kind::IndirectAck {
@@ -280,7 +277,7 @@ impl Membership {
             return;
         };
         if incarnation < peer.member.incarnation {
-            // It will refute when it hears of the suspicion; until then this is no proof.
+            // An ack from an old incarnation proves nothing; the member must refute.
             return;
         }
         peer.silent_since_ms = self.now_ms;

@@ -1,59 +1,60 @@
-//! Decides whether a node may use the items that it had when it was stopped ([`crate::cluster::snapshot`]).
+//! Decides whether a restarted node may use its snapshot ([`crate::cluster::snapshot`]).
 //!
-//! Versions decide between its items and those of other nodes. Deletes win as long as some node remembers them. So each
-//! node tells **from when on the cluster remembers** deletes and marks. A node whose items are older drops them
-//! before it joins. That time
+//! Versions resolve conflicts with other nodes' items, but a delete wins only while some node
+//! remembers it. So nodes gossip the **retention horizon**: the time since which the cluster
+//! remembers deletes and marks. A node drops an older snapshot before joining. The horizon:
 //!
 //! ```text
 //!                  after three quarters of Config::remember_ms as a member
-//!  stands still ─────────────────────────────────────────────────────────► moves on with the time, so far behind it
-//!        ▲                       all nodes are stopped                                       │
-//!        └───────────────────────────────────────────────────────────────────────────────────┘
+//!  stands still ─────────────────────────────────────────────► trails the clock by that much
+//!        ▲                       all nodes are stopped                       │
+//!        └───────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! While all nodes are stopped nothing is forgotten: after the start, deletes and marks are remembered for their whole
-//! time again. So nodes that were stopped together keep their items, however long they were stopped. A node that had been
-//! away before does not. The last quarter of the time is left for comparing replicas.
+//! Nothing is forgotten while all nodes are stopped: on restart, deletes and marks get a full
+//! retention period again. So nodes stopped together keep their items however long the downtime,
+//! but a node that was already away does not. The last quarter of the period is left for
+//! anti-entropy.
 //!
-//! **Time** goes on from where it stopped, plus the time for which the node was stopped. The boot clock tells that; if the
-//! machine was restarted, the wall clock does. The nodes that found a cluster use the median, as always ([`super::time`]).
+//! **Cluster time** resumes from the checkpoint plus the downtime, measured by the boot clock or,
+//! after a reboot, the wall clock. Founders use the median as usual ([`super::time`]).
 
 use super::{Kind, Membership, Message};
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::mutation::{Mutation, planted};
 
-/// What a node knows when it is stopped, for its next start.
+/// Membership state saved at shutdown for the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Names the time since the machine was started; 0 if nothing does.
+    /// Identifies the machine's boot; 0 if unavailable.
     pub boot_id: u64,
-    /// What its boot clock read.
+    /// The boot clock reading.
     pub boot_ms: u64,
-    /// Until when the node surely knew what was deleted and forgotten.
+    /// The node knew all deletes and marks up to this time.
     pub complete: UnixMs,
-    /// What it would have told another node: who it is, the time, and all marks.
+    /// A membership message with the node's identity, the time and all marks.
     pub message: Message,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Remembered {
-    /// From when on the cluster remembers, as far as was heard; 0 if it was not.
+    /// The latest known retention horizon; 0 if unknown.
     from: UnixMs,
-    /// Since when this node is a member.
+    /// When this node joined.
     since: Option<UnixMs>,
-    /// Until when the items are complete with which it came back; none once it has caught up.
+    /// The time up to which the restored items are complete; `None` once caught up.
     former: Option<UnixMs>,
-    /// Whether it has to forget them.
+    /// Whether the restored items must be dropped.
     outdated: bool,
 }
 
 impl Membership {
-    /// What this node leaves to its next start, if it has items that can be of use then.
+    /// The state to save for the next start; `None` if this node's items would be unusable.
     pub fn checkpoint(&self, boot_id: u64) -> Option<Checkpoint> {
         let complete = self.remembered.former.or(self.cleared.complete)?;
         let message = self.message(Kind::Away, Vec::new());
         let message = Message {
-            // One that was cut off until its end knows of nobody who forgot anything since.
+            // A node cut off until shutdown has no evidence that the horizon moved since.
             remembered_from: message.remembered_from.min(complete),
             ..message
         };
@@ -65,7 +66,7 @@ impl Membership {
         })
     }
 
-    /// Goes on from there. To be called before the first message, after the wall clock was told.
+    /// Resumes from a checkpoint. Call after setting the wall clock, before the first message.
     pub fn return_from(&mut self, boot_id: u64, boot_ms: u64, checkpoint: Checkpoint) {
         let Checkpoint {
             complete,
@@ -84,16 +85,16 @@ impl Membership {
         }
         self.hear_cleared(&message);
         self.remembered.from = message.remembered_from;
-        // Nobody can have deleted anything without a node that is alone.
+        // A standalone node cannot have missed a delete.
         self.remembered.former = (!self.joined).then_some(complete);
     }
 
-    /// Whether the items with which this node came back are older than what the others remember.
+    /// Whether the restored items predate the cluster's retention horizon.
     pub fn is_outdated(&self) -> bool {
         self.remembered.outdated
     }
 
-    /// From when on the cluster remembers what was deleted and forgotten; 0 if this node does not know.
+    /// The time since which the cluster remembers deletes and marks; 0 if unknown.
     pub(super) fn remembered_from(&self) -> UnixMs {
         let moving = self.remembered_at(self.time_at(self.clock.told().0));
         let moves = self.remembered.since.is_some_and(|since| since <= moving);
@@ -103,14 +104,14 @@ impl Membership {
         }
     }
 
-    /// The same for a cluster that has lived for long.
+    /// The retention horizon of a long-running cluster.
     fn remembered_at(&self, now: UnixMs) -> UnixMs {
         UnixMs(now.0.saturating_sub(self.config.remember_ms / 4 * 3))
     }
 
     pub(super) fn hear_remembered(&mut self, message: &Message) {
         let heard = match message.remembered_from {
-            // It is of a release that does not tell.
+            // The sender's release predates this field.
             UnixMs(0) if message.joined => self.remembered_at(message.time),
             from => from.min(message.time),
         };

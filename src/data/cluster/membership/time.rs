@@ -1,43 +1,39 @@
-//! The time that the members of a cluster go by together.
+//! Cluster time: the clock that all members share.
 //!
-//! Each node keeps its own count: its machine's boot clock, which no administrator and no NTP
-//! daemon sets, and by how much cluster time is ahead of it. The wall clock is read for the
-//! start only. Every message tells what time it is by its sender, and a node goes by the *median* of
-//! what it was told and its own:
+//! Each node keeps cluster time as an offset from its boot clock, which neither an administrator
+//! nor NTP sets. The wall clock gives only the initial value. Every message carries the sender's
+//! time, and a node follows the *median* of its peers' times and its own:
 //!
-//! - one that starts takes over the time of those that know their cluster, whatever its wall says;
-//! - one whose machine was suspended, and whose clock is therefore behind, catches up;
-//! - fewer than half of the members, with clocks that run at any speed or say anything, move nobody
-//!   else;
-//! - where a cluster is founded, most wall clocks decide. If they are all wrong the cluster's time is, and stays
-//!   so: that harms nothing, because people are shown times by the calendar of the node they ask.
+//! - A starting node adopts the time of the joined members, whatever its wall clock says.
+//! - A node whose machine was suspended catches up.
+//! - A minority with arbitrarily wrong clocks cannot move the others.
+//! - At founding, the majority of wall clocks decides. If all are wrong, cluster time stays wrong.
+//!   That is harmless, because users see times converted to the wall clock of the node they ask.
 //!
-//! Messages take a while, and longer where a process stood still: what they tell may be late and is never
-//! early. So once a node has joined it goes forward at once, and back only when it has been ahead of most
-//! others by more than [`AHEAD_MS_MAX`] for [`AHEAD_HEARTBEATS`].
+//! Network delay and process stalls make a reported time late, never early. So a joined node steps
+//! forward at once, but steps back only after leading the median by more than [`AHEAD_MS_MAX`] for
+//! [`AHEAD_HEARTBEATS`].
 //!
-//! The wall clocks are compared as well, so that operators hear of one that is wrong.
+//! Wall clocks are compared too, to warn operators of a wrong one.
 
 use super::{Membership, Message};
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::mutation::{Mutation, planted};
 
-/// How far a node may be ahead of most others without going back.
+/// How far a node may lead the median without stepping back.
 const AHEAD_MS_MAX: i64 = 1_000;
-/// For how many heartbeats it has to be so.
+/// Heartbeats a larger lead must last before the node steps back.
 const AHEAD_HEARTBEATS: u64 = 10;
 
-/// What one node says of its clocks, in milliseconds that they are ahead of this machine's boot clock.
+/// A node's clocks, as millisecond offsets from this machine's boot clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Clocks {
-    /// Its cluster time.
     cluster: i64,
-    /// Its wall clock.
     wall: i64,
 }
 
 impl Clocks {
-    /// What a message tells that arrives when the boot clock reads `boot_ms`.
+    /// The sender's offsets, from a message received at `boot_ms`.
     pub(super) fn told(message: &Message, boot_ms: u64) -> Self {
         let ahead = |time: UnixMs| (time.0 as i64).wrapping_sub(boot_ms as i64);
         Self {
@@ -48,7 +44,7 @@ impl Clocks {
 }
 
 impl Membership {
-    /// What time it is in the cluster when this machine's boot clock reads `boot_ms`.
+    /// The cluster time when this machine's boot clock reads `boot_ms`.
     pub fn time_at(&self, boot_ms: u64) -> UnixMs {
         let ahead = match planted(Mutation::FollowWall) {
             true => self.clocks.wall,
@@ -57,13 +53,13 @@ impl Membership {
         UnixMs(boot_ms.saturating_add_signed(ahead))
     }
 
-    /// What this machine's wall clock reads at that moment, as far as it was told.
+    /// The local wall time at `boot_ms`, extrapolated from the last reading.
     pub(super) fn wall_at(&self, boot_ms: u64) -> UnixMs {
         UnixMs(boot_ms.saturating_add_signed(self.clocks.wall))
     }
 
-    /// Tells what the wall clock reads. To be called before the first message, for that is where a
-    /// cluster's time begins, and then now and then.
+    /// Records the wall clock. Call before the first message, to initialize cluster time, and
+    /// periodically afterwards.
     pub fn set_wall(&mut self, boot_ms: u64, wall: UnixMs) {
         self.clocks.wall = (wall.0 as i64).wrapping_sub(boot_ms as i64);
         if !std::mem::replace(&mut self.wall_is_known, true) {
@@ -71,12 +67,12 @@ impl Membership {
         }
     }
 
-    /// Takes this for the time in the cluster.
+    /// Sets the cluster time.
     pub(super) fn set_time(&mut self, boot_ms: u64, time: UnixMs) {
         self.clocks.cluster = (time.0 as i64).wrapping_sub(boot_ms as i64);
     }
 
-    /// How far this machine's wall clock is ahead of most members', in milliseconds.
+    /// How far this machine's wall clock is ahead of the members' median, in milliseconds.
     pub fn wall_offset_ms(&self) -> i64 {
         let others = self.others.values();
         let others = others.filter(|peer| peer.member.state.is_probed());
@@ -85,8 +81,7 @@ impl Membership {
         self.clocks.wall.saturating_sub(most.unwrap_or_default())
     }
 
-    /// Goes by the time of most members that know the cluster, or while none does, of most
-    /// that are there.
+    /// Follows the median time of the joined members or, if there are none, of all live members.
     pub(super) fn agree_on_time(&mut self) {
         let others = || {
             let there = self.others.values();
@@ -110,7 +105,7 @@ impl Membership {
     }
 }
 
-/// The middle one; of two the later, for a clock that stood still is behind.
+/// The upper median, since a clock that was paused is behind.
 fn median(values: impl Iterator<Item = i64>) -> Option<i64> {
     let mut values: Vec<_> = values.collect();
     let middle = values.len() / 2;

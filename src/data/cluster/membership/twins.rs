@@ -1,37 +1,34 @@
-//! One process for each id.
+//! Resolves duplicate node ids.
 //!
-//! Two processes may have one id: machines that were cloned, a configuration that was copied, a
-//! pod that is replaced while its machine is cut off. They would take each other's place for
-//! ever. So one of them ends, and that is the newcomer unless the other does not answer.
+//! Two processes can share an id: a cloned machine, a copied configuration, or a pod replaced while
+//! its machine is cut off. They would displace each other forever, so one must exit: the newcomer,
+//! unless the incumbent does not answer.
 //!
 //! ```text
-//!  ┌────────┐  nobody else has the id, or who had it   ┌────────┐
+//!  ┌────────┐  the id is unused, or its previous       ┌────────┐
 //!  │ Asking │ ───────────────────────────────────────► │ Member │
-//!  └────────┘  is not there any more                   └────────┘
+//!  └────────┘  holder is gone                          └────────┘
 //!      │                                                   │
-//!      │ one that has it answers                           │ one that became a member of it
-//!      ▼                                                   ▼ later answers
+//!      │ the id's holder answers                           │ a process that joined later
+//!      ▼                                                   ▼ with the same id answers
 //!    Ended                                               Ended
 //! ```
 //!
-//! A node asks for as long as it knows no cluster ([`Membership::joined`]).
+//! A node is Asking until it joins ([`Membership::joined`]).
 //!
-//! - **Who decides** is the process that has to end: nobody ends another one, so at most one of
-//!   two does.
-//! - **What proves that the other is there** is its own answer to a question of this process.
-//!   News may be of a life before this one, and a request may have waited in a socket for longer
-//!   than its sender lived.
-//! - **A newcomer claims nothing.** Its incarnation is 1, so what members know of another process
-//!   outranks it: they go on sending there, and tell it. It asks that process before it joins.
-//! - **A restart** finds its own address, or one where nobody listens, and joins at once. An
-//!   address that is silent, as that of a machine that is gone, is waited for,
-//!   [`SILENT_HEARTBEATS`].
-//! - **Both start at the same moment**: both ask, and the one whose process is the older stays.
-//! - **A partition hides them from each other, or the older one hangs**: the newcomer takes its
-//!   place, and the cluster goes on with it. When the other one hears of that and gets an answer,
-//!   it ends. Which life is the later one is told by [`Standing::life`](super::Standing), which
-//!   grows with each that joins.
-//! - **Members** count and log a process that speaks under the id of one they still hear.
+//! - **The loser decides.** No process terminates another, so at most one of the two exits.
+//! - **Only a direct reply proves that the rival is alive.** Gossip may describe an earlier
+//!   process, and a request buffered in a socket may outlive its sender.
+//! - **A newcomer claims nothing.** Its incarnation is 1, so the members' record of the incumbent
+//!   wins. They keep sending to the incumbent and report it to the newcomer, which pings it before
+//!   joining.
+//! - **A restarted node** finds its own address, or a refused connection, and joins at once. If the
+//!   address is silent, as when the machine is gone, it waits [`SILENT_HEARTBEATS`].
+//! - **If both start together**, both ask, and the older process stays.
+//! - **If a network partition separates them, or the incumbent hangs**, the newcomer takes over.
+//!   The incumbent exits once it learns this and gets a reply. [`Standing::life`](super::Standing)
+//!   grows with each process that joins, and decides which is later.
+//! - **Members** count and log a process that uses the id of a member they still hear from.
 
 use std::net::IpAddr;
 
@@ -39,10 +36,10 @@ use super::{Action, Identity, Kind, Membership, Message, ProcessId, Update};
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
 
-/// Silence, in heartbeats, after which another process is taken to be gone.
+/// Heartbeats of silence after which a rival is presumed gone.
 const SILENT_HEARTBEATS: u64 = 2;
 
-/// Another process that is said to have this node's id.
+/// Another process reported to have this node's id.
 #[derive(Debug)]
 pub(super) struct Rival {
     identity: Identity,
@@ -62,13 +59,13 @@ impl Rival {
 }
 
 impl Membership {
-    /// Whether another process is being asked whether it has this node's id.
+    /// Whether this node is waiting for a rival's reply.
     pub(super) fn asks_rival(&self) -> bool {
         self.rival.as_ref().is_some_and(|rival| !rival.is_gone)
     }
 
-    /// Whether this node may say that it is the one that has its id, whatever this says of
-    /// another process. If that may be there, it is asked.
+    /// Whether this node may refute `update` and claim its id. If the update names another process
+    /// that may be alive, pings it first and returns false.
     pub(super) fn may_contradict(&mut self, update: &Update) -> bool {
         if planted(Mutation::TakeIds) {
             return true;
@@ -80,7 +77,7 @@ impl Membership {
         }
         match self.rival.as_ref().filter(|rival| rival.is(process)) {
             Some(rival) if !rival.is_gone => false,
-            // Only the process itself could have raised it since.
+            // Only a higher incarnation would show that the rival is still alive.
             Some(rival) if update.incarnation <= rival.incarnation => true,
             _ => {
                 self.ask(&update.identity, update.ip, update.incarnation);
@@ -115,7 +112,7 @@ impl Membership {
         }
     }
 
-    /// Asks again, or gives up.
+    /// Pings the rival again, or times it out.
     pub(super) fn mind_the_rival(&mut self, rng: &mut Rng) {
         let Some(rival) = self.rival.as_ref().filter(|rival| !rival.is_gone) else {
             return;
@@ -127,7 +124,7 @@ impl Membership {
         }
     }
 
-    /// Nobody listens at an address.
+    /// Reports a refused connection to `address`.
     pub fn refused(&mut self, now_ms: u64, rng: &mut Rng, address: &str) {
         self.advance(now_ms);
         let is_asked = |rival: &Rival| *rival.identity.peer_address == *address;
@@ -136,7 +133,7 @@ impl Membership {
         }
     }
 
-    /// The other process is not where it was: this one goes on.
+    /// Marks the rival as gone and resumes joining.
     pub(super) fn miss_rival(&mut self, rng: &mut Rng) {
         if let Some(rival) = self.rival.as_mut().filter(|rival| !rival.is_gone) {
             rival.is_gone = true;
@@ -146,7 +143,7 @@ impl Membership {
         }
     }
 
-    /// Another process speaks under this node's id.
+    /// Handles a message from another process with this node's id.
     pub(super) fn meet_twin(&mut self, message: &Message, rng: &mut Rng) -> Option<Message> {
         let other = &message.from;
         let is_asked = |rival: &Rival| rival.is(other.process) && !rival.is_gone;
@@ -180,7 +177,7 @@ impl Membership {
         (!answers).then(|| self.compose(Kind::Ack, &[]))
     }
 
-    /// Counts a process that runs under the id of a member that is there.
+    /// Counts and reports a process that uses a live member's id.
     pub(super) fn note_twin(&mut self, member: Identity, other: Identity) {
         if self.twin.replace(other.process) != Some(other.process) {
             self.counters.id_conflicts += 1;

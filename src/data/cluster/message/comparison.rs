@@ -1,7 +1,7 @@
-//! The lists that replicas send each other when they compare, as they stand in frames.
+//! Wire encoding of the lists that replicas exchange during anti-entropy.
 //!
-//! What was received is read in place, and only after its length was checked; what is
-//! to be sent is gathered in a buffer of the caller's.
+//! Incoming lists are length-checked, then read in place. Outgoing lists are built in the caller's
+//! buffer.
 
 use super::{Frames, PeerOp, WriteOp, put_length};
 use crate::bytes::{Malformed, Reader};
@@ -18,8 +18,8 @@ pub fn leaf_of(hash: KeyHash) -> usize {
     (hash.0 >> 46) as usize % LEAVES
 }
 
-/// Partitions with their digests, in ascending order: how many partitions were left out
-/// (LEB128), then the digest (8 bytes), for each. There is at least one.
+/// One or more partitions with their digests, in ascending order. Each entry is the number of
+/// partitions skipped (LEB128), then the digest (8 bytes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionDigests<'a> {
     first: PartitionId,
@@ -45,7 +45,7 @@ impl<'a> PartitionDigests<'a> {
         self.first
     }
 
-    /// Reads them.
+    /// Iterates over the partitions and their digests.
     pub fn iter(self) -> impl Iterator<Item = (PartitionId, Digest)> + 'a {
         let mut walk = DigestWalk::of(self.bytes);
         std::iter::from_fn(move || walk.next().ok())
@@ -54,7 +54,7 @@ impl<'a> PartitionDigests<'a> {
 
 struct DigestWalk<'a> {
     reader: Reader<'a>,
-    /// The least number that the next partition can have.
+    /// The lowest possible index of the next partition.
     next: usize,
 }
 
@@ -85,7 +85,7 @@ pub fn put_partition_digests(out: &mut Vec<u8>, digests: &[(PartitionId, Digest)
     }
 }
 
-/// What [`put_partition_digests`] wrote; nothing if that was nothing.
+/// Parses the output of [`put_partition_digests`]. `None` if it is empty or malformed.
 pub fn partition_digests(bytes: &[u8]) -> Option<PartitionDigests<'_>> {
     PartitionDigests::parse(bytes).ok()
 }
@@ -95,9 +95,9 @@ pub fn partition_digests(bytes: &[u8]) -> Option<PartitionDigests<'_>> {
 pub enum Verdict {
     /// The receiver does not own the partition, or does not know its cluster yet.
     Refused,
-    /// They are not the same.
+    /// The digests differ.
     Differs,
-    /// They are.
+    /// The digests match.
     Same {
         /// Whether the receiver holds the whole partition.
         holding: bool,
@@ -136,7 +136,7 @@ impl<'a> Verdicts<'a> {
         self.0
     }
 
-    /// Reads them; what was not answered was refused.
+    /// Yields the verdicts, then `Refused` forever.
     pub fn iter(self) -> impl Iterator<Item = Verdict> + 'a {
         let codes = self.0.iter().flat_map(|byte| {
             (0..VERDICTS_PER_BYTE).map(move |place| byte >> (VERDICT_BITS * place) & 3)
@@ -162,12 +162,12 @@ pub fn pack_verdicts(verdicts: impl Iterator<Item = Verdict>) -> Vec<u8> {
     packed
 }
 
-/// What [`pack_verdicts`] packed.
+/// Wraps the output of [`pack_verdicts`].
 pub fn verdicts(bytes: &[u8]) -> Verdicts<'_> {
     Verdicts(bytes)
 }
 
-/// The digests of a partition's leaves, as they stand in an answer.
+/// A partition's encoded leaf digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leaves<'a>(&'a [u8]);
 
@@ -183,7 +183,7 @@ impl<'a> Leaves<'a> {
         self.0
     }
 
-    /// The leaves that are not the same as these, as bits.
+    /// Bitmask of the leaves that differ from `own`.
     pub fn differing(self, own: &[Digest; LEAVES]) -> u64 {
         let theirs = self.0.chunks_exact(8).map(|chunk| Reader(chunk).u64());
         let pairs = own.iter().zip(theirs).enumerate();
@@ -193,7 +193,7 @@ impl<'a> Leaves<'a> {
     }
 }
 
-/// One key as a replica knows it, to find out what differs.
+/// A replica's summary of one item, used to find differences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The key's hash.
@@ -206,7 +206,7 @@ pub struct Entry {
 
 const ENTRY_BYTES: usize = 20;
 
-/// Entries as they stand in a frame.
+/// An encoded list of entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entries<'a>(&'a [u8]);
 
@@ -222,7 +222,7 @@ impl<'a> Entries<'a> {
         self.0
     }
 
-    /// Reads them; a version out of range is left out.
+    /// Iterates over the entries, skipping those with an out-of-range version.
     pub fn iter(self) -> impl Iterator<Item = Entry> + 'a {
         self.0.chunks_exact(ENTRY_BYTES).filter_map(|chunk| {
             let mut reader = Reader(chunk);
@@ -265,7 +265,7 @@ impl<'a> Hashes<'a> {
         self.0
     }
 
-    /// Reads them.
+    /// Iterates over the hashes.
     pub fn iter(self) -> impl Iterator<Item = KeyHash> + 'a {
         let chunks = self.0.chunks_exact(HASH_BYTES);
         chunks.filter_map(|chunk| Reader(chunk).u64().ok().map(KeyHash))
@@ -282,17 +282,17 @@ pub fn hashes(bytes: &[u8]) -> Hashes<'_> {
     Hashes(bytes)
 }
 
-/// Writes, as they stand in an answer.
+/// An encoded list of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Items<'a>(&'a [u8]);
 
 impl<'a> Items<'a> {
-    /// How many bytes they take.
+    /// The encoded size in bytes.
     pub fn len(self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
     }
@@ -301,7 +301,7 @@ impl<'a> Items<'a> {
         self.0
     }
 
-    /// Reads them, up to the first that is malformed.
+    /// Iterates over the writes, stopping at the first malformed one.
     pub fn iter(self) -> impl Iterator<Item = WriteOp<'a>> + 'a {
         Frames(Reader(self.0)).map_while(|body| match PeerOp::decode(body.ok()?).ok()? {
             PeerOp::Apply(write) => Some(write),

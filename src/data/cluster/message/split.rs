@@ -1,5 +1,4 @@
-//! Cutting a frame up for a node with another number of cores than its sender, and
-//! putting the answers together again.
+//! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
 
 use super::comparison::{Verdicts, pack_verdicts, verdicts};
 use super::{
@@ -15,11 +14,11 @@ use crate::store::Digest;
 pub enum Place {
     /// To one core.
     Whole(CoreId),
-    /// To the cores of the partitions it names: one for each of these, in order.
+    /// To several cores: one entry per partition in the operation, in order.
     Cut(Vec<CoreId>),
 }
 
-/// A frame cut up by the cores its operations belong to.
+/// A frame split by core.
 #[derive(Debug, Default)]
 pub struct Split {
     /// Where each operation went, in order.
@@ -64,12 +63,11 @@ impl Split {
     }
 }
 
-/// Cuts a frame up for a node of `cores` cores. An operation of no known kind goes
-/// to core 0, which refuses it.
+/// Splits a frame across `cores` cores. An unknown operation goes to core 0, which refuses it.
 ///
 /// # Errors
 ///
-/// [`Malformed`] when it is no frame.
+/// [`Malformed`] if the framing is invalid.
 pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
     let mut split = Split::default();
     for body in Frames::new(frame)? {
@@ -90,12 +88,12 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
     Ok(split)
 }
 
-/// Puts the answers of the cores into the order of the operations. Cores that go by
-/// different rosters answer together by none.
+/// Merges the cores' answers in operation order. If the cores use different rosters, the response
+/// names no roster.
 ///
 /// # Errors
 ///
-/// [`Malformed`] when an answer is missing or is none to its operation.
+/// [`Malformed`] if an answer is missing or does not match its operation.
 pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, Malformed> {
     let mut readers = Vec::new();
     let mut terms = None;
@@ -130,7 +128,7 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
     Ok(out)
 }
 
-/// Takes the next answer of each of these cores apart and puts the verdicts in order.
+/// Merges the verdicts in each core's next answer back into request order.
 fn join_verdicts<'a>(
     cores: &[CoreId],
     mut next_of: impl FnMut(CoreId) -> Result<&'a [u8], Malformed>,

@@ -1,12 +1,11 @@
-//! How two replicas find out what differs between them, and hand it over.
+//! How two replicas find and transfer their differences.
 //!
-//! **What it costs.** Partitions in step cost [9 bytes and 2 bits](PeerOp::CompareMany)
-//! each, and no key is looked through. One that differs is looked through twice by either
-//! node, for its leaves and for its entries, however much it holds; what one answer has no
-//! room for is found by hash. Every item is sent once, and so are the entries of leaves that
-//! differ. Only so much is in progress at a time ([`EXCHANGES_MAX`], [`OPEN_KEYS_MAX`]) that
-//! neither core is kept from its clients for long; a replica that has more to look through
-//! says [`Refusal::Later`], and what was asked is asked again.
+//! **Cost.** A matching partition costs [9 bytes and 2 bits](PeerOp::CompareMany) and no scan. Each
+//! node scans a differing partition twice, for leaves and for entries, whatever its size; items
+//! that do not fit in one answer are fetched by hash. Each item is sent once, as are the entries of
+//! differing leaves. Work in flight is limited ([`EXCHANGES_MAX`], [`OPEN_KEYS_MAX`]) so that
+//! neither core delays its clients for long. A replica with too much to scan answers
+//! [`Refusal::Later`], and the request is retried.
 
 use std::collections::VecDeque;
 
@@ -22,28 +21,28 @@ use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Digest, StoredItem};
 
-/// Partitions that are compared at once.
+/// Maximum partitions compared per request.
 const COMPARES_MAX: usize = 1024;
-/// Partitions of one session that are being exchanged at once.
+/// Maximum concurrent partition exchanges per session.
 const EXCHANGES_MAX: usize = 8;
-/// How many keys these partitions may have here, if it is more than one partition.
+/// Limit on local keys in concurrent exchanges. A single partition may exceed it.
 const OPEN_KEYS_MAX: usize = 2 << 10;
-/// Items that are offered to the other node at once.
+/// Maximum items offered to the peer at once.
 const OFFERS_MAX: usize = 512;
-/// How many bytes their values may have, give or take an item.
+/// Maximum encoded bytes offered at once, give or take an item.
 const OFFERED_BYTES_MAX: usize = 256 << 10;
-/// The entries of so many keys take no more than the digests of all leaves: a partition that
-/// has no more here is exchanged as a whole.
+/// A partition with at most this many local keys is exchanged whole: its entries are no larger than
+/// the leaf digests.
 const WHOLE_KEYS_MAX: usize = 25;
 
-/// What a partition needs next that is not the same at the other node.
+/// The next step for a partition that differs.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// To compare its leaves; with few keys here, to exchange it as a whole.
+    /// Compare its leaves, or exchange it whole if it has few local keys.
     Compare(PartitionId),
-    /// To exchange what is in these leaves.
+    /// Exchange the leaves in this bitmask.
     Exchange(PartitionId, u64),
-    /// To fetch more of what the exchange left.
+    /// Fetch items that did not fit in the exchange.
     Fetch(PartitionId),
 }
 
@@ -57,17 +56,17 @@ impl Step {
     }
 }
 
-/// A partition of which the other node has more than one answer could hold.
+/// A partition whose differing items did not fit in one answer.
 #[derive(Debug)]
 pub(super) struct Fetching {
     partition: PartitionId,
     /// Whether the other node holds it.
     holding: bool,
-    /// Whether something of it could not be taken in.
+    /// Whether this node refused any item.
     refused: bool,
-    /// Whether all was asked for, also what a full shard goes without.
+    /// Whether all items were requested, including those a full shard skips.
     takes_all: bool,
-    /// Whether some of that was given up since, of which it is not known whether it is to be kept.
+    /// Whether hashes were dropped because the shard filled up. Some may be of kept items.
     gave_up: bool,
     /// What is still to be fetched.
     hashes: VecDeque<KeyHash>,
@@ -138,7 +137,7 @@ impl Coordinator {
                 session.exchanges_open -= 1;
                 match *answer {
                     _ if later => session.steps.push_front(Step::Fetch(partition)),
-                    // Whoever deals with none would have us ask for ever.
+                    // Require progress, or this would retry forever.
                     Answer::Fetched {
                         holding,
                         done,
@@ -147,7 +146,7 @@ impl Coordinator {
                         let refused = self.pull(node, partition, items, now);
                         let mut fetching = self.sync.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.partition == partition) {
-                            // Not if it has lost what it had and begun anew.
+                            // The peer may have lost its data since the exchange.
                             one.holding &= holding;
                             one.refused |= refused;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
@@ -171,7 +170,7 @@ impl Coordinator {
         }
         self.go_on(node, now);
         if self.sync.missing_count > 0 {
-            // What it was done with others may have waited for.
+            // This answer may have unblocked sessions with other peers.
             for index in 0..self.links.len() {
                 let other = NodeIx(index as u16);
                 if self.sync.session(other).waits_for_others() {
@@ -189,12 +188,12 @@ impl Coordinator {
                 self.in_step(partition, node, holding);
             }
             Verdict::Differs => session.steps.push_back(Step::Compare(partition)),
-            // It does not know yet that it is an owner, or is none any more.
+            // The peer does not know yet that it is an owner, or no longer is one.
             Verdict::Refused => {}
         }
     }
 
-    /// Takes over what the other node has newer; notes what it wants, and what it left.
+    /// Stores the peer's newer items, and queues the keys to offer and to fetch.
     fn exchanged(
         &mut self,
         node: NodeIx,
@@ -239,7 +238,7 @@ impl Coordinator {
         self.fetch_more(node, partition);
     }
 
-    /// Goes on with what the other node had left of a partition, if there is more.
+    /// Queues the next fetch for a partition, or finishes its exchange.
     fn fetch_more(&mut self, node: NodeIx, partition: PartitionId) {
         let shard = self.local.shard();
         let session = self.sync.session(node);
@@ -260,17 +259,17 @@ impl Coordinator {
             let done = session.fetching.swap_remove(at);
             self.sync.copied(partition, node);
             if done.gave_up {
-                // From one that is full the other node hears that, and sends what is to be kept.
+                // Start again as a full shard, so the peer sends the kept items.
                 let steps = &mut self.sync.session(node).steps;
                 steps.push_front(Step::Compare(partition));
             } else if !done.refused {
-                // What it cannot take it does not hold.
+                // A refused item would leave the partition incomplete.
                 self.in_step(partition, node, done.holding);
             }
         }
     }
 
-    /// Takes in items that the other node has newer; returns whether one was refused.
+    /// Stores the peer's newer items. Returns whether any was refused.
     fn pull(
         &mut self,
         node: NodeIx,
@@ -286,7 +285,7 @@ impl Coordinator {
             }
             match self.take_offered(hash, &write, now) {
                 Answer::Stored { .. } => pulled += 1,
-                // It is full: it goes without.
+                // A full shard may skip items and still be in sync.
                 Answer::Refused(Refusal::Full) => {}
                 Answer::Refused(_) => refused = true,
                 _ => {}
@@ -311,7 +310,7 @@ impl Coordinator {
         refused
     }
 
-    /// Asks for what is next; ends the session when nothing is left.
+    /// Sends as many requests as allowed, and ends the session when no work is left.
     pub(super) fn go_on(&mut self, node: NodeIx, now: UnixMs) {
         while self.sync.session(node).active {
             match self.next_request(node, now) {
@@ -328,8 +327,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends the next request, if there is one that may be in flight besides those that
-    /// are; false when the node is out of reach.
+    /// Sends the next request. Returns `None` if none can be sent now, and `Some(false)` if the
+    /// peer is unreachable.
     fn next_request(&mut self, node: NodeIx, now: UnixMs) -> Option<bool> {
         if self.sync.is_throttled() {
             return None;
@@ -362,8 +361,8 @@ impl Coordinator {
         None
     }
 
-    /// The first step of a session that need not wait for a session with another node, and
-    /// where it stands. Those that have to are to compare anew.
+    /// Returns the first step not blocked by another peer's session, with its index. Blocked steps
+    /// before it are reset to a comparison.
     fn next_step(&mut self, node: NodeIx) -> Option<(usize, Step)> {
         let SyncState {
             sessions, missing, ..
@@ -449,7 +448,7 @@ impl Coordinator {
         self.push(node, Lane::Bulk, call, &op)
     }
 
-    /// Offers a node some of what it wants; false when it is out of reach.
+    /// Offers `node` some of the items it wants. Returns false if it is unreachable.
     fn offer_wanted(&mut self, node: NodeIx, call: Call, now: UnixMs) -> bool {
         let mut bytes = Vec::new();
         for _ in 0..OFFERS_MAX {
@@ -480,7 +479,7 @@ impl Coordinator {
         true
     }
 
-    /// The digests of a partition's leaves, without what has expired.
+    /// The digests of a partition's leaves, excluding expired items.
     pub(in crate::cluster) fn leaf_digests(
         &mut self,
         partition: PartitionId,
@@ -494,7 +493,7 @@ impl Coordinator {
         leaves
     }
 
-    /// Visits what is known of some leaves of a partition, without what has expired.
+    /// Visits the unexpired entries in the given leaves of a partition.
     pub(in crate::cluster) fn for_each_entry(
         &mut self,
         partition: PartitionId,
@@ -526,7 +525,7 @@ impl Coordinator {
         });
     }
 
-    /// What is known of the keys with a hash, without what has expired.
+    /// The unexpired items with this key hash.
     pub(in crate::cluster) fn with_hash(
         &self,
         hash: KeyHash,

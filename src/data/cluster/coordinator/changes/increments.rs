@@ -1,12 +1,12 @@
-//! For speed only: increments that wait in the queue of a key are written together with the first.
+//! An optimization: increments queued for one key are coalesced into the first one's write.
 //!
 //! Without this a counter advances once in three round trips, however many clients wait.
 //!
-//! - Only the last sum is written, under the ballot. Each increment before it is answered with its own sum, and a version
-//!   of its own between the old item's and the ballot. No other write can succeed in that range.
-//! - The followers stay in the queue until the write has an outcome. They share it if it is success or unknown. Otherwise
-//!   nothing was written, and each gets a turn of its own.
-//! - Any other change ends the group, and so does an increment that would fail. The order of the queue is kept.
+//! - Only the final sum is written, under the ballot. Each earlier increment returns its own sum
+//!   and a version between the old item's and the ballot. No other write can succeed in that range.
+//! - Followers stay queued until the write has an outcome, and share it if it is success or
+//!   unknown. Otherwise nothing was written, and each gets its own turn.
+//! - Any other change, or an increment that would fail, ends the group. Queue order is preserved.
 
 use super::{ChangeWork, Coordinator, Work};
 use crate::clock::{UnixMs, Version};
@@ -14,17 +14,17 @@ use crate::commands::change::{Made, Present};
 use crate::commands::{Action, Addition, Change, Command, Condition, Outcome};
 use crate::store::{Attributes, ValueView};
 
-/// How many increments follow the first in one write, at most.
+/// Maximum increments coalesced with the first.
 const FOLLOWERS_MAX: usize = 64;
 
-/// The part of a change that concerns this module.
+/// A change's coalescing state.
 #[derive(Debug, Default)]
 pub(super) struct Increments {
-    /// Its key and what it adds, if it is an increment without a condition. Keys with one hash share a queue.
+    /// Set for an unconditional increment. Includes the key, since colliding keys share a queue.
     addition: Option<(Box<[u8]>, Addition)>,
     /// Stamped just before the ballot, one for each follower.
     versions: Vec<Version>,
-    /// Version and sum of each increment in the last write, the first included; empty if it had no followers.
+    /// Version and sum of every increment in the last write; empty if it had no followers.
     sums: Vec<(Version, i128)>,
 }
 
@@ -44,7 +44,7 @@ impl Increments {
 }
 
 impl Coordinator {
-    /// The increments right behind the first change of a key.
+    /// The increments queued directly behind `first`.
     fn followers(&self, first: &ChangeWork) -> Vec<Addition> {
         let (Some((key, _)), Some(queue)) = (
             &first.increments.addition,
@@ -63,10 +63,10 @@ impl Coordinator {
         additions.collect()
     }
 
-    /// Call it before a ballot is stamped.
+    /// Reserves the followers' versions. Call it before stamping the ballot.
     pub(super) fn stamp_for_followers(&mut self, work: &mut ChangeWork, now: UnixMs) {
         let count = self.followers(work).len();
-        // Neighbouring versions: a stamp for each would use up those of a millisecond after a clear.
+        // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
         let first = (count > 0).then(|| self.local.stamp_conditional(now));
         let versions = std::iter::successors(first, |version| Some(version.next().conditional()));
         work.increments.versions = versions.take(count).collect();
@@ -76,7 +76,7 @@ impl Coordinator {
         work.increments.sums.clear();
     }
 
-    /// Adds the followers to what the first increment has made.
+    /// Applies the followers to the first increment's result.
     pub(super) fn add_followers<'a>(
         &self,
         work: &mut ChangeWork,
@@ -107,7 +107,7 @@ impl Coordinator {
         made
     }
 
-    /// Finishes the followers of a write with this outcome. Returns the outcome of its first increment.
+    /// Finishes a write's followers with its outcome. Returns the first increment's outcome.
     pub(super) fn finish_followers(
         &mut self,
         slot: usize,
