@@ -9,50 +9,48 @@
 //!   keep peers and operators out
 //! ```
 //!
-//! **Counting.** Whenever a connection is about to wait, it tells its [`ConnectionBudget`] how much it
-//! holds; dropping that gives everything back. A core's [`CoreBudget`] is their sum, in plain cells. It
-//! takes from the node's [`Budget`] in chunks, so the shared atomic seldom changes, and a core may use
-//! whatever the others do not. The few KiB of an idle connection (`server::connection`) are not
-//! counted. Values that the store has dropped while responses still carry them are
+//! **Accounting.** Before it waits, a connection reports its memory use to its
+//! [`ConnectionBudget`], which releases it on drop. A [`CoreBudget`] sums these in plain cells. It
+//! reserves from the node's [`Budget`] in chunks, so the shared atomic rarely changes and one core
+//! can use what the others do not. The few KiB of an idle connection (`server::connection`) are not
+//! counted. Values dropped by the store but still held by responses are counted
 //! ([`CoreBudget::set_lent`]).
 //!
-//! **Over budget.** Code asks before it takes memory, and is refused at once: nothing here waits. Below
-//! seven eighths of the limit everything is granted; above that, only needs of up to
-//! [`SMALL_BYTES_MAX`]. At the limit no request may grow beyond what an idle connection has, and
-//! responses only to [`RESPONSE_BYTES_ALWAYS`], so that small requests are still served.
+//! **Over budget.** Callers ask before they allocate, and refusal is immediate: nothing waits.
+//! Below 7/8 of the limit everything is granted; above it, only up to [`SMALL_BYTES_MAX`]. At the
+//! limit, requests cannot outgrow an idle connection's buffer and responses are capped at
+//! [`RESPONSE_BYTES_ALWAYS`], so small requests are still served.
 //!
-//! **Invariant.** What a budget has taken is at least what is held of it. It exceeds the limit at most by
-//! one response and one chunk for each core, and [`RESPONSE_BYTES_ALWAYS`] for each connection.
+//! **Invariant.** The bytes reserved from a budget cover the bytes held. They exceed the limit by
+//! at most one response and one chunk per core, plus [`RESPONSE_BYTES_ALWAYS`] per connection.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The largest need that is granted above seven eighths of the limit: as large as the largest head,
-/// and the largest value that is copied.
+/// The largest allocation granted above 7/8 of the limit. It covers the largest request head and
+/// the largest copied value.
 pub const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// How large a response may be at any time.
+/// The response size that is allowed even when over budget.
 pub const RESPONSE_BYTES_ALWAYS: usize = 4 << 10;
 
-/// What the responses of one write may take, intermediate forms included: the largest response
-/// to a batch, twice.
+/// The memory limit for the responses of one socket write, including intermediate forms: twice the
+/// largest batch response.
 pub const RESPONSES_BYTES_MAX: usize = 128 << 20;
 
-/// One part in this many is kept for small needs.
+/// 1/N of the limit is reserved for small allocations.
 const RESERVE_SHARE: usize = 8;
 
-/// Connections keep larger buffers for their next request while no more than one part in
-/// this many is taken.
+/// Connections retain large buffers between requests while at most 1/N of the limit is in use.
 const KEEPING_SHARE: usize = 4;
 
-/// Cores take at most this much from their budget at once, and one part in
-/// [`CHUNK_SHARE`] of a smaller one.
+/// Cores reserve in chunks of 1/[`CHUNK_SHARE`] of the limit, capped at this size.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 const CHUNK_SHARE: usize = 256;
 
-/// What a grant takes from its budget at once.
+/// The minimum that a grant reserves at a time.
 const GRANT_BYTES: usize = 64 << 10;
 
 /// A limit that several cores share. Each request reads it, so it has cache lines of its own.
@@ -81,7 +79,7 @@ impl Budget {
         self.limit
     }
 
-    /// In whole chunks.
+    /// The bytes reserved, in whole chunks.
     pub fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
     }
@@ -90,7 +88,7 @@ impl Budget {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// How much may be taken in all, for a need of this kind.
+    /// The effective limit for a small or a large allocation.
     fn bound(&self, small: bool) -> usize {
         if small {
             self.limit
@@ -111,7 +109,7 @@ impl Budget {
         self.taken.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Takes `bytes`, unless that leaves too little for small needs.
+    /// Reserves `bytes`, unless that would use the share set aside for small allocations.
     fn try_take(&self, bytes: usize) -> bool {
         let before = self.taken.fetch_add(bytes, Ordering::Relaxed);
         let granted = before.saturating_add(bytes) <= self.bound(false);
@@ -123,7 +121,7 @@ impl Budget {
     }
 }
 
-/// What all cores and nodes together may copy for one batch request.
+/// Limits the bytes copied for one batch request, across all cores and nodes.
 #[derive(Debug)]
 pub struct CopyBudget {
     budget: Arc<Budget>,
@@ -138,7 +136,7 @@ impl CopyBudget {
         })
     }
 
-    /// Without a limit of its own.
+    /// A copy budget limited only by `budget`.
     pub fn of(budget: Arc<Budget>) -> Arc<Self> {
         Self::new(budget, usize::MAX / 2)
     }
@@ -148,16 +146,16 @@ impl CopyBudget {
     }
 }
 
-/// Whose budget is used up.
+/// Which budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverBudget {
-    /// That of the request.
+    /// The request's budget.
     Request,
-    /// That of the node.
+    /// The node's budget.
     Node,
 }
 
-/// What one message between cores has taken of a [`CopyBudget`]; goes back when dropped.
+/// One batch's reservation from a [`CopyBudget`], released on drop.
 #[derive(Debug)]
 pub struct CopyGrant {
     budget: Arc<CopyBudget>,
@@ -174,7 +172,7 @@ impl CopyGrant {
         }
     }
 
-    /// Gives everything back, and takes from `budget` from now on.
+    /// Releases the reservation and switches to `budget`.
     pub fn renew(&mut self, budget: &Arc<CopyBudget>) {
         self.release();
         if !Arc::ptr_eq(&self.budget, budget) {
@@ -267,15 +265,15 @@ impl CoreBudget {
         self.refused.set(self.refused.get() + requests);
     }
 
-    /// Sets how many bytes of values the store has dropped that responses still carry.
+    /// Sets the size of the values that the store has dropped but responses still hold.
     pub fn set_lent(&self, bytes: usize) {
         if self.lent.replace(bytes) != bytes {
             self.adjust();
         }
     }
 
-    /// How much the responses of one write may take now: never less than [`RESPONSE_BYTES_ALWAYS`],
-    /// never more than [`RESPONSES_BYTES_MAX`].
+    /// The bytes now available for the responses of one socket write: between
+    /// [`RESPONSE_BYTES_ALWAYS`] and [`RESPONSES_BYTES_MAX`].
     #[inline]
     pub fn response_room(&self) -> usize {
         self.room(false)
@@ -284,7 +282,7 @@ impl CoreBudget {
             .max(RESPONSE_BYTES_ALWAYS)
     }
 
-    /// Whether connections may keep more than the least for their next request.
+    /// Whether connections may retain large buffers between requests.
     #[inline]
     pub fn is_roomy(&self) -> bool {
         self.budget.taken() <= self.budget.limit / KEEPING_SHARE
@@ -297,7 +295,7 @@ impl CoreBudget {
         (bound + spare).saturating_sub(self.budget.taken())
     }
 
-    /// Takes chunks from the node's budget or gives some back, to fit what is held.
+    /// Reserves or releases chunks of the node's budget to match the bytes held.
     #[inline]
     fn adjust(&self) {
         let (held, granted) = (self.held(), self.granted.get());
@@ -324,7 +322,7 @@ impl Drop for CoreBudget {
     }
 }
 
-/// What one connection holds.
+/// Tracks one connection's memory use.
 #[derive(Debug)]
 pub struct ConnectionBudget {
     core: Rc<CoreBudget>,
@@ -352,8 +350,7 @@ impl ConnectionBudget {
         core.adjust();
     }
 
-    /// Whether this connection may hold `more` bytes than it does. If not, its request is refused,
-    /// and counted.
+    /// Whether this connection may grow by `more` bytes. If not, counts a refused request.
     #[inline]
     pub fn may_grow(&self, more: usize) -> bool {
         let small = self.held + more <= SMALL_BYTES_MAX;

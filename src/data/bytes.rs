@@ -1,12 +1,11 @@
-//! Reading what another node sent, piece by piece. Nothing is believed: every length is
-//! checked against what is there. Numbers are little endian.
+//! Decodes untrusted bytes from peers. Every length is bounds-checked. Numbers are little endian.
 
-/// The bytes are no message.
+/// The bytes are not a valid message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message")]
 pub struct Malformed;
 
-/// What is left of some bytes. Modules that have messages add what theirs are made of.
+/// A cursor over unread bytes. Modules that define messages add methods for their own types.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 

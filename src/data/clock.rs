@@ -3,22 +3,20 @@
 //!
 //! Three kinds of time are never mixed:
 //!
-//! | kind | what it is | what goes by it |
+//! | kind | what it is | used for |
 //! |---|---|---|
-//! | cluster time | the [`UnixMs`] that all members agree on ([`crate::cluster::membership`]); no wall clock moves it once a node has joined | versions, expiry, the age of tombstones |
-//! | duration | [`SteadyMs`], by a [`SteadyClock`] | timeouts, intervals |
-//! | the calendar | what this machine's wall clock reads | what people are shown, certificates, identity tokens |
+//! | cluster time | the [`UnixMs`] that all members agree on ([`crate::cluster::membership`]); independent of wall clocks once a node has joined | versions, expiry, the age of tombstones |
+//! | duration | [`SteadyMs`], from a [`SteadyClock`] | timeouts, intervals |
+//! | calendar time | this machine's wall clock | display, certificates, identity tokens |
 //!
-//! So a wrong wall clock makes a node show wrong times, and nothing else.
+//! So a wrong wall clock affects only the last row.
 //!
-//! A [`Version`] is a hybrid logical clock reading (Kulkarni et al., "Logical
-//! Physical Clocks", 2014): milliseconds since 2020-01-01 UTC in the high bits, a
-//! counter below, all within 53 bits because JavaScript clients parse it as a
-//! number. [`HybridClock`] promises: each stamp is greater than every stamp it
-//! gave and every version it observed. Odd versions are those of conditional writes, so any node
-//! sees one knows how it came about. Versions may run ahead of cluster time and go on from
-//! there; only one that lies ahead by more than [`VERSION_AHEAD_MS_MAX`] is refused, because it can
-//! only be nonsense, and would use up what 53 bits hold.
+//! A [`Version`] is a hybrid logical clock timestamp (Kulkarni et al., "Logical Physical Clocks",
+//! 2014): milliseconds since 2020-01-01 UTC in the high bits and a counter below. It fits in 53
+//! bits because JavaScript clients parse it as a number. Each stamp of a [`HybridClock`] is greater
+//! than every version it has stamped or observed. Conditional writes have odd versions, so any node
+//! can recognise them. Versions may run ahead of cluster time. One that is more than
+//! [`VERSION_AHEAD_MS_MAX`] ahead is refused: it must be corrupt, and would exhaust the 53 bits.
 
 /// Milliseconds since the Unix epoch, UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,12 +28,11 @@ const COUNTER_BITS: u32 = 12;
 
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
-/// How far ahead of cluster time a version may lie: further than two clusters that merge can be apart,
-/// however wrong the clocks were by which they were founded ([`FOUNDED_AT_MAX`]).
+/// How far a version may be ahead of cluster time. Exceeds the skew between any two merging
+/// clusters, however wrong their founders' clocks were ([`FOUNDED_AT_MAX`]).
 pub const VERSION_AHEAD_MS_MAX: u64 = 31 * YEAR_MS;
 
-/// The latest that a wall clock is believed when a cluster is founded (2050): it leaves the
-/// cluster decades of versions.
+/// The latest wall clock time accepted when founding a cluster (2050). Leaves decades of versions.
 pub const FOUNDED_AT_MAX: UnixMs = UnixMs(VERSION_EPOCH.0 + 30 * YEAR_MS);
 
 /// When a value was written, comparable across nodes: larger is newer.
@@ -59,7 +56,7 @@ impl Version {
         Self(self.0.saturating_add(ms << COUNTER_BITS).min(Self::MAX.0))
     }
 
-    /// Whether a cluster whose time is `now` may have come to this version.
+    /// Whether this version is plausible at cluster time `now`.
     #[inline]
     pub fn is_credible(self, now: UnixMs) -> bool {
         self <= Self::at(now).later(VERSION_AHEAD_MS_MAX)
@@ -87,7 +84,7 @@ impl Version {
         self.0 & 1 == 1
     }
 
-    /// The first from this one on that a conditional write may have.
+    /// Rounds up to an odd version, as used by conditional writes.
     pub fn conditional(self) -> Self {
         Self(self.0 | 1)
     }
@@ -103,14 +100,11 @@ impl Version {
     }
 }
 
-/// The node that stamped a version, in one of its lives; breaks ties between equal
-/// versions.
+/// The node, and the boot of that node, that stamped a version. Breaks ties between versions.
 ///
-/// 24 bits are a hash of the node's id, so that every node of a cluster orders two
-/// origins alike without having to agree on a numbering first. The lowest 8 tell one
-/// start of a node from the next: after a restart its clock may step back to a
-/// version it stamped before, and the same (version, origin) must never name two
-/// writes.
+/// The top 24 bits are a hash of the node's id, so all nodes order origins alike without agreeing
+/// on a numbering. The low 8 bits distinguish boots: a restarted node may stamp a version it used
+/// before, and one (version, origin) must never identify two writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin(pub u32);
 
@@ -121,7 +115,7 @@ impl Origin {
         Self(NodeHash::of(node_id).0 << BOOT_BITS | u32::from(boot))
     }
 
-    /// The node, in any of its lives.
+    /// The node, without the boot number.
     pub fn node(self) -> NodeHash {
         NodeHash(self.0 >> BOOT_BITS)
     }
@@ -146,27 +140,27 @@ impl std::fmt::Display for NodeHash {
 
 /// Stamps versions for one core.
 ///
-/// The core that owns a partition stamps all its writes, so no two stamps of one
-/// key on one node are ever equal, and cores need not share this clock. Nodes begin
-/// to count at different places within a millisecond: two that write one key in the
-/// same one seldom stamp the same version.
+/// The core that owns a partition stamps all its writes, so a key's stamps are unique on a node and
+/// cores need not share a clock. Each node starts its counter at a different offset, so two nodes
+/// writing a key in the same millisecond rarely stamp the same version.
 ///
-/// That does not help while versions are ahead of the time, as they are for a while after something was cleared: all nodes
-/// go on from the same version. So there each node leaves out the versions of the others: it uses one in [`CLASSES`].
+/// Offsets do not help while versions run ahead of the clock, as they do after a clear: all nodes
+/// continue from the same version. Each node then uses only its own residue class, one version in
+/// [`CLASSES`].
 #[derive(Debug)]
 pub struct HybridClock {
     last: Version,
     /// Where the counter begins in each millisecond.
     first: u64,
-    /// Which of the versions ahead of the time are this node's.
+    /// This node's residue class for versions ahead of the clock.
     class: u64,
 }
 
-/// Among how many nodes versions ahead of the time are divided. More would leave each too few: with 16 a core that writes
-/// 128 times in a millisecond uses them up as fast as time passes.
+/// The number of residue classes. More would leave each node too few versions: with 16, a core that
+/// writes 128 times per millisecond uses them up as fast as time passes.
 const CLASSES: u64 = 16;
 
-/// Further ahead nodes use any version, so that one which uses them up faster does not run away.
+/// Beyond this lead, classes are ignored, so that a fast writer's versions do not run away.
 const DIVIDED_MS: u64 = 2_000;
 
 impl HybridClock {
@@ -175,7 +169,7 @@ impl HybridClock {
         self.last
     }
 
-    /// The clock of a node: the counter begins anywhere in the lower quarter.
+    /// Creates a clock whose counter starts in the lowest quarter, at an offset set by `origin`.
     pub fn new(origin: Origin) -> Self {
         let first = u64::from(origin.0 >> BOOT_BITS) % (1 << (COUNTER_BITS - 2));
         Self {
@@ -185,12 +179,12 @@ impl HybridClock {
         }
     }
 
-    /// Tells the number of this node among all. Those of two nodes should differ, by less than [`CLASSES`].
+    /// Sets this node's index in the cluster. Indexes should be distinct modulo [`CLASSES`].
     pub fn set_number(&mut self, number: usize) {
         self.class = number as u64 % CLASSES;
     }
 
-    /// A version greater than all it gave or observed, and not before `now`.
+    /// Returns a version greater than any stamped or observed, and not before `now`.
     #[inline]
     pub fn stamp(&mut self, now: UnixMs) -> Version {
         let time = Version::at(now);
@@ -203,9 +197,9 @@ impl HybridClock {
         self.last
     }
 
-    /// The first version from this one on that is of this node's class.
+    /// Rounds `next` up to this node's class, unless that is over `DIVIDED_MS` ahead of `time`.
     fn own_from(&self, next: Version, time: Version) -> Version {
-        // Each even version shares its class with the odd one behind it, which a conditional write may have.
+        // An even version shares its class with the following odd (conditional) one.
         let pair = next.0.div_ceil(2);
         let own = 2 * (pair + (self.class + CLASSES - pair % CLASSES) % CLASSES);
         match own <= time.later(DIVIDED_MS).0 {
@@ -214,7 +208,7 @@ impl HybridClock {
         }
     }
 
-    /// The same for a conditional write.
+    /// Like [`HybridClock::stamp`], for a conditional write.
     pub fn stamp_conditional(&mut self, now: UnixMs) -> Version {
         self.last = self.stamp(now).conditional();
         self.last
@@ -226,7 +220,7 @@ impl HybridClock {
     }
 }
 
-/// Milliseconds that have passed, by a [`SteadyClock`].
+/// Elapsed milliseconds on a [`SteadyClock`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SteadyMs(pub u64);
 
@@ -241,9 +235,9 @@ impl SteadyMs {
     }
 }
 
-/// Time that passes evenly, made of readings of the wall clock. Steps of the wall back
-/// count for nothing and leaps for `step_max_ms`: neither a corrected clock nor a
-/// process that was stopped makes every timeout run out at once, or none.
+/// A monotonic clock derived from the caller's clock readings. It ignores backward steps and caps
+/// forward jumps at `step_max_ms`, so a clock correction or a paused process neither fires all
+/// timeouts at once nor stalls them.
 #[derive(Clone, Debug)]
 pub struct SteadyClock {
     told: UnixMs,
@@ -260,7 +254,7 @@ impl SteadyClock {
         }
     }
 
-    /// `now` is what the wall clock reads.
+    /// Advances to the clock reading `now`. Returns the total elapsed time.
     pub fn advance(&mut self, now: UnixMs) -> SteadyMs {
         let passed = now.0.saturating_sub(self.told.0).min(self.step_max_ms);
         self.told = now;
@@ -268,7 +262,7 @@ impl SteadyClock {
         self.passed
     }
 
-    /// What the wall clock read last.
+    /// The last clock reading passed in.
     pub fn told(&self) -> UnixMs {
         self.told
     }

@@ -21,7 +21,7 @@ const UNITS: &[(&str, u64)] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GoDuration(i64);
 
-/// The text is no duration, or one that does not fit 64 bits of nanoseconds.
+/// The text is not a duration, or overflows 64 bits of nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadDuration;
 
@@ -63,7 +63,7 @@ impl GoDuration {
     }
 }
 
-/// One number with its unit: nanoseconds and what follows.
+/// Parses one number and its unit. Returns the nanoseconds and the remaining text.
 fn parse_term(text: &str) -> Result<(u64, &str), BadDuration> {
     let digits_end = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let whole_len = digits_end(text);

@@ -1,12 +1,11 @@
-//! How a key becomes a place: its hash, its partition, its core.
+//! Maps a key to its hash, partition and core.
 //!
-//! The hash of a key is computed once per request (XXH3, 64 bit) and handed on
-//! from there; only the store, which does not keep it, hashes again when it moves an
-//! item in or out of a table. The partition is the top 12 bits of
-//! the hash, fixed for the life of a cluster; the core of a partition depends on
-//! how many cores this node runs and is nobody else's business.
+//! A key is hashed once per request (XXH3, 64 bit) and the hash is passed along. Only the store,
+//! which does not keep hashes, rehashes when it moves an item in or out of a table. The partition
+//! is the top 12 bits of the hash, fixed for the life of a cluster. The mapping from partition to
+//! core depends on the core count and is private to each node.
 //!
-//! What is a number already is mixed with [`splitmix64`].
+//! Integers are hashed with [`splitmix64`].
 
 /// How many slices the hash space has. Fixed for the life of a cluster: every
 /// node, whatever its size or release, cuts the space the same way.
@@ -37,10 +36,10 @@ impl KeyHash {
 pub struct PartitionId(u16);
 
 impl PartitionId {
-    /// The first one.
+    /// Partition 0.
     pub const FIRST: Self = Self(0);
 
-    /// The partition numbered `index`, or `None` when there is no such one.
+    /// The partition numbered `index`, or `None` if out of range.
     pub fn new(index: usize) -> Option<Self> {
         (index < PARTITION_COUNT).then_some(Self(index as u16))
     }
@@ -80,8 +79,7 @@ impl CoreId {
     }
 }
 
-/// A set of cores. Cores whose numbers differ by a multiple of 64 count as one: it is for
-/// guesses.
+/// An approximate set of cores. Core numbers are taken modulo 64, so it has false positives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoughCores(u64);
 
@@ -92,7 +90,7 @@ impl RoughCores {
         self.0 |= 1 << (core.0 % 64);
     }
 
-    /// Whether a core may be among them.
+    /// Whether the set may contain `core`.
     #[inline]
     pub fn may_have(self, core: CoreId) -> bool {
         self.0 & 1 << (core.0 % 64) != 0
@@ -117,7 +115,7 @@ impl CoreCount {
             .then_some(Self(count as u16))
     }
 
-    /// The number itself.
+    /// The number of cores.
     #[inline]
     pub fn get(self) -> usize {
         usize::from(self.0)
@@ -129,15 +127,14 @@ impl CoreCount {
     }
 }
 
-/// By how much the state of a SplitMix64 generator grows with each number.
+/// The state increment of a SplitMix64 generator.
 pub const SPLITMIX64_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// The number that a SplitMix64 generator in this state gives next (Steele, Lea, Flood,
-/// "Fast splittable pseudorandom number generators", 2014).
+/// The next output of a SplitMix64 generator in this state (Steele, Lea, Flood, "Fast splittable
+/// pseudorandom number generators", 2014).
 ///
-/// A bijection that changes about half of all bits for each bit of the argument, 0
-/// included, because the state grows by [`SPLITMIX64_STEP`] before it is mixed. For
-/// digests, placement and jitter; never for secrets.
+/// A bijection in which each input bit flips about half the output bits. 0 is mixed too, because
+/// [`SPLITMIX64_STEP`] is added first. For digests, placement and jitter; never for secrets.
 #[inline]
 pub const fn splitmix64(state: u64) -> u64 {
     let word = state.wrapping_add(SPLITMIX64_STEP);

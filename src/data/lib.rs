@@ -1,8 +1,8 @@
-//! What a node stores and how a cluster keeps it: the store, the cluster and the commands that
-//! clients' requests become. State machines, with neither sockets nor threads nor clocks: time,
-//! randomness and messages go in, actions come out. So the simulation drives them as the node does.
+//! The store, the cluster and the commands they execute. All are state machines without sockets,
+//! threads or clocks: time, randomness and messages go in, and actions come out. So the simulation
+//! drives them just as a node does.
 //!
-//! A crate of its own so that it is compiled and tested without what surrounds it.
+//! This is a separate crate so that it builds and is tested without the I/O shell.
 //!
 //! ```text
 //! cluster ► commands ► store ► budget, clock, hash, …

@@ -1,5 +1,6 @@
-//! Faults that can be planted, one at a time, to see that tests find them: the simulation by [`plant`], and
-//! those with real processes by the environment variable `PLANTED_FAULT`, which names one.
+//! Faults that are planted, one at a time, to check that tests catch them. The simulation calls
+//! [`plant`]. Tests with real processes set the environment variable `PLANTED_FAULT` to a fault
+//! from `BY_CHANCE` or `OF_CHANGES`.
 //!
 //! Without the feature `mutations`, which no release has, [`planted`] is always
 //! false and costs nothing.
@@ -7,7 +8,7 @@
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
-    /// No write is kept for an owner that did not take it.
+    /// No hint is queued for an owner that missed a write.
     SkipHints,
     /// A hint is not replaced by a newer write of its key.
     KeepFirstHint,
@@ -15,73 +16,72 @@ pub enum Mutation {
     AckBeforeApply,
     /// A replica acknowledges a delete it did not apply.
     DropTombstones,
-    /// Equal versions of different origins: the first to come stays.
+    /// Between equal versions from different origins, the first to arrive wins.
     IgnoreOrigin,
-    /// A node that is suspected does not defend itself.
+    /// A suspected node does not refute the suspicion.
     ForgetRefutation,
-    /// The absence of a key counts although the replica lacks its partition's data.
+    /// A miss counts even from a replica that does not hold the partition.
     TrustEmptyReplicas,
-    /// A write that came too late by the clock counts as acknowledged.
+    /// A write that a replica rejected as stale counts as acknowledged.
     AcceptStaleWrites,
     /// A hint is replayed as if it had been written just now.
     RestampHints,
-    /// Being in step with a replica that lacks data is as good as with any other.
+    /// Syncing with a replica counts even if it does not hold the partition.
     CountEmptyCoOwners,
     /// Former owners are dropped from writes as soon as the members change.
     SkipJointStage,
-    /// A node leaves although not all know of those that leave as well.
+    /// A node leaves before all members agree on which nodes are leaving.
     LeaveUnannounced,
-    /// A node that was cut off for long goes on as if it had not been.
+    /// A node that was cut off for a long time ignores its fence.
     IgnoreFence,
-    /// Other cores go on reading their copies of an item that was written.
+    /// An overwrite does not revoke the item's copy permit.
     KeepLeases,
-    /// Cluster time is what this machine's wall clock reads.
+    /// Cluster time follows this machine's wall clock.
     FollowWall,
-    /// A process takes its id without asking whether another one has it.
+    /// A process claims its node id without checking for a duplicate.
     TakeIds,
-    /// A conditional write counts as stored where something newer is.
+    /// An owner acknowledges a conditional write despite a newer write or promise.
     NewerIsStored,
-    /// An owner promises and forgets it at once.
+    /// An owner forgets its promises immediately.
     ForgetPromises,
-    /// An owner that is short of room forgets promises under which a write may yet come.
+    /// An owner that is short of room drops promises whose writes may still arrive.
     ForgetUnsettled,
-    /// A ballot that is withdrawn takes the promises before it along.
+    /// Withdrawing a ballot also drops earlier promises.
     WithdrawEarlier,
-    /// Plain writes heed no promise.
+    /// Plain writes ignore promises.
     IgnorePromises,
-    /// What came as a repair below a promise proves as much as anything.
+    /// An item repaired below a promised ballot is trusted like any other.
     TrustRepairs,
-    /// A plain write may have come before a conditional one that did not see it.
+    /// A plain write is ordered before a conditional one that did not see it.
     CountOvertaken,
-    /// A conditional write that some owners have is made again.
+    /// A conditional write that reached some owners is executed again.
     RepeatUnknown,
-    /// A linearizable read answers with the newest it has seen.
+    /// A linearizable read returns the newest value it saw, even if unproven.
     AnswerUnproven,
-    /// What is to be kept from eviction is stored like any other item.
+    /// Kept items are evictable like any other.
     EvictKept,
-    /// Owners heed promises and answers of processes that are no more.
+    /// Owners honour promises and answers from processes that no longer exist.
     IgnoreConfiguration,
     /// A plain write counts the answer of an owner that has restarted and caught up since.
     CountFormerProcess,
-    /// What is forgotten by name is told once, and not compared.
+    /// Marks are announced once, and their digests are never compared.
     TellClearsOnce,
-    /// A node that was away for longer than marks are remembered keeps what it holds.
+    /// A node keeps its items after an absence longer than the lifetime of marks.
     KeepForgotten,
-    /// What was made stale by name is fresh again once its mark has ended.
+    /// Soft-marked items become fresh again when the mark expires.
     FreshenStale,
-    /// A node comes back with items that are older than what the others remember of deletes.
+    /// A node rejoins with items older than the other nodes' tombstone retention.
     KeepOutdated,
-    /// An owner gives the lease of a key that somebody has.
+    /// An owner grants a lease on a key that is already leased.
     GiveLeasesTwice,
-    /// A lease fills its key whatever has happened to that since.
+    /// A lease fills its key even if the key changed since the grant.
     FillWhateverCame,
     /// Partitions are placed as if members had no zones.
     IgnoreZones,
 }
 
 impl Mutation {
-    /// Those that the simulation finds by chance. The others need circumstances so rare
-    /// that a scenario makes them.
+    /// The faults that random simulation finds. Rarer ones need a scripted scenario.
     pub const BY_CHANCE: [Self; 12] = [
         Self::SkipHints,
         Self::KeepFirstHint,
@@ -97,7 +97,7 @@ impl Mutation {
         Self::TellClearsOnce,
     ];
 
-    /// Those that it finds by chance where keys are changed conditionally.
+    /// The faults that random simulation finds with conditional writes.
     pub const OF_CHANGES: [Self; 5] = [
         Self::NewerIsStored,
         Self::ForgetPromises,

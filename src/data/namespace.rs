@@ -1,7 +1,6 @@
-//! Namespaces keep keys apart: databases of Redis, and `/v1/ns/{namespace}/…` over HTTP.
+//! Namespaces are separate key spaces: Redis databases, and `/v1/ns/{namespace}/…` over HTTP.
 //!
-//! The namespace is a part of the key under which an item is stored, so that replicas, placement and digests need to
-//! know nothing of it:
+//! The namespace is encoded in the stored key, so replication, placement and digests can ignore it:
 //!
 //! ```text
 //! in the default namespace   the key itself
@@ -9,8 +8,8 @@
 //! in any other one           FF length name key
 //! ```
 //!
-//! `FF` begins no key that is text: UTF-8 has no such byte. So most keys of the default namespace are stored as they
-//! are, and two different keys are never stored as one.
+//! `FF` never occurs in UTF-8, so text keys in the default namespace are stored unchanged. Distinct
+//! keys always have distinct stored forms.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
@@ -20,10 +19,10 @@ use crate::duration::GoDuration;
 /// The longest name of a namespace.
 pub const NAME_BYTES_MAX: usize = 63;
 
-/// With this byte begin the stored forms that are not the key alone.
+/// The first byte of every stored key that has a namespace prefix.
 const MARKER: u8 = 0xFF;
 
-/// The name by which the default namespace is asked for: it is database 0 of Redis.
+/// The default namespace's name: it is Redis database 0.
 const DEFAULT_NAME: &str = "0";
 
 /// A namespace, by its name.
@@ -31,23 +30,23 @@ const DEFAULT_NAME: &str = "0";
 // Names have no zeros in them, so the order of padded names is that of the names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Namespace {
-    /// The name, and zeros behind it; nothing but zeros for the default one.
+    /// The zero-padded name; all zeros for the default namespace.
     name: [u8; NAME_BYTES_MAX],
     length: u8,
 }
 
 impl Namespace {
-    /// What keys belong to whose request names no other.
+    /// The namespace of requests that specify none.
     pub const DEFAULT: Self = Self {
         name: [0; NAME_BYTES_MAX],
         length: 0,
     };
 
-    /// Where scripts of Redis' clients are kept. No client can name it.
+    /// Holds Redis scripts. Clients cannot address it.
     pub const SCRIPTS: Self = Self::of(b"-script");
 
-    /// The namespace of this name: 1 to [`NAME_BYTES_MAX`] letters, digits, `.`, `_` and `-`, the first of them a letter
-    /// or a digit. `0` is the default one.
+    /// Parses a name: 1 to [`NAME_BYTES_MAX`] letters, digits, `.`, `_` and `-`, starting with a
+    /// letter or digit. `0` is the default namespace.
     pub fn parse(name: &[u8]) -> Option<Self> {
         let is_named = name.first()?.is_ascii_alphanumeric()
             && name.len() <= NAME_BYTES_MAX
@@ -60,7 +59,7 @@ impl Namespace {
         })
     }
 
-    /// The database of this number, as Redis has them.
+    /// The namespace of a Redis database number.
     pub fn of_database(number: u32) -> Self {
         match number {
             0 => Self::DEFAULT,
@@ -79,7 +78,7 @@ impl Namespace {
         namespace
     }
 
-    /// Its name.
+    /// The name that clients use.
     pub fn name(&self) -> &str {
         match self.length {
             0 => DEFAULT_NAME,
@@ -87,12 +86,12 @@ impl Namespace {
         }
     }
 
-    /// The name as it is stored: nothing for the default namespace.
+    /// The stored name; empty for the default namespace.
     fn as_bytes(&self) -> &[u8] {
         &self.name[..usize::from(self.length)]
     }
 
-    /// The form in which a key of this namespace is stored. Allocates nothing for text in the default one.
+    /// Encodes a key in stored form. Does not allocate for text keys in the default namespace.
     #[inline]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         match key.first() {
@@ -101,7 +100,7 @@ impl Namespace {
         }
     }
 
-    /// How long the form is in which a key is stored.
+    /// The length of the key's stored form.
     #[inline]
     pub fn stored_bytes(&self, key: &[u8]) -> usize {
         match key.first() {
@@ -110,7 +109,7 @@ impl Namespace {
         }
     }
 
-    /// The key that is stored in this form, if it is one of this namespace.
+    /// Decodes a stored key; `None` if it belongs to another namespace.
     #[inline]
     pub fn key<'k>(&self, stored: &'k [u8]) -> Option<&'k [u8]> {
         let (name, key) = split(stored);
@@ -124,8 +123,8 @@ impl Default for Namespace {
     }
 }
 
-/// How long items live, by namespace: `shop=1h/24h` gives those of `shop` an hour if their write names no end, and a day at
-/// most. Either may be left out.
+/// Per-namespace TTLs. `shop=1h/24h` gives `shop` a default TTL of an hour and a maximum of a day.
+/// Either may be omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceTtls(Vec<NamespaceTtl>);
 
@@ -137,7 +136,7 @@ struct NamespaceTtl {
 }
 
 impl NamespaceTtls {
-    /// What a comma list says; none if it is malformed, or names a namespace twice.
+    /// Parses a comma-separated list; `None` if it is malformed or repeats a namespace.
     pub fn parse(text: &str) -> Option<Self> {
         let entries = text.split(',').map(str::trim);
         let mut ttls: Vec<NamespaceTtl> = Vec::new();
@@ -163,13 +162,13 @@ impl NamespaceTtls {
         Some(Self(ttls))
     }
 
-    /// Whether nothing is said of any namespace.
+    /// Whether no namespace has a TTL configured.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How long an item under this stored key lives whose write asks for `ttl_ms`; 0 stands for no end.
+    /// The effective TTL for a write of this stored key that asks for `ttl_ms`; 0 means no expiry.
     pub fn of(&self, stored_key: &[u8], ttl_ms: u64) -> u64 {
         let (name, _) = split(stored_key);
         let mut ttls = self.0.iter();
@@ -183,7 +182,7 @@ impl NamespaceTtls {
     }
 }
 
-/// Nothing for an empty text; an error for what is no duration from 1 ms on.
+/// `Some(None)` for empty text; `None` for anything but a duration of at least 1 ms.
 fn milliseconds(text: &str) -> Option<Option<u64>> {
     if text.is_empty() {
         return Some(None);
@@ -193,7 +192,7 @@ fn milliseconds(text: &str) -> Option<Option<u64>> {
     (ms > 0).then_some(Some(ms))
 }
 
-/// By the name as it is stored.
+/// Borrows the stored name.
 impl Borrow<[u8]> for Namespace {
     fn borrow(&self) -> &[u8] {
         self.as_bytes()
@@ -206,12 +205,12 @@ impl fmt::Debug for Namespace {
     }
 }
 
-/// Takes a stored key apart: the name of its namespace, which is empty for the default one, and the key.
+/// Splits a stored key into its namespace name (empty for the default) and the client's key.
 #[inline]
 pub fn split(stored: &[u8]) -> (&[u8], &[u8]) {
     match stored {
         [MARKER, length, rest @ ..] => {
-            // Without a name it is a key that a release without namespaces has stored.
+            // If the name does not fit, a release without namespaces stored this key.
             let parts = rest.split_at_checked(usize::from(*length));
             parts.unwrap_or((&[], stored))
         }
@@ -297,7 +296,7 @@ mod tests {
         }
     }
 
-    /// Keys that look like stored ones, too.
+    /// Arbitrary keys, including ones that look like stored forms.
     fn key() -> impl Strategy<Value = Vec<u8>> {
         let byte = prop_oneof![Just(0xFF), 0_u8..4, Just(b'a'), any::<u8>()];
         prop::collection::vec(byte, 0..8)

@@ -1,20 +1,19 @@
-//! Which trace something belongs to, and as what: the `traceparent` of W3C Trace Context.
+//! The `traceparent` header of W3C Trace Context.
 //!
-//! Parsed strictly, in place and without allocation; a header that is not as it should be
-//! is none. Versions to come are read as far as version 00 goes, as the specification asks
-//! (section 3.2.3). `tracestate` is not carried: it would have to be copied with every
-//! request, sampled or not, and nothing here has anything to say in it.
+//! Parsing is strict and does not allocate; an invalid header is ignored. For future versions only
+//! the fields of version 00 are read, as section 3.2.3 requires. `tracestate` is not propagated: it
+//! would have to be copied for every request, sampled or not, and the cache adds nothing to it.
 
 use opentelemetry::{SpanId, TraceFlags, TraceId};
 
 /// How long a `traceparent` of version 00 is.
 pub const HEADER_BYTES: usize = 55;
 
-/// The version that is written, and the one that no header may have.
+/// The version emitted, and the version that the specification forbids.
 const VERSION: &[u8; 2] = b"00";
 const VERSION_INVALID: &[u8] = b"ff";
 
-/// A span, as others refer to it.
+/// The identity of a span, as propagated to other services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Context {
     /// The trace it is part of.
@@ -32,7 +31,7 @@ impl Context {
         self.flags.is_sampled()
     }
 
-    /// Reads a `traceparent`; nothing for one that is not valid.
+    /// Parses a `traceparent`; `None` if it is invalid.
     pub fn parse(header: &[u8]) -> Option<Self> {
         let (fixed, rest) = header.split_at_checked(HEADER_BYTES)?;
         let mut fields = fixed.split(|&byte| byte == b'-');
@@ -42,7 +41,7 @@ impl Context {
             return None;
         }
         hex::<2>(version)?;
-        // Only a later version may say more, in another field.
+        // Only later versions may have extra fields.
         let more = version != VERSION && rest.first() == Some(&b'-');
         if !rest.is_empty() && !more {
             return None;
@@ -54,7 +53,7 @@ impl Context {
         valid.then_some(Self { trace, span, flags })
     }
 
-    /// As a `traceparent`.
+    /// Formats the context as a `traceparent`.
     pub fn header(&self) -> [u8; HEADER_BYTES] {
         let mut header = [b'-'; HEADER_BYTES];
         header[..2].copy_from_slice(VERSION);
@@ -65,7 +64,7 @@ impl Context {
     }
 }
 
-/// The number that exactly so many lowercase digits are.
+/// Parses exactly `DIGITS` lowercase hex digits.
 fn hex<const DIGITS: usize>(text: &[u8]) -> Option<u128> {
     if text.len() != DIGITS {
         return None;

@@ -1,11 +1,10 @@
-//! Commands on their way between the cores of a node.
+//! Batches of commands sent between the cores of a node.
 //!
-//! A core that has commands for another one sends it a [`Batch`]: those of one pipelined read, or of
-//! one client batch, with their keys and values copied into one arena. So one message, one
-//! wake-up and no allocation per command carry them. The owner fills in one outcome per command,
-//! in its own time, and sends the same box back when the last is there. A [`Fanout`] is the
-//! sender's side: it sorts commands into batches and finds each outcome again by its
-//! [`CommandId`].
+//! A [`Batch`] carries the commands of one pipeline or client batch to another core, with keys and
+//! values copied into one arena. That takes one message, one wake-up and no allocation per command.
+//! The owning core fills in the outcomes asynchronously and sends the same box back once all are
+//! set. A [`Fanout`] is the sender's side: it groups commands into batches and looks up each
+//! outcome by [`CommandId`].
 //!
 //! Everything here is plain data; `node` sends the boxes. Bounds: a batch holds at most
 //! [`COMMANDS_PER_BATCH`] commands, and copies values out only as far as its [`CopyGrant`] goes. What
@@ -20,14 +19,14 @@ use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
 use crate::store::{CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
 
-/// How many commands one message between cores carries at most: few enough that the owner's loop
-/// turns between two of them, enough to share the price of a wake-up.
+/// Maximum commands per batch: few enough not to stall the owner's event loop, and enough to
+/// amortise a wake-up.
 pub const COMMANDS_PER_BATCH: usize = 256;
 
 /// Arenas larger than this are given back to the allocator between uses.
 const ARENA_BYTES_KEPT: usize = 64 << 10;
 
-/// What the batches that a fanout keeps for later may hold together, however many cores there are.
+/// The memory limit for all of a fanout's spare batches, regardless of the core count.
 const SPARE_BYTES_MAX: usize = 256 << 10;
 
 /// Keys and values: small ones copied, large ones by reference.
@@ -113,9 +112,9 @@ struct StoredCommand {
 /// The connection that waits for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyTo {
-    /// The core that serves it.
+    /// The core that serves the connection.
     pub core: CoreId,
-    /// Its number there.
+    /// The connection's number on that core.
     pub reply: usize,
     /// The core that the batch was sent to.
     pub served_by: CoreId,
@@ -128,14 +127,14 @@ pub struct Batch {
     slot: u32,
     arena: Arena,
     commands: Vec<StoredCommand>,
-    /// The arena's lengths before there were outcomes.
+    /// The arena's lengths before any outcome was added.
     asked: (usize, usize),
     grant: CopyGrant,
     /// Which commands belong to traced requests.
     contexts: Vec<(Range<usize>, Context)>,
-    /// Reads whose items the sender would like to keep a copy of.
+    /// The reads for which the sender requests a copy permit.
     copies_wanted: Vec<usize>,
-    /// The permits of copies that it may keep.
+    /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
 }
 
@@ -153,7 +152,7 @@ impl Batch {
         self.commands.is_empty()
     }
 
-    /// `index` is below [`Batch::len`].
+    /// The command at `index`, which must be below [`Batch::len`].
     pub fn command(&self, index: usize) -> Command<'_> {
         let command = &self.commands[index];
         Command {
@@ -164,7 +163,7 @@ impl Batch {
         }
     }
 
-    /// Copies the hashes of the keys from `index` on, as many as fit, and says how many.
+    /// Fills `into` with key hashes, starting at `index`. Returns the number copied.
     pub fn hashes_from(&self, index: usize, into: &mut [KeyHash]) -> usize {
         let copied = into.iter_mut().zip(&self.commands[index..]);
         copied.map(|(hash, command)| *hash = command.hash).count()
@@ -188,13 +187,13 @@ impl Batch {
         }
     }
 
-    /// Whether the sender would like to keep a copy of what this read finds.
+    /// Whether the sender requests a copy permit for this read.
     #[inline]
     pub fn wants_copy(&self, index: usize) -> bool {
         !self.copies_wanted.is_empty() && self.copies_wanted.contains(&index)
     }
 
-    /// Lets the sender keep a copy of what this read has found.
+    /// Attaches a copy permit to this read's outcome.
     pub fn lend(&mut self, index: usize, permit: CopyPermit) {
         self.permits.push((index, permit));
     }
@@ -220,7 +219,7 @@ impl Batch {
         }));
     }
 
-    /// What a read asks for besides the value.
+    /// The command's lease request, if any.
     #[inline]
     pub fn lease_ask(&self, index: usize) -> Option<LeaseAsk> {
         match self.commands[index].action {
@@ -229,8 +228,8 @@ impl Batch {
         }
     }
 
-    /// Notes that the value which this read found, or missed, is to be computed: by the client if
-    /// it gets the lease.
+    /// Marks this read's value, found or missing, as due for recomputation. `lease` is set if this
+    /// client won the lease.
     pub fn set_due(&mut self, index: usize, lease: Option<LeaseToken>) {
         let outcome = &mut self.commands[index].outcome;
         *outcome = match *outcome {
@@ -271,7 +270,7 @@ impl Batch {
         self.grant.release();
     }
 
-    /// What it holds besides what its grant has taken.
+    /// The batch's memory use, excluding bytes charged to its grant.
     fn held(&self) -> usize {
         self.arena
             .bytes
@@ -291,8 +290,8 @@ pub struct CommandId {
 
 /// The commands one connection has for other cores, sorted into batches.
 ///
-/// Add commands; take the batches and send them, one [`Fanout::round`] after the other; put each back when it
-/// returns; read the outcomes; reset.
+/// Usage: add commands, take and send the batches one [`Fanout::round`] at a time, put each back
+/// when it returns, read the outcomes, then reset.
 #[derive(Debug)]
 pub struct Fanout {
     /// For each core, the batch that takes its next command.
@@ -300,32 +299,32 @@ pub struct Fanout {
     batches: Vec<Option<Box<Batch>>>,
     #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
     spare: Vec<Box<Batch>>,
-    /// What they hold. Each request asks for it, and there may be one for each core.
+    /// The memory held by `spare`. Cached: every request reads it, and `spare` grows with cores.
     spare_bytes: usize,
     budget: Arc<CopyBudget>,
-    /// That of the request in progress, if it has one of its own.
+    /// The current request's own budget, if it has one.
     own_budget: Option<Arc<CopyBudget>>,
     /// The traced request that commands are added for.
     pub context: Option<Context>,
     /// The keys that the pipeline writes, since the last reset.
     written: Vec<KeyHash>,
-    /// Those of them that it writes on a condition, since the last round began.
+    /// The keys written conditionally in the current round.
     changing: Vec<KeyHash>,
     /// The first slot of each round but the first.
     rounds: Vec<usize>,
     /// The cores that will most likely get commands: a guess, for speed.
     expected: RoughCores,
-    /// The cores that got commands since the last reset, and maybe some others.
+    /// A superset of the cores that got commands since the last reset.
     asked: RoughCores,
 }
 
 impl Fanout {
-    /// Without limits.
+    /// Creates a fanout without a memory limit.
     pub fn new(cores: CoreCount) -> Self {
         Self::within(cores, CopyBudget::of(Budget::unlimited()))
     }
 
-    /// Its batches copy what `budget` allows.
+    /// Creates a fanout whose batches charge copied values to `budget`.
     pub fn within(cores: CoreCount, budget: Arc<CopyBudget>) -> Self {
         Self {
             open: vec![None; cores.get()],
@@ -349,7 +348,7 @@ impl Fanout {
         self.own_budget = Some(CopyBudget::new(budget, bytes));
     }
 
-    /// What it holds, without batches that are away and what was taken for copies.
+    /// The fanout's memory use, excluding batches in flight and bytes charged to grants.
     pub fn held(&self) -> usize {
         let here = self.batches.iter().flatten();
         self.spare_bytes + here.map(|batch| batch.held()).sum::<usize>()
@@ -367,14 +366,14 @@ impl Fanout {
         !self.written.is_empty() && self.written.contains(&hash)
     }
 
-    /// Says which cores will most likely get commands.
+    /// Sets the cores that are likely to get commands.
     pub fn expect(&mut self, cores: RoughCores) {
         self.expected = cores;
     }
 
-    /// Whether `core` gets commands anyway, so that one more costs little. Once it has been asked
-    /// for something, that stays so until the next reset: an answer without it could be older than
-    /// the one it is about to give to an earlier read of the same key.
+    /// Whether `core` gets commands anyway, so that one more is cheap. Once a command is added,
+    /// this stays true until the reset. Otherwise a later read, served from a copy, could return an
+    /// older value than a pending read of the same key.
     #[inline]
     pub fn asks(&self, core: CoreId) -> bool {
         self.expected.may_have(core) || self.asked.may_have(core)
@@ -386,9 +385,9 @@ impl Fanout {
 
     /// Adds the next command of a pipeline. Commands on one key are carried out in their order.
     ///
-    /// A conditional write asks other nodes before it writes, and later commands of its batch would
-    /// overtake it. So the next command on its key begins a new round. Conditional writes wait for
-    /// each other by themselves.
+    /// A conditional write consults other nodes first, so later commands in its batch could
+    /// overtake it. The next command on its key therefore starts a new round, unless it is also
+    /// conditional: those are already serialised.
     pub fn add_next(&mut self, core: CoreId, command: &Command<'_>) -> CommandId {
         let hash = command.hash;
         match &command.action {
@@ -449,7 +448,7 @@ impl Fanout {
         CommandId { slot, index }
     }
 
-    /// Asks for a copy of what this read finds. It must be the command that was added last.
+    /// Requests a copy permit for this read, which must be the last command added.
     #[cold]
     pub fn want_copy(&mut self, id: CommandId) {
         if let Some(batch) = &mut self.batches[id.slot as usize] {
@@ -498,7 +497,7 @@ impl Fanout {
         slot
     }
 
-    /// Lets no more commands into the batches of this round.
+    /// Closes the current round's batches to further commands.
     fn close_batches(&mut self) {
         let first = self.rounds.last().copied().unwrap_or(0);
         for batch in self.batches[first..].iter().flatten() {
@@ -559,7 +558,7 @@ impl Fanout {
         commands.any(|command| matches!(command.outcome, Some(Outcome::OverBudget)))
     }
 
-    /// Gives back what was taken for copies, so that the batches can be sent again.
+    /// Discards the outcomes and releases their budget, so that the batches can be resent.
     pub fn forget_outcomes(&mut self) {
         for batch in self.batches.iter_mut().flatten() {
             batch.forget_outcomes();
@@ -593,8 +592,7 @@ mod tests {
     use super::*;
     use crate::commands::{Change, Condition};
 
-    /// What is read from a copy after an earlier read of the same key was left to its owner
-    /// could be older than what the owner answers.
+    /// A read from a copy could be older than an earlier read that is pending at the owner.
     #[test]
     fn a_core_once_asked_is_asked_until_the_reset_however_many_batches_that_takes() {
         let cores = CoreCount::new(2).unwrap();

@@ -1,5 +1,5 @@
-//! Conditional changes of one key: when it may be changed, and what it becomes. Plain functions; the
-//! coordinator makes sure that nothing comes between reading and writing.
+//! Conditional changes of one key: their preconditions and resulting values. These are pure
+//! functions; the coordinator makes the read-modify-write atomic.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,7 +10,7 @@ use super::lease::LeaseToken;
 use crate::clock::{UnixMs, Version};
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
-/// What must hold for a key to be changed.
+/// The precondition for a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     #[default]
@@ -21,12 +21,12 @@ pub enum Condition {
     Present,
     /// The key holds the value of this version.
     Version(Version),
-    /// Nothing has happened to the key since this lease was given.
+    /// The key is unchanged since this lease was granted.
     Lease(LeaseToken),
 }
 
-/// What a key becomes, made from what it holds. `V` is a value, wherever it lies. A value that is
-/// made from another takes over its attributes.
+/// A read-modify-write operation. `V` is the value's representation. A value derived from the
+/// current one inherits its attributes.
 #[derive(Debug)]
 pub enum Change<V> {
     Put {
@@ -37,33 +37,33 @@ pub enum Change<V> {
         expires_at: Option<UnixMs>,
     },
     Delete,
-    /// Appends to the value. A key without one gets this.
+    /// Appends to the value, creating it if absent.
     Append(V),
-    /// Prepends to the value. A key without one gets this.
+    /// Prepends to the value, creating it if absent.
     Prepend(V),
     Add(Addition),
-    /// Changes only when the value expires, and makes it fresh until then.
+    /// Sets only the expiry. The value is fresh until then, unless it was made stale.
     Touch {
         /// `None` for never.
         expires_at: Option<UnixMs>,
     },
-    /// Keeps the value, but not as a fresh one.
+    /// Keeps the value but flags it as stale.
     Stale {
-        /// When it expires, if that is to change; `None` in there for never.
+        /// The new expiry: `None` leaves it unchanged, `Some(None)` removes it.
         expires_at: Option<Option<UnixMs>>,
     },
-    /// Leaves the decision to a client protocol, for all that the others cannot describe.
+    /// Protocol-specific logic, for changes that the other variants cannot express.
     Decided(Arc<dyn Decide>),
 }
 
-/// Decides what a key becomes. It runs on the core that owns the key, maybe more than once: the
-/// last decision counts.
+/// Computes a key's new state. Runs on the core that owns the key, possibly more than once; the
+/// last result counts.
 pub trait Decide: fmt::Debug + Send + Sync {
-    /// What a key that holds `present` becomes, or why it stays as it is.
+    /// Returns the key's new state given `present`, or the reason it stays unchanged.
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged>;
 }
 
-/// An addition to a number in decimal digits.
+/// An increment or decrement of a decimal value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addition {
     /// Negative to subtract.
@@ -72,9 +72,9 @@ pub struct Addition {
     pub max: i128,
     /// What to do with a sum that is not within `min..=max`.
     pub beyond: Beyond,
-    /// What a key without a value becomes; if this is `None`, it stays as it is.
+    /// The value for an absent key; `None` leaves it absent.
     pub initial: Option<i128>,
-    /// When it expires if it begins with `initial`.
+    /// The expiry of a key created from `initial`.
     pub expires_at: Option<UnixMs>,
 }
 
@@ -85,23 +85,23 @@ pub enum Beyond {
     Refuse,
     /// Stop at the bound.
     Clamp,
-    /// Go on from the other bound.
+    /// Wrap around to the other bound.
     Wrap,
 }
 
-/// The value that a key holds.
+/// A key's current value.
 #[derive(Clone, Copy, Debug)]
 pub struct Present<'a> {
     pub version: Version,
-    /// Empty where [`Change::needs_value`] says that it does not matter.
+    /// May be empty unless [`Change::needs_value`] is true.
     pub value: &'a [u8],
-    /// Empty where that does not matter.
+    /// May be empty, like `value`.
     pub attributes: Attributes<'a>,
     pub expires_at: Option<UnixMs>,
 }
 
 impl Present<'_> {
-    /// The same value, which expires at another time. It is fresh until then, unless it was made stale.
+    /// The same value with a new expiry. It is fresh until then, unless it was made stale.
     pub fn touched(&self, expires_at: Option<UnixMs>) -> Made<'static> {
         self.with(self.attributes.for_another_life(), expires_at)
     }
@@ -116,10 +116,10 @@ impl Present<'_> {
     }
 }
 
-/// What a key becomes; by default, nothing.
+/// A key's new state. The default is a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Made<'a> {
-    /// `None` to delete it.
+    /// `None` deletes the key.
     pub value: Option<Cow<'a, [u8]>>,
     pub attributes: Cow<'a, [u8]>,
     pub expires_at: Option<UnixMs>,
@@ -138,17 +138,17 @@ impl Made<'_> {
     }
 }
 
-/// Why a key stays as it is.
+/// Why a change was not made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unchanged {
-    /// It does not meet the condition.
+    /// The condition is not met.
     Unmet,
-    /// It holds no number, or the sum is out of bounds.
+    /// The value is not a number, or the sum is out of bounds.
     NotANumber,
 }
 
 impl Unchanged {
-    /// `present` is the version of the value that the key holds.
+    /// Converts to an outcome. `present` is the version of the key's current value.
     pub fn outcome<W>(self, present: Option<Version>) -> Outcome<W> {
         match self {
             Self::Unmet => Outcome::Unmet { present },
@@ -167,7 +167,7 @@ impl<V> Change<V> {
         }
     }
 
-    /// Whether it depends on the value itself, and not only on whether there is one.
+    /// Whether the change depends on the current value, not just its existence.
     pub fn needs_value(&self) -> bool {
         match self {
             Self::Put { .. } | Self::Delete => false,
@@ -180,7 +180,7 @@ impl<V> Change<V> {
         }
     }
 
-    /// The same with the values elsewhere.
+    /// Converts the values to another representation.
     pub fn map<'a, W>(&'a self, mut value_of: impl FnMut(&'a V) -> W) -> Change<W> {
         match self {
             Self::Put {
@@ -208,7 +208,7 @@ impl<V> Change<V> {
 }
 
 impl Change<ValueIn<'_>> {
-    /// What a key that holds `present` becomes, or why it stays as it is.
+    /// Returns the key's new state given `present`, or the reason it stays unchanged.
     pub fn make(
         &self,
         condition: Condition,
@@ -219,7 +219,7 @@ impl Change<ValueIn<'_>> {
             Condition::Absent => present.is_none(),
             Condition::Present => present.is_some(),
             Condition::Version(version) => present.is_some_and(|known| known.version == version),
-            // Checked by the coordinator already: deletes count for it, too.
+            // The coordinator has checked the lease, which requires seeing tombstones.
             Condition::Lease(_) => true,
         };
         if !is_met {
@@ -267,7 +267,7 @@ impl Change<ValueIn<'_>> {
     }
 }
 
-/// The attributes that a new value takes over from the present one.
+/// The attributes that a new value inherits from the current one.
 fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
     let attributes = present.map_or(Attributes::NONE, |known| known.attributes);
     Cow::Owned(attributes.bytes().to_vec())
@@ -294,7 +294,7 @@ impl Addition {
     fn sum(&self, number: i128) -> Option<i128> {
         let (sum, bounds) = (number.checked_add(self.by)?, self.min..=self.max);
         if self.beyond != Beyond::Refuse && !bounds.contains(&number) {
-            // Another protocol has written a number that this one does not have.
+            // Another protocol wrote a number outside this protocol's range.
             return None;
         }
         if bounds.contains(&sum) {
@@ -315,7 +315,7 @@ impl Addition {
 /// The longest value that is read as a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// Reads decimal digits, with a minus before them or not.
+/// Parses a decimal integer with an optional minus sign.
 fn number(value: &[u8]) -> Option<i128> {
     let value = (value.len() <= NUMBER_BYTES_MAX).then_some(value)?;
     let text = std::str::from_utf8(value).ok()?;

@@ -28,7 +28,7 @@ impl Consistency {
         }
     }
 
-    /// Ignores case.
+    /// Parses a level's name, ignoring case.
     pub fn parse(text: &[u8]) -> Option<Self> {
         [Self::One, Self::Quorum, Self::All, Self::Linearizable]
             .into_iter()

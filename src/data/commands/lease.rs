@@ -1,21 +1,23 @@
-//! Leases: the right to compute a value that a key lacks, or that is no longer fresh.
+//! Leases: a client's exclusive right to recompute a missing or stale value.
 //!
-//! Of all who ask for such a key at the same time one gets the lease ([`crate::cluster::leases`] in the cluster), and with it a
-//! [`LeaseToken`]. Who fills the key shows the token: the write holds only if nothing has happened to the key since it was given
-//! ([`Condition::Lease`](super::Condition::Lease)). So nobody has to remember a lease for the fill, and where two hold one because an
-//! owner was lost, the second to fill is refused.
+//! Among concurrent readers of such a key, one gets the lease ([`crate::cluster::leases`]) and a
+//! [`LeaseToken`]. It presents the token to fill the key, and the write succeeds only if the key is
+//! unchanged since the grant ([`Condition::Lease`](super::Condition::Lease)). So a fill needs no
+//! lease state. If losing an owner leaves two clients with a lease, the second fill is refused.
 //!
-//! **What a token says.** It must be less than the version of every write that begins after it was given, whichever node stamps that.
-//! A stamp of the grantor's own clock is not: another node's clock may be behind. So a token names the newest that its grantor knew
-//! of the key, if that was written within the last [`APART_MS_MAX`], by which no two nodes differ in cluster time; else the beginning of
-//! that time.
+//! **Version.** A token's version must be below that of every write that begins after the grant, on
+//! any node. The grantor's clock cannot provide that, because another node's may lag. So the token
+//! carries the newest version of the key known to the grantor, if it was written within the last
+//! [`APART_MS_MAX`], the maximum skew in cluster time. Otherwise it carries the window's start.
 //!
-//! **Marks** ([`crate::store::Marks`]). While a value is computed, one of its tags may be marked, or its key softly. What the key holds does not
-//! show that. So the version of a token is above all such marks that its grantor knew, and a mark above it was made later.
-//! Marks lie ahead of the time: a node that has yet to hear of one may write the key below its version. To tell such a write from what the
-//! grantor knew, the token has a few bits of a hash of the latter.
+//! **Marks** ([`crate::store::Marks`]). During the computation, one of the value's tags may be
+//! marked, or its key soft-marked, without changing the stored item. So a token's version is above
+//! all such marks known to the grantor, and any higher mark came later. Mark versions run ahead of
+//! the clock, so a node unaware of a mark may write the key below the token's version. To detect
+//! such a write, the token includes a short hash of the version the grantor saw.
 //!
-//! **How long it is good.** Deletes are remembered for a while. A token that is older than that proves nothing, and is refused.
+//! **Lifetime.** A token older than the tombstone TTL cannot rule out a delete. It is refused,
+//! unless the key still has the token's version.
 
 use std::num::NonZeroU64;
 
@@ -27,34 +29,33 @@ use crate::store::{Attributes, Resident, ValueView};
 /// The longest lease.
 pub const LEASE_MS_MAX: u32 = 60_000;
 
-/// How far two nodes are apart in cluster time at most.
+/// The maximum skew in cluster time between two nodes.
 pub const APART_MS_MAX: u64 = 5_000;
 
-/// What a reader asks for besides the value.
+/// A reader's request for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseAsk {
     /// How long it may take to compute the value; at most [`LEASE_MS_MAX`].
     pub lease_ms: u32,
-    /// Whether a key that holds nothing is to be filled, or only a value renewed that is there.
+    /// Whether to lease a missing key too, or only refresh an existing value.
     pub of_missing: bool,
-    /// Which fresh values are to be renewed.
+    /// When to refresh a value early.
     pub refresh: Refresh,
 }
 
-/// Which fresh values are to be computed anew.
+/// When to recompute a value that is still fresh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refresh {
-    /// None.
+    /// Only once it is stale.
     Never,
-    /// Those of whose life so many thousandths are over.
+    /// After this many thousandths of its fresh lifetime.
     After(u16),
-    /// Those that are fresh for fewer milliseconds than this.
+    /// When fewer than this many milliseconds of freshness remain.
     Within(u32),
 }
 
 impl LeaseAsk {
-    /// Whether a value is to be computed anew that was written under this version, carries these attributes and
-    /// ceases to exist then.
+    /// Whether a value with this version, attributes and expiry is due for recomputation.
     pub fn is_due(
         &self,
         version: Version,
@@ -80,7 +81,7 @@ impl LeaseAsk {
         }
     }
 
-    /// The same for what a read has come to.
+    /// Like [`LeaseAsk::is_due`], for the outcome of a read.
     pub fn is_due_after(&self, read: &Outcome<ValueView<'_>>, now: UnixMs) -> bool {
         match read {
             Outcome::Missing => self.of_missing,
@@ -92,36 +93,36 @@ impl LeaseAsk {
     }
 }
 
-/// Shows that a lease was given, and when in the life of its key. To clients it is a number.
+/// Proof of a lease, encoding the key's state at the grant. Clients see an opaque number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseToken(NonZeroU64);
 
 /// What the grantor knew of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
-    /// Nothing that was written lately: the version is the beginning of that time.
+    /// No recent write. The token's version is the start of the skew window.
     Nothing = 0,
-    /// Something that owners may have forgotten since: it had expired, or was cleared.
+    /// A recent write that had expired or was cleared, so owners may have dropped it.
     Gone = 1,
-    /// Something that they still have.
+    /// A recent write that owners still have.
     There = 2,
-    /// Nothing newer than the last mark that may have left the key something, which the version is above.
+    /// Nothing newer than the last tag or soft mark. The token's version is above that mark.
     Marked = 3,
 }
 
-/// No version is so great: nobody takes one for a token.
+/// Set in every token. It is above all versions, so a version is never mistaken for a token.
 const MARK: u64 = 1 << 62;
 const KNOWN_SHIFT: u32 = 53;
 const KNOWN_BITS: u64 = 3;
-/// Whether the grantor had a value, which may be forgotten since by a tag.
+/// Set if the grantor had a live value, which a tag mark may since have deleted.
 const HAD_VALUE: u64 = 1 << 55;
-/// The bits from here to the mark are those of a hash.
+/// The bits from here up to `MARK` hold a hash of the version the grantor saw.
 const TRACE_SHIFT: u32 = 56;
 const TRACE_BITS: u64 = 63;
 
 impl LeaseToken {
-    /// Of a lease that is given now by one that knows this of the key. What the key held before `kept_from` is forgotten. The last
-    /// mark that may have left it something is below `after_marks`.
+    /// The token for a lease granted at `now` by a node that stores `resident`. Versions below
+    /// `kept_from` are cleared, and all tag and soft marks are below `after_marks`.
     pub fn new(
         resident: Option<Resident>,
         kept_from: Version,
@@ -156,18 +157,18 @@ impl LeaseToken {
         Self(NonZeroU64::new(number).unwrap_or(NonZeroU64::MAX))
     }
 
-    /// The token that is this number to clients, if one is.
+    /// Decodes a client's number; `None` if it is not a token.
     pub fn from_number(number: u64) -> Option<Self> {
         let is_one = (MARK..2 * MARK).contains(&number);
         NonZeroU64::new(number).filter(|_| is_one).map(Self)
     }
 
-    /// The number that clients know it by.
+    /// The number sent to clients.
     pub fn number(self) -> u64 {
         self.0.get()
     }
 
-    /// What is newer was written after it was given, or was unknown to its grantor.
+    /// Any newer write came after the grant, or was unknown to the grantor.
     pub fn version(self) -> Version {
         Version::new(self.number() & Version::MAX.get()).unwrap_or_default()
     }
@@ -181,16 +182,16 @@ impl LeaseToken {
         }
     }
 
-    /// Whether what its key held was invalidated since it was given, if this is the newest that is known of that, and no mark
-    /// concerns it from this version on.
+    /// Whether the key was invalidated since the grant. `newest` is its newest known item, and
+    /// `unmarked_from` the lowest version that no mark covers.
     pub fn is_void(self, newest: Option<Resident>, unmarked_from: Version) -> bool {
         let had_value = self.number() & HAD_VALUE != 0;
         unmarked_from > self.version() || had_value && newest.is_some_and(|item| item.tombstone)
     }
 
-    /// Whether nothing can have happened to the key since it was given, if this is the newest that a quorum of the owners
-    /// knows of it. From this version on no mark concerns what is to be put, by its key or its tags. Deletes are remembered for so
-    /// long.
+    /// Whether the key is provably unchanged since the grant. `newest` is the newest item in a
+    /// quorum of owners, `unmarked_from` the lowest version at which no mark covers the new value's
+    /// key or tags, and `remembered_ms` the tombstone TTL.
     pub fn holds(
         self,
         newest: Option<Resident>,
@@ -201,7 +202,7 @@ impl LeaseToken {
         let (version, known) = (self.version(), self.known());
         let given_at = match known {
             Known::Nothing => version.stamped_at().0 + APART_MS_MAX,
-            // Or somewhat later.
+            // A lower bound: the grant may have been somewhat later.
             Known::Gone | Known::There => version.stamped_at().0,
             Known::Marked => version.stamped_at().0.saturating_sub(APART_MS_MAX),
         };
@@ -210,7 +211,7 @@ impl LeaseToken {
             return false;
         }
         if let Some(item) = newer {
-            // Its grantor had forgotten this one already, others not yet.
+            // Allow only an expired value that the grantor had reaped and other owners had not.
             let had_expired = item.expires_at.is_some_and(|at| at.0 <= given_at);
             return known == Known::Nothing && !item.tombstone && had_expired;
         }
@@ -285,7 +286,7 @@ mod tests {
             let token = LeaseToken::new(known, Version::ZERO, Version::ZERO, NOW);
             let holds = |newest| token.holds(newest, Version::ZERO, after(200), REMEMBERED_MS);
             assert!(holds(known), "{known:?}");
-            // By a clock that is behind.
+            // A write just after the grant.
             let later = NOW
                 .0
                 .max(known.map_or(0, |item| item.version.stamped_at().0 + 1))
@@ -308,7 +309,7 @@ mod tests {
             let token = LeaseToken::new(known, Version::ZERO, Version::ZERO, NOW);
             assert!(token.holds(newest, Version::ZERO, after(200), REMEMBERED_MS));
         }
-        // What was cleared just before is no reason to refuse.
+        // A clear just before the grant does not void the token.
         let cleared = Version::at(NOW);
         let token = LeaseToken::new(
             written(NOW.0 - 10, false, None),
@@ -337,7 +338,7 @@ mod tests {
             assert_eq!(LeaseToken::from_number(token.number()), Some(token));
             assert!(token.holds(known, marked(0), after(200), REMEMBERED_MS));
             assert!(!token.holds(known, marked(10), after(200), REMEMBERED_MS));
-            // By a node that had not heard of the mark.
+            // A delete by a node that had not seen the mark.
             let deleted = written(NOW.0 + 10, true, None);
             assert!(!token.holds(deleted, marked(0), after(200), REMEMBERED_MS));
         }

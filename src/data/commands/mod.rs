@@ -1,9 +1,8 @@
-//! What clients may ask of keys, and what comes back: the vocabulary between client protocols
-//! and the cluster. It knows no protocol.
+//! Commands and outcomes: the protocol-independent interface between clients and the cluster.
 //!
-//! A protocol turns each of its requests on a key into a [`Command`] and writes the
-//! [`Outcome`] in its own way (`clients`). The [`Coordinator`] of the core that owns the
-//! key carries the command out. Commands for other cores of the node travel in [`batch`]es.
+//! Each protocol (`clients`) turns a request on a key into a [`Command`] and encodes its
+//! [`Outcome`]. The [`Coordinator`] of the core that owns the key executes the command. Commands
+//! for other cores of the node travel in [`batch`]es.
 //!
 //! [`Coordinator`]: crate::cluster::Coordinator
 
@@ -34,14 +33,14 @@ pub struct Command<'a> {
     pub consistency: Consistency,
 }
 
-/// What to do with one key, with values as a request has them.
+/// A [`KeyAction`] whose values come straight from the request.
 pub type Action<'a> = KeyAction<ValueIn<'a>>;
 
-/// What to do with one key. `V` is a value, wherever it lies.
+/// An operation on one key. `V` is the value's representation.
 #[derive(Debug)]
 pub enum KeyAction<V> {
     Get,
-    /// Read it, and get the right to compute its value if that is due.
+    /// Reads the key, and requests a lease if its value is due for recomputation.
     Lease(LeaseAsk),
     Put {
         value: V,
@@ -51,7 +50,7 @@ pub enum KeyAction<V> {
         expires_at: Option<UnixMs>,
     },
     Delete,
-    /// Change it if it meets the condition, in one step: nothing comes between reading and writing.
+    /// Atomically changes the key if it meets the condition.
     Change(Condition, Change<V>),
 }
 
@@ -61,7 +60,7 @@ impl<V> KeyAction<V> {
         matches!(self, Self::Get | Self::Lease(_))
     }
 
-    /// The same with the values elsewhere.
+    /// Converts the values to another representation.
     #[inline]
     pub fn map<'v, W>(&'v self, mut value_of: impl FnMut(&'v V) -> W) -> KeyAction<W> {
         match self {
@@ -98,36 +97,36 @@ impl Action<'_> {
     }
 }
 
-/// What became of a command.
+/// The result of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<V> {
     /// The key holds no value.
     Missing,
     Found(Found<V>),
-    /// The answer to [`Action::Lease`] where the value is missing, or due to be computed anew.
+    /// The result of [`Action::Lease`] when the value is missing or due for recomputation.
     Due {
-        /// The right to compute it; `None` if another client has that.
+        /// `None` if another client holds the lease.
         lease: Option<LeaseToken>,
-        /// The value that the key holds until then.
+        /// The current value, if any.
         found: Option<Found<V>>,
     },
     Stored(Version),
     Deleted(Version),
-    /// The value is larger than this node takes; nothing was changed.
+    /// The write exceeds this node's size limits; nothing was changed.
     TooLarge(TooLarge),
-    /// A change has made this number, or a value of this length.
+    /// A change succeeded; `number` is the new counter value or the new length.
     Counted {
         version: Version,
         number: i128,
     },
     /// The key does not meet the condition; nothing was changed.
     Unmet {
-        /// The version of the value that it holds.
+        /// The version of the current value.
         present: Option<Version>,
     },
     /// The key holds no number, or the result would be out of bounds; nothing was changed.
     NotANumber,
-    /// Nobody knows whether a conditional change was made; it may yet be.
+    /// A conditional change is indeterminate: it may have been applied, or may still be.
     Unknown,
     /// The value was found, but the request has used up its memory budget.
     OverRequestLimit,
@@ -144,13 +143,13 @@ pub enum Outcome<V> {
 }
 
 impl<V> Outcome<V> {
-    /// The same with the value in another form.
+    /// Converts the value to another representation.
     pub fn map<W>(self, mut form: impl FnMut(V) -> W) -> Outcome<W> {
         let Ok(mapped) = self.try_map(|value| Ok::<_, Infallible>(form(value)));
         mapped
     }
 
-    /// The same with the value in another form, unless `form` fails.
+    /// Like [`Outcome::map`], with a fallible conversion.
     pub fn try_map<W, E>(self, form: impl FnMut(V) -> Result<W, E>) -> Result<Outcome<W>, E> {
         Ok(match self {
             Self::Found(found) => Outcome::Found(found.try_map(form)?),
@@ -231,7 +230,7 @@ pub enum Via {
 }
 
 impl Via {
-    /// In the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [Self; 3] = [Self::Local, Self::Remote, Self::Forwarded];
 
     /// The value of the label `via`.

@@ -1,23 +1,23 @@
-//! What an item carries beside its value: the flags of memcached's clients, what HTTP says of a value's
-//! bytes, whether it is to be kept from eviction, and until when the value is fresh. They come back as they were put. Of the
-//! tags by which it can be invalidated ([`super::marks`]) it has hashes only.
+//! Item metadata: memcached client flags, HTTP content type and encoding, protection from eviction,
+//! and the freshness deadline. These are returned as written. Invalidation tags ([`super::marks`])
+//! are stored only as hashes.
 //!
-//! The store, batches and messages between nodes carry them as bytes that they do not look into
-//! ([`Attributes`]). So an attribute that a later release adds passes through this one unharmed.
+//! The store, batches and peer messages carry [`Attributes`] as opaque bytes, so an attribute added
+//! by a later release passes through unchanged.
 //!
 //! ```text
 //!  tag (1 byte), length (1 byte), bytes │ tag, length, bytes │ …
 //! ```
 //!
-//! Bounds: [`ATTRIBUTES_BYTES_MAX`] for all of an item, and less for each, so that all fit together and
-//! leave room for others.
+//! Limits: [`ATTRIBUTES_BYTES_MAX`] per item. The per-attribute limits add up to less, which leaves
+//! room for future attributes.
 
 use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
 use crate::clock::UnixMs;
 
-/// What all attributes of an item take at most. Their length is one byte.
+/// Maximum encoded size of an item's attributes. The length must fit in one byte.
 pub const ATTRIBUTES_BYTES_MAX: usize = u8::MAX as usize;
 
 /// The longest content type.
@@ -33,7 +33,7 @@ const KEPT: u8 = 4;
 const TAGS: u8 = 5;
 const FRESH_UNTIL: u8 = 6;
 
-/// Until when a value was fresh that was made stale: it is past on every node, whatever the time is there.
+/// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
 
 /// How many tags an item can have.
@@ -62,13 +62,13 @@ const _: () = assert!(
 pub struct Attributes<'a>(&'a [u8]);
 
 impl<'a> Attributes<'a> {
-    /// None.
+    /// No attributes.
     pub const NONE: Self = Self(&[]);
 
-    /// Those of an item of which nothing else is said than that it is to be kept.
+    /// Only the kept flag.
     pub const KEPT: Self = Self(&[KEPT, 0]);
 
-    /// Those that [`Attributes::bytes`] gave; none, if there are more bytes than it can have given.
+    /// Wraps the output of [`Attributes::bytes`]. Oversized input yields no attributes.
     #[inline]
     pub fn of(bytes: &'a [u8]) -> Self {
         match bytes.len() {
@@ -77,19 +77,19 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// As they are carried.
+    /// The encoded form.
     #[inline]
     pub fn bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// Whether there is none.
+    /// Whether there are no attributes.
     #[inline]
     pub fn is_empty(self) -> bool {
         self.0.is_empty()
     }
 
-    /// What a client of memcached noted on the value; 0 if none did.
+    /// The memcached client flags; 0 if unset.
     pub fn client_flags(self) -> u32 {
         let flags = self
             .find(CLIENT_FLAGS)
@@ -108,18 +108,18 @@ impl<'a> Attributes<'a> {
         self.find(CONTENT_TYPE)
     }
 
-    /// How that was encoded (section 8.4).
+    /// The content encoding (RFC 9110 section 8.4).
     pub fn content_encoding(self) -> Option<&'a [u8]> {
         self.find(CONTENT_ENCODING)
     }
 
-    /// The tags by which it can be invalidated.
+    /// The item's invalidation tags.
     pub fn tags(self) -> impl Iterator<Item = Tag> {
         let (tags, _) = self.find(TAGS).unwrap_or_default().as_chunks();
         tags.iter().copied().map(Tag)
     }
 
-    /// When the value becomes stale, if it does so before it ceases to exist.
+    /// When the value becomes stale, if that is before it expires.
     #[inline]
     pub fn fresh_until(self) -> Option<UnixMs> {
         if self.is_empty() {
@@ -129,7 +129,7 @@ impl<'a> Attributes<'a> {
         Some(UnixMs(u64::from_le_bytes(until)))
     }
 
-    /// The same for an item that ceases to exist at another time: the value is fresh until then, unless it was made stale.
+    /// A copy for a new expiry. Drops the freshness deadline, unless the value was made stale.
     pub fn for_another_life(self) -> NewAttributes {
         let mut new = NewAttributes::default();
         match self.fresh_until() {
@@ -142,14 +142,14 @@ impl<'a> Attributes<'a> {
         new
     }
 
-    /// The same for a value that is stale from now on.
+    /// A copy that flags the value as stale.
     pub fn made_stale(self) -> NewAttributes {
         let mut new = NewAttributes::default().with_fresh_until(LONG_AGO);
         new.push_all_but_freshness(self);
         new
     }
 
-    /// Whether they are what [`Attributes::made_stale`] gives.
+    /// Whether these attributes came from [`Attributes::made_stale`].
     pub fn is_made_stale(self) -> bool {
         self.fresh_until() == Some(LONG_AGO)
     }
@@ -159,7 +159,7 @@ impl<'a> Attributes<'a> {
         found.map(|(_, value)| value)
     }
 
-    /// Each with its tag. Ends where nothing is left, or with what is malformed.
+    /// Iterates over (tag, value) pairs, stopping at malformed input.
     fn each(self) -> impl Iterator<Item = (u8, &'a [u8])> {
         let mut reader = Reader(self.0);
         std::iter::from_fn(move || {
@@ -170,7 +170,7 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// Attributes that are being put together. Each is given once at most.
+/// A builder for [`Attributes`]. Set each attribute at most once.
 #[derive(Clone, Copy, Debug)]
 pub struct NewAttributes {
     bytes: [u8; ATTRIBUTES_BYTES_MAX],
@@ -187,7 +187,7 @@ impl Default for NewAttributes {
 }
 
 impl NewAttributes {
-    /// Notes flags on the value; 0 is as good as none.
+    /// Sets the memcached client flags; 0 is not stored.
     #[must_use]
     pub fn with_client_flags(mut self, flags: u32) -> Self {
         if flags != 0 {
@@ -196,21 +196,21 @@ impl NewAttributes {
         self
     }
 
-    /// Has the item kept from eviction, as far as there is room for such items.
+    /// Protects the item from eviction, if the shard has room to keep it.
     #[must_use]
     pub fn kept(mut self) -> Self {
         self.push(KEPT, &[]);
         self
     }
 
-    /// Has the value become stale before it ceases to exist.
+    /// Sets when the value becomes stale, ahead of its expiry.
     #[must_use]
     pub fn with_fresh_until(mut self, until: UnixMs) -> Self {
         self.push(FRESH_UNTIL, &until.0.to_le_bytes());
         self
     }
 
-    /// Says of what media type the value is.
+    /// Sets the media type.
     ///
     /// # Errors
     ///
@@ -219,7 +219,7 @@ impl NewAttributes {
         self.with(CONTENT_TYPE, content_type, CONTENT_TYPE_BYTES_MAX)
     }
 
-    /// Says how that was encoded.
+    /// Sets the content encoding.
     ///
     /// # Errors
     ///
@@ -228,7 +228,7 @@ impl NewAttributes {
         self.with(CONTENT_ENCODING, encoding, CONTENT_ENCODING_BYTES_MAX)
     }
 
-    /// Has the item be forgotten when one of these tags is marked.
+    /// Sets the tags. Marking any of them invalidates the item.
     ///
     /// # Errors
     ///
@@ -255,7 +255,7 @@ impl NewAttributes {
         others.for_each(|(tag, value)| self.push(tag, value));
     }
 
-    /// Adds one that is within its bound, so that there is room for it.
+    /// Appends an attribute. It always fits if all attributes are within their limits.
     fn push(&mut self, tag: u8, value: &[u8]) {
         let end = self.len + HEAD_BYTES + value.len();
         if let Some(place) = self.bytes.get_mut(self.len..end) {
@@ -265,12 +265,12 @@ impl NewAttributes {
         }
     }
 
-    /// They, to be read.
+    /// A read-only view.
     pub fn get(&self) -> Attributes<'_> {
         Attributes(&self.bytes[..self.len])
     }
 
-    /// They, as a command takes them.
+    /// The attributes in the form a put command takes; `None` if empty.
     pub fn to_put(&self) -> Option<ValueIn<'_>> {
         (self.len > 0).then(|| ValueIn::Bytes(&self.bytes[..self.len]))
     }

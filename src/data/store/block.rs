@@ -21,8 +21,8 @@
 //!
 //! The long form holds any item. The short form is for small ones, where a few bytes matter.
 //!
-//! The hash of the key is not stored. A lookup brings it along, and hashing a short key again
-//! takes a few nanoseconds.
+//! The key's hash is not stored. Lookups supply it, and rehashing a short key takes a few
+//! nanoseconds.
 
 use super::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use super::item::{Body, ItemId, NewItem};
@@ -33,7 +33,7 @@ use super::write::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 
-// Where the fields are. The first is a link, because the pool marks free blocks with `ItemId::FREE` there.
+// Field offsets. A link comes first, because the pool marks free blocks with `ItemId::FREE` there.
 const PREV: usize = 0;
 const NEXT: usize = 4;
 const VERSION: usize = 8;
@@ -43,16 +43,16 @@ const SHORT_VALUE_LEN: usize = 17;
 const SHORT_ORIGIN: usize = 18;
 const LONG_VALUE_LEN: usize = 18;
 const LONG_ORIGIN: usize = 20;
-// These count from the end of the header.
+// Offsets from the end of the header.
 const WHEEL_PREV: usize = 0;
 const WHEEL_NEXT: usize = 4;
 const EXPIRY: usize = 8;
 
-// Flags beside the version.
+// Flags packed with the version.
 const TOMBSTONE: u64 = 1 << 53;
 const EXPIRING: u64 = 1 << 54;
 const LONG: u64 = 1 << 55;
-// Flags beside the key length.
+// Flags packed with the key length.
 const HAS_ATTRIBUTES: u16 = 1;
 const KEPT: u16 = 1 << 14;
 const SHARED: u16 = 1 << 15;
@@ -90,7 +90,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// The short form if the item fits it. The item then counts as a user of its origin's number.
+    /// The short form, if the item fits it. On success, acquires a number for the item's origin.
     #[inline(always)]
     pub(super) fn short(new: &NewItem<'_>, origins: &mut Origins) -> Option<Self> {
         let shape = new.shape();
@@ -107,7 +107,7 @@ impl Form {
     }
 }
 
-/// What the size of an item depends on.
+/// The properties that determine an item's size.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub(super) key_len: usize,
@@ -118,7 +118,8 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// The most that the item takes, a shared value included. It is exact for kept items, which have the long form.
+    /// An upper bound on the item's memory, including a shared value. Exact for kept items, which
+    /// use the long form.
     #[inline]
     pub(super) fn charge(self) -> usize {
         let shared = if self.shared {
@@ -129,7 +130,7 @@ impl Shape {
         block_bytes(self.bytes(Form::Long)).saturating_add(shared)
     }
 
-    /// What its block must hold.
+    /// The block size needed, before rounding.
     #[inline]
     pub(super) fn bytes(self, form: Form) -> usize {
         let value = if self.shared {
@@ -202,7 +203,7 @@ impl Block {
         }
     }
 
-    /// The whole block, with what rounding has added.
+    /// The whole block, including padding.
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
@@ -228,7 +229,6 @@ impl Block {
         is_shared.then(|| self.u32(self.bounds().1))
     }
 
-    /// What the item carries beside its value.
     #[inline(always)]
     pub(super) fn attributes(&self) -> Attributes<'_> {
         if self.u16(KEY_LEN) & HAS_ATTRIBUTES == 0 {
@@ -252,13 +252,13 @@ impl Block {
         }
     }
 
-    /// The number of the origin, in the short form.
+    /// The origin's number; `None` in the long form.
     #[inline]
     pub(super) fn origin_number(&self) -> Option<OriginNumber> {
         (!self.is(LONG)).then(|| OriginNumber(self.0[SHORT_ORIGIN]))
     }
 
-    /// The key's hash, computed anew.
+    /// Recomputes the key's hash.
     #[inline]
     pub(super) fn hash(&self) -> KeyHash {
         KeyHash::of(self.key())
@@ -269,7 +269,7 @@ impl Block {
         self.is(TOMBSTONE)
     }
 
-    /// Whether it is among those that are not evicted, or the tombstone of one.
+    /// Whether this is a kept item or the tombstone of one.
     #[inline]
     pub(super) fn is_kept(&self) -> bool {
         self.is(LONG) && self.u16(KEY_LEN) & KEPT != 0
@@ -301,7 +301,7 @@ impl Block {
 
     #[inline]
     pub(super) fn set_state(&mut self, state: u8) {
-        // The whole word: a read of it would stall behind a write of one of its bytes.
+        // Write the whole word: a word load would stall behind a single-byte store.
         let word = self.u64(VERSION) << 8 >> 8 | u64::from(state) << 56;
         self.put(VERSION, &word.to_le_bytes());
     }
@@ -349,7 +349,7 @@ impl Block {
         header_bytes(self.is(LONG)) + field
     }
 
-    /// Where the key begins, where the value begins, and where that ends.
+    /// The offsets of the key's start, the value's start and the value's end.
     #[inline(always)]
     fn bounds(&self) -> (usize, usize, usize) {
         let (key_at, key_len, value_len) = match self.is(LONG) {

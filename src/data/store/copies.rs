@@ -1,9 +1,9 @@
 //! A core's copies of items that belong to other cores of its node.
 //!
-//! A core counts how often its clients read keys of other cores ([`Frequency`]). Of one that is
-//! read often it asks the owner, together with the read itself, for a copy and its
-//! [`CopyPermit`]; from then on it answers alone, until the permit is revoked or the item expires.
-//! What makes that as good as asking the owner is written in [`permit`](super::permit).
+//! A core counts how often its clients read other cores' keys ([`Frequency`]). When it forwards a
+//! read of a hot key, it also asks the owning core for a copy and a [`CopyPermit`]. It then serves
+//! the key locally until the permit is revoked or the item expires. [`permit`](super::permit)
+//! explains why this is equivalent to asking the owner.
 //!
 //! ```text
 //!   sets: one line each, WAYS places           cells, numbered, in chunks
@@ -13,27 +13,24 @@
 //!                                                 └► a term, beside those of other permits
 //! ```
 //!
-//! A key has one set, of [`WAYS`] places, and the *tag* by which it is found there is the half of
-//! its hash that chooses no set. A copy is a [`Cell`]: what is known of the item, the key and, where
-//! they are small, value and attributes, on adjoining lines. So a read goes to memory for its set, its cell and
-//! the term of its permit, and waits for no more than that. What does not fit into a cell
-//! has a block of its own.
+//! The table is set-associative, with [`WAYS`] ways. One half of a key's hash selects the set; the
+//! other is its *tag*. A copy is a [`Cell`]: metadata, key, value and attributes on adjacent cache
+//! lines. So a read touches only its set, its cell and its permit's term. An item too large for a
+//! cell gets a separate heap block.
 //!
-//! In a full set, or when bytes are short, a copy gives way to a key that was used more than
-//! twice as often as the least used there, so a load that uses all keys alike leaves them where they
-//! are. At most [`ASKS_MAX`] copies are asked for between two ticks, and fewer while those there
-//! are are hardly read, so that keys written as often as they are read, too many keys used alike, or a
-//! changing working set cost little.
+//! When a set is full or memory is short, the least used copy is evicted, but only for a key used
+//! more than twice as often. So a uniform load causes no churn. A core requests at most
+//! [`ASKS_MAX`] copies per tick, and fewer while its copies get few hits. This bounds the cost of
+//! write-heavy keys, large uniform key sets and a shifting working set.
 //!
-//! A copy that is in no near cache costs more than one more read in a message that its owner
-//! gets anyway. So of keys asked for together, those of a core of which one has no copy are all read
-//! there ([`Copies::prefetch`]), and their copies left alone.
+//! Reading a copy that misses the CPU cache costs more than adding a read to a batch that is sent
+//! anyway. So if one key of a pipeline has no copy, all keys of the same core are read from that
+//! core and their copies are bypassed ([`Copies::prefetch`]).
 //!
-//! Bounds: places, of which there are more the more bytes copies may take (up to [`SETS_MAX`]
-//! sets), and [`Copies::new`]'s bytes; who finds no room has no copy. A core alone, or with too
-//! little memory, has none at all. Revoked copies are dropped when they are met, and by the tick
-//! within [`SWEEP_TICKS`] ticks. Blocks of large ones are given back at once; cells are kept for
-//! others, until there is no copy at all.
+//! Limits: the bytes given to [`Copies::new`], which also determine the number of sets (up to
+//! [`SETS_MAX`]). An item that does not fit is not copied. With one core or too little memory,
+//! copies are disabled. Revoked copies are dropped on access, or within [`SWEEP_TICKS`] ticks. Heap
+//! blocks are freed at once; cells are retained for reuse until the table is empty.
 
 use std::mem::size_of;
 use std::sync::Arc;
@@ -47,87 +44,85 @@ use super::shard::{PREFETCHED_MAX, look_at};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, KeyHash, RoughCores};
 
-/// Places of a set: as many words as fit in a line of the processor's cache.
+/// Entries per set: as many words as fit in a cache line.
 const WAYS: usize = 8;
 
-/// What a copy takes that is no larger than most: four lines.
+/// The size of a typical copy: four cache lines.
 const CELL_BYTES: usize = 256;
 
-/// How much of that is for key, value and attributes.
+/// The space in a cell for key, value and attributes.
 const INLINE_BYTES: usize = 199;
 
-/// In how many sets a copy is looked for that gives way to another.
+/// How many sets are searched for a copy to evict.
 const SETS_NEAR: usize = 16;
 
-/// Cells made at once, and what they take with their numbers.
+/// Cells are allocated in chunks. A chunk's size includes its free-list entries.
 const CHUNK_CELLS: usize = 128;
 const CHUNK_BYTES: usize = CHUNK_CELLS * (CELL_BYTES + size_of::<u32>());
 
-/// Cells take no more than so many fourths of the bytes: the rest is for blocks of large copies.
+/// Quarters of the byte limit that cells may use. The rest is for the blocks of large copies.
 const CELL_FOURTHS: usize = 3;
 
-/// The fewest sets worth having, and the most.
+/// Limits on the number of sets.
 const SETS_MIN: usize = 64;
 const SETS_MAX: usize = 1 << 15;
 
-/// One of so many reads is counted, at random, and one of so many where copies do not pay.
+/// One read in N is sampled at random. The idle rate applies while copies do not pay off.
 const COUNT_ONE_IN: u32 = 4;
 const COUNT_ONE_IN_IDLE: u32 = 16;
 
-/// A key must have been counted so often lately to be copied while there is room.
+/// The recent sampled reads a key needs to be copied while there is room.
 const USES_MIN: u8 = 2;
 
-/// A key takes the place of another if it was counted more than twice as often, and so many
-/// times beyond that.
+/// A key evicts a copy only if its count exceeds twice the copy's count plus this margin.
 const MARGIN: u16 = 4;
 
-/// In a full set, a key that is used often is considered at every so many of these counts.
+/// In a full set, a hot key is considered for admission on every Nth sampled read.
 const CONSIDER: u8 = 4;
 
-/// How many copies a core asks for between two ticks, at least and at most.
+/// The range of the adaptive limit on copy requests per tick.
 const ASKS_MIN: u32 = 64;
 const ASKS_MAX: u32 = 1024;
 
-/// Copies pay if between two ticks they are read so many times for each that was asked for.
+/// Copies pay off if a tick sees this many hits per copy requested.
 const READS_PER_ASK: u64 = 2;
 
-/// After so many ticks every copy was looked at. Looking costs what reading does, and who
-/// reads a copy looks anyway.
+/// Ticks per full sweep. Checking a copy costs as much as reading it, and reads check anyway.
 const SWEEP_TICKS: usize = 32;
 
-/// One copy may take one part in so many of what all may.
+/// One copy may use 1/N of the byte limit.
 const COPY_SHARE: usize = 16;
 
-/// One of so many uses is told to the owner.
+/// One hit in N is reported to the owner.
 const TELL: u32 = super::HOT_KEYS_SAMPLE as u32;
 
-/// What a table of so many sets takes when it is empty.
+/// The size of an empty table with `sets` sets.
 const fn fixed_bytes(sets: usize) -> usize {
     sets * size_of::<Set>() + Frequency::bytes()
 }
 
-/// What copies have done so far.
+/// Cumulative counters for a core's copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CopyCounts {
     /// Reads answered from a copy.
     pub hits: u64,
-    /// Copies taken.
+    /// Copies inserted.
     pub taken: u64,
-    /// Copies met that were revoked or had expired.
+    /// Copies dropped as revoked or expired.
     pub outdated: u64,
 }
 
-/// Where the copies of some keys are.
+/// One set of the index, mapping tags to cells.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
 struct Set {
-    /// The tag of the key in each way; of no meaning where there is none.
+    /// Each way's tag; meaningless if the way is empty.
     tags: [u32; WAYS],
-    /// The number of its cell, plus one; 0 where there is none.
+    /// Each way's cell number plus one; 0 if the way is empty.
     cells: [u32; WAYS],
 }
 
-/// The lower half of a hash: it neither chooses the set nor the partition.
+/// The lower half of a hash, which selects neither the set nor the partition.
 fn tag_of(hash: KeyHash) -> u32 {
     hash.0 as u32
 }
@@ -136,7 +131,7 @@ impl Set {
     /// The ways whose keys have the tag of `hash`, and their cells: seldom more than one.
     #[inline]
     fn alike(&self, hash: KeyHash) -> impl Iterator<Item = (usize, usize)> {
-        // All are compared first, which takes some instructions and no guess of the processor's.
+        // Compare all tags first, without branches, to avoid mispredictions.
         let mut alike = 0_u32;
         for way in 0..WAYS {
             alike |= u32::from(self.tags[way] == tag_of(hash)) << way;
@@ -167,14 +162,14 @@ impl Set {
 #[derive(Debug)]
 #[repr(align(64))]
 struct Cell {
-    /// None where there is no copy.
+    /// `None` if the cell is free.
     permit: Option<CopyPermit>,
     large: Option<Box<Large>>,
     version: Version,
     expires_at: Option<UnixMs>,
     origin: Origin,
     key_len: u16,
-    /// Of a value that is in the cell.
+    /// Valid only for an inline value.
     value_len: u16,
     attributes_len: u8,
     /// The key, the value and the attributes, unless they are too large for that.
@@ -188,12 +183,12 @@ const _: () = assert!(size_of::<Cell>() == CELL_BYTES);
 enum Large {
     /// The key, the value and the attributes.
     Bytes(Box<[u8]>),
-    /// The key and the attributes, and a value that the owner keeps by reference too.
+    /// The key and the attributes, and a value shared with the owner.
     Shared(Box<[u8]>, Arc<[u8]>),
 }
 
 impl Large {
-    /// Of what does not fit into a cell; none of what does.
+    /// Allocates a block for the item; `None` if it fits in a cell.
     fn of(item: &ItemView<'_>) -> Option<Box<Self>> {
         let attributes = item.attributes.bytes();
         match item.value {
@@ -206,7 +201,7 @@ impl Large {
         }
     }
 
-    /// How many bytes there are beside the value.
+    /// The combined length of key and attributes.
     fn beside(item: &ItemView<'_>) -> usize {
         item.key.len() + item.attributes.bytes().len()
     }
@@ -218,7 +213,7 @@ impl Large {
         }
     }
 
-    /// What that of an item will be; nothing if it fits into a cell.
+    /// The charge for the item's block; 0 if it fits in a cell.
     fn charge_for(item: &ItemView<'_>) -> usize {
         match item.value {
             ValueView::Shared(value) => Self::charge_of_shared(Self::beside(item), value.len()),
@@ -258,7 +253,7 @@ impl Cell {
         self.origin = item.origin;
         self.key_len = item.key.len() as u16;
         let attributes = item.attributes.bytes();
-        // They are no longer than a byte can tell.
+        // `ATTRIBUTES_BYTES_MAX` fits in a byte.
         self.attributes_len = attributes.len() as u8;
         if large.is_none() {
             let value = item.value.bytes();
@@ -350,36 +345,36 @@ impl std::ops::IndexMut<usize> for Cells {
     }
 }
 
-/// The table, where there is one.
+/// The state of [`Copies`] when copying is enabled.
 #[derive(Debug)]
 struct Table {
     sets: Box<[Set]>,
     cells: Cells,
     frequency: Frequency,
     random: u32,
-    /// Uses are counted whose random number is below this.
+    /// A read is sampled if its random number is below this threshold.
     counted_below: u32,
     len: usize,
     bytes: usize,
     bytes_max: usize,
-    /// How many copies may be asked for between two ticks.
+    /// The current limit on copy requests per tick.
     asks_max: u32,
     asks_left: u32,
-    /// What `CopyCounts::hits` was at the last tick.
+    /// `CopyCounts::hits` at the last tick.
     hits_before: u64,
     until_told: u32,
     next_swept: usize,
-    /// Whether a copy found no room since the last one left.
+    /// Whether a copy was refused for lack of memory since memory was last freed.
     refused: bool,
 }
 
-/// Where a copy goes, and which one leaves for it, by set and way.
+/// The (set, way) of a new copy, and of the copy it evicts.
 struct Place {
     at: (usize, usize),
     leaves: Option<(usize, usize)>,
 }
 
-/// See the module's comment.
+/// A core's cache of other cores' hot items. See the module docs.
 #[derive(Debug)]
 pub struct Copies {
     table: Option<Table>,
@@ -387,8 +382,8 @@ pub struct Copies {
 }
 
 impl Copies {
-    /// No copies yet, and never more than take `bytes_max`, all included; none at all if
-    /// that is too little for the table itself.
+    /// Creates an empty cache limited to `bytes_max`, including overhead. Copying is disabled
+    /// unless that is more than twice the size of the empty table.
     pub fn new(bytes_max: usize) -> Self {
         let places = bytes_max / CELL_BYTES;
         let sets = (places / WAYS + 1).next_power_of_two() / 2;
@@ -415,8 +410,7 @@ impl Copies {
         }
     }
 
-    /// The copy of a key, if there is one that may be read: with `any_level`, for more than
-    /// one owner's word.
+    /// Returns the key's copy, if it is valid. Set `any_level` for reads above level ONE.
     #[inline]
     pub fn get(
         &mut self,
@@ -442,7 +436,7 @@ impl Copies {
         }
         table.until_told -= 1;
         if table.until_told == 0 {
-            // At random, so that regular patterns hide nothing.
+            // A random interval avoids aliasing with periodic access patterns.
             table.until_told = 1 + (table.random >> 16) % (2 * TELL - 1);
             permit.note_use();
         }
@@ -450,9 +444,9 @@ impl Copies {
         Some(copied.view())
     }
 
-    /// Which of other cores will be asked, when these keys are soon asked for that belong to
-    /// others: those that have one of which there is no copy. What is known of the keys of the rest
-    /// is brought into the processor's caches, as [`Shard::prefetch`](super::Shard::prefetch) does.
+    /// Given upcoming reads of other cores' keys, returns the cores that must be asked because one
+    /// of their keys has no copy. Prefetches the copies from the remaining cores, like
+    /// [`Shard::prefetch`](super::Shard::prefetch).
     pub fn prefetch(&self, hashes: &[KeyHash], cores: CoreCount) -> RoughCores {
         let mut asked = RoughCores::default();
         let Some(table) = &self.table else {
@@ -483,7 +477,7 @@ impl Copies {
         asked
     }
 
-    /// Counts a read that goes to another core, and says whether to ask for a copy with it.
+    /// Counts a read that goes to another core. Returns whether to request a copy with it.
     #[inline]
     pub fn wants(&mut self, hash: KeyHash) -> bool {
         let Some(table) = &mut self.table else {
@@ -499,12 +493,12 @@ impl Copies {
             && table.has_place_for(hash, uses)
     }
 
-    /// Takes the copy of an item that came with its permit.
+    /// Stores a copy of an item with its permit, if there is room.
     pub fn insert(&mut self, hash: KeyHash, item: ItemView<'_>, permit: CopyPermit) {
         let Some(table) = &mut self.table else {
             return;
         };
-        // It may come late, and there may be one that is newer.
+        // A late, revoked copy must not replace a newer one.
         if !permit.is_good() {
             return;
         }
@@ -529,7 +523,7 @@ impl Copies {
             return;
         }
         let large = Large::of(&item);
-        // One that only takes the room of another leaves none.
+        // Memory is still short unless the replacement frees some.
         let refused = table.refused && freed <= charge;
         if let Some((set, way)) = place.leaves {
             table.remove(set, way);
@@ -550,8 +544,7 @@ impl Copies {
         self.counts.taken += 1;
     }
 
-    /// Call it ten times a second or so: more copies may be asked for, and what is outdated
-    /// makes room.
+    /// Renews the request quota and sweeps outdated copies. Call it about ten times a second.
     pub fn tick(&mut self, now: UnixMs) {
         let Some(table) = &mut self.table else {
             return;
@@ -575,41 +568,40 @@ impl Copies {
         }
     }
 
-    /// How many there are.
+    /// The number of copies.
     pub fn len(&self) -> usize {
         self.table.as_ref().map_or(0, |table| table.len)
     }
 
-    /// Whether there is none.
+    /// Whether there are no copies.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// What they take, the table included.
+    /// Memory use, including the table.
     pub fn bytes(&self) -> usize {
         self.table.as_ref().map_or(0, |table| table.bytes)
     }
 
-    /// What they may take.
+    /// The memory limit; 0 if copying is disabled.
     pub fn bytes_max(&self) -> usize {
         self.table.as_ref().map_or(0, |table| table.bytes_max)
     }
 
-    /// What they have done so far.
+    /// The cumulative counters.
     pub fn counts(&self) -> &CopyCounts {
         &self.counts
     }
 }
 
 impl Table {
-    /// The set of a key, by bits of its hash that decide neither its partition nor where it
-    /// is counted.
+    /// The key's set, from hash bits used by neither the partition nor the frequency sketch.
     #[inline]
     fn set_of(&self, hash: KeyHash) -> usize {
         (hash.0 >> 32) as usize & (self.sets.len() - 1)
     }
 
-    /// Whether to count this use. Counting all of them would cost more and tell no more.
+    /// Whether to sample this read. Counting every read would cost more for no benefit.
     #[inline]
     fn counts(&mut self) -> bool {
         // A linear congruential generator (Knuth, "The Art of Computer Programming", volume 2,
@@ -630,8 +622,8 @@ impl Table {
         Some((set, way, cell))
     }
 
-    /// Whether a key that is used so often has a copy that may be read, and is read from its
-    /// owner all the same. That it has an outdated one is noticed at every so many uses.
+    /// Whether a key being read from its owner already has a valid copy. Checks the permit only
+    /// when `uses` is a multiple of `CONSIDER`, and otherwise assumes it is valid.
     fn has_good(&self, hash: KeyHash, uses: u8) -> bool {
         let mut alike = self.sets[self.set_of(hash)].alike(hash);
         alike.next().is_some_and(|(_, cell)| {
@@ -640,10 +632,10 @@ impl Table {
         })
     }
 
-    /// Whether a key that is used often should have a copy. Spends an ask if so.
+    /// Whether to admit a hot key. If so, spends one request of the quota.
     ///
-    /// A place is taken from a key that was used less than half as much, and by a margin: were
-    /// equals to take turns, each turn would cost a copy and bring nothing.
+    /// The victim must be used less than half as often, by a margin. Otherwise equally hot keys
+    /// would keep evicting each other for no gain.
     fn has_place_for(&mut self, hash: KeyHash, uses: u8) -> bool {
         let is_full = self.sets[self.set_of(hash)].free_way().is_none() || self.is_short();
         if is_full && !uses.is_multiple_of(CONSIDER) {
@@ -659,8 +651,8 @@ impl Table {
         pays
     }
 
-    /// A tick is over: doubles how many copies may be asked for where those there are pay, or
-    /// halves it where they do not. Where fewer were asked for there is nothing to learn.
+    /// Ends a tick: doubles the request quota if copies pay off, and halves it if not. A quota that
+    /// was not used up stays unchanged.
     fn adapt(&mut self, hits: u64) {
         let read = hits - self.hits_before;
         if self.asks_left == 0 {
@@ -681,20 +673,19 @@ impl Table {
         self.hits_before = hits;
     }
 
-    /// Whether there is no room for another copy: none for its cell, or none for the block of
-    /// the last that had to go without.
+    /// Whether memory is short: no cell is available, or a copy was refused for lack of room.
     fn is_short(&self) -> bool {
         self.refused || self.cells.free.is_empty() && !self.may_extend()
     }
 
-    /// Whether there may be more cells.
+    /// Whether another chunk of cells fits.
     fn may_extend(&self) -> bool {
         let cells = (self.cells.chunks.len() + 1) * CHUNK_BYTES;
         self.bytes + CHUNK_BYTES <= self.bytes_max && cells <= self.bytes_max / 4 * CELL_FOURTHS
     }
 
-    /// Where a copy of a key would go. In a full set the one used least gives way; where there is
-    /// no room for another one, that of the key's set or of the next one that has any.
+    /// Picks a place for a key's copy. A full set evicts its least used copy. If memory is short,
+    /// the victim comes from the key's set or the next non-empty one.
     fn place_for(&self, hash: KeyHash) -> Option<Place> {
         let own = self.set_of(hash);
         let free = self.sets[own].free_way().map(|way| (own, way));
@@ -711,14 +702,14 @@ impl Table {
         })
     }
 
-    /// The copy of a set that is used least.
+    /// The least used copy in a set.
     fn least_used(&self, set: usize) -> Option<(usize, usize)> {
         let taken = (0..WAYS).filter(|&way| self.sets[set].cells[way] != 0);
         let way = taken.min_by_key(|&way| self.uses(set, way))?;
         Some((set, way))
     }
 
-    /// Where a key is counted is decided by its tag.
+    /// A copy's estimated use count. The sketch needs only the tag bits of the hash.
     fn uses(&self, set: usize, way: usize) -> u8 {
         self.frequency
             .of(KeyHash(u64::from(self.sets[set].tags[way])))
@@ -781,7 +772,7 @@ mod tests {
         shard.apply(write(key, version, content), NOW).unwrap();
     }
 
-    /// Copies a key as a core does that reads it from its owner.
+    /// Copies a key, as a core does when it reads from the owner.
     fn copy(copies: &mut Copies, shard: &mut Shard, key: &[u8], any_level: bool) {
         let hash = KeyHash::of(key);
         let permit = shard.lend(hash, key, any_level, NOW).unwrap();
@@ -793,8 +784,7 @@ mod tests {
         Some(item.value.bytes().to_vec())
     }
 
-    /// Whatever happens to a shard, in any order: a permit that is good is that of the item as
-    /// it was lent.
+    /// After any sequence of operations, a valid permit implies that its item is unchanged.
     #[test]
     fn a_good_permit_is_that_of_what_the_owner_holds() {
         const STEPS: u64 = if cfg!(miri) { 400 } else { 20_000 };
@@ -844,7 +834,7 @@ mod tests {
                         }
                     }
                 }
-                // Looking ahead finds nothing wrong, whatever is there.
+                // Prefetching must work in any state.
                 let hashes: [_; PREFETCHED_MAX] =
                     std::array::from_fn(|n| KeyHash::of(&[b'k', n as u8]));
                 shard.prefetch(&hashes);
@@ -928,7 +918,7 @@ mod tests {
         let asked = (0..1_000).filter(|_| copies.wants(hot)).count();
         assert!((100..400).contains(&asked), "{asked}");
         let cold = (0..10_000_u64).filter(|n| copies.wants(KeyHash(splitmix64(*n))));
-        // Some are taken for each other by the sketch.
+        // A few collide in the sketch.
         assert!(cold.count() < 10);
         // Too little memory for a table: no copies.
         assert!(!(0..100).any(|_| Copies::new(1 << 10).wants(hot)));
@@ -951,7 +941,7 @@ mod tests {
             asked
         };
         assert_eq!([0; 6].map(&mut tick), [1024, 512, 256, 128, 64, 64]);
-        // Read twice for each that was asked for, and once less.
+        // Exactly two hits per request, then one hit short of that.
         assert_eq!([128, 255, 128, 0].map(&mut tick), [64, 128, 64, 128]);
         assert_eq!([1 << 12; 6].map(tick), [64, 128, 256, 512, 1024, 1024]);
     }
@@ -982,7 +972,7 @@ mod tests {
         };
         assert_eq!(asked(&one[..2]), [false, false]);
         assert_eq!(asked(&one), [true, false]);
-        // Where there is nothing to copy into there is nothing to choose.
+        // With copies disabled, no cores are predicted.
         let none = Copies::new(0).prefetch(&[KeyHash::of(&one[0])], cores);
         assert_eq!(none, RoughCores::default());
     }
@@ -1070,7 +1060,7 @@ mod tests {
 
     #[test]
     fn a_large_copy_used_more_takes_the_place_of_one_used_less_when_bytes_are_short() {
-        // Where bytes end, there are cells left, or not.
+        // Depending on the size, memory runs out with or without free cells.
         for len in [900, 1 << 10, 1500, 2 << 10, 3 << 10] {
             large_copies_give_way(len);
         }
@@ -1090,7 +1080,7 @@ mod tests {
         late.retain(|key| !is_copied(&mut copies, key));
         late.truncate(20);
         for key in &late {
-            // Read for as long as it takes: the owner is asked, or gives a copy.
+            // Read until a copy is requested.
             let wanted = (0..1_000).find(|_| copies.wants(KeyHash::of(key)));
             assert!(wanted.is_some(), "it is never asked for");
             copy(&mut copies, &mut shard, key, false);

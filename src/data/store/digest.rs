@@ -1,14 +1,11 @@
 //! The digest of a partition: one number that tells whether two replicas agree.
 //!
-//! A digest is the wrapping sum of one 64-bit word per stored item, tombstones
-//! included. A sum does not depend on order and can be taken back, so the digest
-//! follows every insert, replacement and removal in O(1).
+//! A digest is the wrapping sum of one 64-bit word per stored item, tombstones included. Addition
+//! is commutative and invertible, so each insert, replacement and removal updates it in O(1).
 //!
-//! The word is part of what nodes say to each other: **every node and every
-//! release must compute the same one.** It covers the top 48 bits of the key's
-//! hash, the version, the origin and whether the item is a tombstone. Content is
-//! not covered: (version, origin) names one write, and one write has one content.
-//! Expiry is not covered either; it is part of that content.
+//! The word is part of the wire protocol: **every node and every release must compute the same
+//! one.** It covers the top 48 bits of the key's hash, the version, the origin and the tombstone
+//! flag. It omits the content and its expiry, because (version, origin) identifies a single write.
 //!
 //! Two replicas that applied the same writes have equal digests except while one
 //! has already reaped or evicted what the other still holds.
@@ -24,7 +21,7 @@ impl Digest {
     /// What one item contributes. Fixed for the life of a cluster.
     #[inline]
     pub fn of(hash: KeyHash, version: Version, origin: Origin, tombstone: bool) -> Self {
-        // The low 16 bits of the hash are not kept in memory; bit 0 says what it is.
+        // Replicas do not compare the low 16 bits of the hash; bit 0 carries the tombstone flag.
         let place = (hash.0 & !0xFFFF) | u64::from(tombstone);
         let write = splitmix64(version.get() ^ splitmix64(u64::from(origin.0)));
         Self(splitmix64(place ^ write))

@@ -1,21 +1,20 @@
-//! How often keys were used lately, for any number of keys in fixed memory.
+//! Estimates the recent access frequency of any number of keys in fixed memory.
 //!
-//! A count-min sketch (Cormode and Muthukrishnan, "An improved data stream summary: the count-min
-//! sketch and its applications", 2005) of two rows, with conservative update: of a key's two
-//! counters only the smaller grows. An estimate is never too low while counters are not
-//! halved, and too high by what shares both counters with the key. After every [`AGE`] uses all counters are
-//! halved, so that what was used long ago does not count (Einziger, Friedman and Manes,
-//! "TinyLFU: a highly efficient cache admission policy", 2017).
+//! A two-row count-min sketch (Cormode and Muthukrishnan, "An improved data stream summary: the
+//! count-min sketch and its applications", 2005) with conservative update: only the smaller of a
+//! key's counters grows. Aging and saturation at 255 aside, it never underestimates; collisions in
+//! both rows make it overestimate. All counters are halved every [`AGE`] uses, so old uses fade
+//! (Einziger, Friedman and Manes, "TinyLFU: a highly efficient cache admission policy", 2017).
 
 use crate::hash::KeyHash;
 
 /// Counters in each row.
 const WIDTH: usize = 1 << 16;
 
-/// After so many uses counters are halved.
+/// Uses between halvings of the counters.
 const AGE: u32 = 1 << 18;
 
-/// See the module's comment.
+/// The count-min sketch.
 #[derive(Debug)]
 pub(super) struct Frequency {
     rows: [Box<[u8]>; 2],
@@ -31,12 +30,12 @@ impl Frequency {
         }
     }
 
-    /// What it takes.
+    /// The sketch's heap usage.
     pub(super) const fn bytes() -> usize {
         2 * WIDTH
     }
 
-    /// Counts a use, and estimates how many there were.
+    /// Counts a use and returns the key's new estimate.
     #[inline]
     pub(super) fn touch(&mut self, hash: KeyHash) -> u8 {
         self.uses += 1;
@@ -68,7 +67,7 @@ impl Frequency {
     }
 }
 
-/// Where a key is counted: bits of its hash that do not decide its partition.
+/// The key's counter in `row`, from hash bits that do not select the partition.
 #[inline]
 fn place(hash: KeyHash, row: u32) -> usize {
     (hash.0 >> (16 * row)) as usize % WIDTH

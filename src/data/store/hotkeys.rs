@@ -1,39 +1,38 @@
-//! Which keys of a shard are used most, in bounded memory.
+//! Tracks a shard's hottest keys in bounded memory.
 //!
-//! One use in about [`SAMPLE`] is looked at, at random, so that regular patterns hide
-//! nothing. What is looked at is counted by the Space-Saving algorithm (Metwally, Agrawal
-//! and El Abbadi, "Efficient computation of frequent and top-k elements in data streams",
-//! 2005): a key that has no counter takes over the smallest one, and with it, as its
-//! error, what that had counted. So a key used in more than one of [`COUNTERS`] uses is
-//! always among them, and a count is never too low, nor too high by more than its error.
-//! All counts are halved from time to time: what was hot an hour ago is not hot.
+//! About one use in [`SAMPLE`] is sampled, at random to avoid aliasing with periodic patterns.
+//! Samples are counted with Space-Saving (Metwally, Agrawal and El Abbadi, "Efficient computation
+//! of frequent and top-k elements in data streams", 2005): an untracked key takes over the smallest
+//! counter and inherits its count as the error. So a key with more than 1/[`COUNTERS`] of the
+//! samples is always tracked, and a count is never too low, nor too high by more than its error.
+//! Counts are halved periodically, so formerly hot keys fade.
 
 use crate::hash::{KeyHash, splitmix64};
 
-/// Whether anything is counted: a build without serves to measure what it costs.
+/// Whether tracking is enabled. Builds without it serve to measure its overhead.
 const COUNTS: bool = cfg!(not(feature = "without-telemetry"));
 
 /// How many keys are counted.
 pub const COUNTERS: usize = 64;
 
-/// One use in so many is looked at, on average.
+/// One use in N is sampled, on average.
 pub const SAMPLE: u64 = 32;
 
-/// A key and how often it was used, in uses that were looked at.
+/// A key and its number of sampled uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HotKey {
     /// The key.
     pub key: Vec<u8>,
-    /// How often it was seen, at most.
+    /// An upper bound on the key's samples.
     pub count: u64,
-    /// By how much that may be too high.
+    /// The maximum overestimate in `count`.
     pub error: u64,
 }
 
-/// See the module's comment.
+/// A shard's hot key tracker. See the module docs.
 #[derive(Debug)]
 pub struct HotKeys {
-    /// Uses until the next one that is looked at.
+    /// Uses until the next sample.
     skip: u64,
     random: u64,
     hashes: Vec<u64>,
@@ -42,7 +41,7 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    /// Nothing was used yet. The seed decides which uses are looked at.
+    /// Creates an empty tracker. `seed` determines which uses are sampled.
     pub fn new(seed: u64) -> Self {
         Self {
             skip: 1,
@@ -53,7 +52,7 @@ impl HotKeys {
         }
     }
 
-    /// A key is used.
+    /// Records a use of a key.
     #[inline]
     pub fn touch(&mut self, hash: KeyHash, key: &[u8]) {
         if !COUNTS {
@@ -67,7 +66,7 @@ impl HotKeys {
         }
     }
 
-    /// A key is used elsewhere: so many uses of it were looked at, as many as here would have been.
+    /// Adds `looked_at` uses that another core sampled at the same rate.
     pub fn add(&mut self, hash: KeyHash, key: &[u8], looked_at: u64) {
         if COUNTS {
             self.count(hash, key, looked_at);
@@ -97,7 +96,7 @@ impl HotKeys {
             };
             self.hashes[index] = hash.0;
             let hot = &mut self.keys[index];
-            // The buffer stays.
+            // Reuse the allocation.
             hot.key.clear();
             hot.key.extend_from_slice(key);
             hot.count = least + uses;
@@ -105,7 +104,7 @@ impl HotKeys {
         }
     }
 
-    /// Halves what was counted.
+    /// Halves all counts.
     pub fn age(&mut self) {
         for hot in &mut self.keys {
             hot.count /= 2;
@@ -114,12 +113,12 @@ impl HotKeys {
         self.looked_at /= 2;
     }
 
-    /// How many uses were looked at, older ones for less.
+    /// The total number of samples, aged like the counts.
     pub fn looked_at(&self) -> u64 {
         self.looked_at
     }
 
-    /// The keys that are counted, those used most first.
+    /// The tracked keys, hottest first.
     pub fn hottest(&self) -> Vec<HotKey> {
         let mut keys: Vec<HotKey> = self
             .keys

@@ -1,4 +1,4 @@
-//! An item as it goes into the slab and as it is read. [`super::block`] has its layout.
+//! Types for writing items to the slab and reading them. See [`super::block`] for the layout.
 
 use std::fmt;
 use std::ops::Deref;
@@ -20,11 +20,11 @@ pub struct ItemView<'a> {
     pub key: &'a [u8],
     /// The value.
     pub value: ValueView<'a>,
-    /// What it carries beside the value.
+    /// The item's attributes.
     pub attributes: Attributes<'a>,
     /// When it was written.
     pub version: Version,
-    /// Who stamped that version.
+    /// The node that stamped the version.
     pub origin: Origin,
     /// When it stops being visible, if ever.
     pub expires_at: Option<UnixMs>,
@@ -50,12 +50,12 @@ impl<'a> ValueView<'a> {
     }
 }
 
-/// What is known of a key, visible or not: what last writer wins compares with.
+/// The metadata of a stored item, visible or not. Last-writer-wins compares against it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resident {
     /// When it was written.
     pub version: Version,
-    /// Who stamped that version.
+    /// The node that stamped the version.
     pub origin: Origin,
     /// Whether it is a deletion.
     pub tombstone: bool,
@@ -63,11 +63,11 @@ pub struct Resident {
     pub expires_at: Option<UnixMs>,
 }
 
-/// An item as it is stored, visible or not. What is not asked for is not read.
+/// A stored item, visible or not. Fields are decoded on demand.
 #[derive(Clone, Copy)]
 pub struct StoredItem<'a> {
     item: Item<'a>,
-    /// Until when its deletion is remembered, if a mark makes it as good as deleted.
+    /// If a mark has deleted the item, the expiry of the implied tombstone.
     deleted: Option<UnixMs>,
 }
 
@@ -88,7 +88,7 @@ impl<'a> StoredItem<'a> {
         KeyHash(self.item.hash().0 & HASH_MASK)
     }
 
-    /// What last writer wins compares with.
+    /// The metadata for last-writer-wins.
     #[inline]
     pub fn resident(self) -> Resident {
         let resident = self.item.resident();
@@ -102,13 +102,13 @@ impl<'a> StoredItem<'a> {
         }
     }
 
-    /// The value, expired or not; nothing for a tombstone.
+    /// The value, expired or not; `None` for a tombstone.
     #[inline]
     pub fn value(self) -> Option<ValueView<'a>> {
         (!self.is_tombstone()).then(|| self.item.value())
     }
 
-    /// What it carries beside the value.
+    /// The item's attributes.
     #[inline]
     pub fn attributes(self) -> Attributes<'a> {
         match self.deleted {
@@ -118,13 +118,13 @@ impl<'a> StoredItem<'a> {
         }
     }
 
-    /// Whether it is among those that are not evicted here, or the tombstone of one.
+    /// Whether the item is kept on this shard, or is the tombstone of a kept item.
     #[inline]
     pub fn is_kept(self) -> bool {
         self.item.is_kept()
     }
 
-    /// What it contributes to the digest of its partition.
+    /// The item's contribution to its partition's digest.
     #[inline]
     pub fn digest(self) -> Digest {
         let Resident {
@@ -156,7 +156,7 @@ pub(super) struct ItemId(pub(super) u32);
 impl ItemId {
     /// No item: the end of a list.
     pub(super) const NONE: Self = Self(u32::MAX);
-    /// What a free block begins with. No link has this value.
+    /// The marker at the start of a free block. No link has this value.
     pub(super) const FREE: Self = Self(u32::MAX - 1);
     /// Above every id. The timing wheel numbers its slots from here.
     pub(super) const LIMIT: u32 = u32::MAX - 1023;
@@ -182,7 +182,7 @@ pub(super) struct NewItem<'a> {
     pub(super) origin: Origin,
     pub(super) expires_at: Option<UnixMs>,
     pub(super) attributes: Attributes<'a>,
-    /// Whether it is among those that are not evicted: it may have been meant to be and not be.
+    /// Whether the item is actually kept. Its attributes may ask for that when there is no room.
     pub(super) kept: bool,
     pub(super) body: Body<'a>,
 }
@@ -204,7 +204,7 @@ impl NewItem<'_> {
     }
 }
 
-/// The bits of a hash by which replicas name a key.
+/// The hash bits that replicas use to identify a key.
 const HASH_MASK: u64 = !0xFFFF;
 
 /// A block with the tables that its numbers refer to.
@@ -225,7 +225,7 @@ impl Deref for Item<'_> {
 }
 
 impl<'a> Item<'a> {
-    /// What it takes in memory.
+    /// The item's memory use, including a shared value.
     #[inline]
     pub(super) fn charge(self) -> usize {
         let shared = self.shared_number().map(|number| self.shared.get(number));
@@ -259,7 +259,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// What last writer wins compares with.
+    /// The metadata for last-writer-wins.
     #[inline]
     pub(super) fn resident(self) -> Resident {
         Resident {
@@ -270,13 +270,13 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// What the item contributes to its partition's digest. `hash` is that of its key.
+    /// The item's contribution to its partition's digest. `hash` must be its key's hash.
     #[inline]
     pub(super) fn digest(self, hash: KeyHash) -> Digest {
         Digest::of(hash, self.version(), self.origin(), self.is_tombstone())
     }
 
-    /// Whether its key has this hash, as far as replicas compare it.
+    /// Whether the key's hash matches in the 48 bits that replicas compare.
     #[inline]
     pub(super) fn has(self, hash: KeyHash) -> bool {
         (self.hash().0 ^ hash.0) & HASH_MASK == 0

@@ -1,20 +1,21 @@
 //! Items that are kept from eviction, such as locks, and their tombstones.
 //!
-//! A write says whether its item is to be kept ([`Attributes::is_kept`](super::Attributes::is_kept)). The eviction
-//! policy never sees such an item. It ends like any other when it is deleted, overwritten or expires, and leaves a tombstone
-//! also when it expires, under its own version: an owner that missed the item may hold an older one, which would show again.
+//! A write can ask for its item to be kept ([`Attributes::is_kept`](super::Attributes::is_kept)).
+//! The eviction policy never sees such an item, but it can be deleted, overwritten or expire as
+//! usual. Expiry also leaves a tombstone, with the item's version. Otherwise an older value could
+//! reappear from an owner that missed the write.
 //!
-//! Bounds: one in [`KEPT_SHARE`] of the items and of the bytes that a shard may hold. Beyond them an item that is to be
-//! kept is stored like any other, and counted ([`ShardStats::unkept`](super::ShardStats::unkept)). Tombstones may take as many
-//! bytes again, so locks that are held never push out those that say which were released; beyond that the oldest go. In a shard
-//! of 1 GiB there is room for those of some 3,000 locks a second.
+//! Limits: 1/[`KEPT_SHARE`] of the shard's item and byte limits. Further items are stored as
+//! ordinary ones and counted ([`ShardStats::unkept`](super::ShardStats::unkept)). Tombstones have a
+//! separate, equal byte limit, so held locks never displace the tombstones of released ones. Over
+//! that limit the oldest are purged. A 1 GiB shard sustains about 3,000 locks a second.
 
 use super::block::Block;
 use super::item::{Item, ItemId};
 use super::list::List;
 use super::slab::Slab;
 
-/// Kept items are at most one in so many.
+/// Kept items may use 1/N of the shard's limits.
 const KEPT_SHARE: usize = 10;
 
 /// The kept items of a shard. See the module's comment.
@@ -29,7 +30,7 @@ pub(super) struct Kept {
 #[derive(Default)]
 struct Group {
     list: List,
-    /// What its items are charged for.
+    /// The total charge of the list's items.
     bytes: usize,
 }
 
@@ -49,12 +50,12 @@ impl Kept {
         self.items.list.len()
     }
 
-    /// How many tombstones of such items there are.
+    /// The number of tombstones of kept items.
     pub(super) fn tombstones(&self) -> usize {
         self.tombstones.list.len()
     }
 
-    /// Whether an item that takes `charge` bytes may be kept, in place of what its key holds.
+    /// Whether there is room to keep an item of `charge` bytes that overwrites `replaced`.
     pub(super) fn has_room(&self, charge: usize, replaced: Option<Item<'_>>) -> bool {
         let replaced = replaced.filter(|item| item.is_kept() && !item.is_tombstone());
         let (freed, freed_bytes) = replaced.map_or((0, 0), |item| (1, item.charge()));
@@ -65,13 +66,13 @@ impl Kept {
         self.len() - freed < self.items_max && charge <= bytes_left
     }
 
-    /// The oldest tombstone, if it has to go for another one that takes `charge` bytes.
+    /// The oldest tombstone, if it must be purged to fit a new one of `charge` bytes.
     pub(super) fn surplus(&self, charge: usize) -> Option<ItemId> {
         let is_over = self.tombstones.bytes + charge > self.bytes_max;
         self.tombstones.list.front().filter(|_| is_over)
     }
 
-    /// What goes first when a shard has nothing else left to make room with.
+    /// The victim of last resort: the oldest tombstone, or else the oldest item.
     pub(super) fn oldest(&self) -> Option<ItemId> {
         let tombstone = self.tombstones.list.front();
         tombstone.or_else(|| self.items.list.front())
@@ -84,14 +85,14 @@ impl Kept {
         group.list.push_back(slab, id);
     }
 
-    /// Takes out an item that is here.
+    /// Removes an item, which must be present.
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         let group = self.group_of(&slab[id]);
         group.bytes -= slab.item(id).charge();
         group.list.remove(slab, id);
     }
 
-    /// An item that is here has moved to `id`.
+    /// Relinks an item that has moved to `id`.
     pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
         self.group_of(&slab[id]).list.moved(slab, id);
     }

@@ -1,4 +1,4 @@
-//! Doubly linked lists threaded through the items themselves.
+//! Intrusive doubly linked lists of items.
 //!
 //! Every item is in at most one list at a time: its policy's, the queue of tombstones, or
 //! one of those for kept items. All operations are O(1) and allocate nothing.
@@ -73,7 +73,7 @@ impl List {
         self.len += 1;
     }
 
-    /// An item of this list has moved to `id`, with its links.
+    /// Relinks an item of this list that has moved to `id` with its links intact.
     #[inline]
     pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
         let (prev, next) = (slab[id].prev(), slab[id].next());
@@ -87,7 +87,7 @@ impl List {
         }
     }
 
-    /// Takes out an item that is in this list.
+    /// Unlinks an item, which must be in this list.
     #[inline]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         let (prev, next) = (slab[id].prev(), slab[id].next());

@@ -1,32 +1,32 @@
-//! Marks: how the cluster invalidates many items at once, by a name that they have in common.
+//! Marks: bulk invalidation by namespace, prefix or tag.
 //!
-//! | name | concerns |
+//! | name | covers |
 //! |---|---|
 //! | a namespace | all its keys |
 //! | a prefix | the keys of a namespace that begin with it |
 //! | a tag | the items of a namespace that carry it ([`Attributes::tags`]) |
 //!
-//! A mark is a name with a version. It concerns the items that were written up to that version. Nobody searches for them,
-//! so a mark costs the same however many there are. Instead, each look-up compares the version of the item that it finds
-//! with the newest mark, and looks more closely only if the item is older.
+//! A mark is a name and a version, and covers matching items written up to that version. Marks
+//! apply lazily, so adding one costs the same however many items it covers. Each lookup compares
+//! the item's version with the newest mark, and checks individual marks only if it is not newer.
 //!
-//! A mark is **hard** and removes what it concerns, or **soft** and makes it stale. This is the [`Fate`] of an item:
+//! A **hard** mark removes items; a **soft** one makes them stale. This gives an item's [`Fate`]:
 //!
 //! | | by its key | by a tag |
 //! |---|---|---|
 //! | hard | forgotten: as if it had never been | deleted: as if it were a tombstone |
 //! | soft | stale | stale |
 //!
-//! A tag has to leave a tombstone, because the value before may have had other tags. An owner that missed the tagged value
-//! still holds the one before, which would show again. A mark by key concerns both.
+//! A tag mark must leave a tombstone, because the key's previous value may have had other tags. It
+//! could reappear from an owner that missed the tagged write. A mark by key covers both values.
 //!
-//! Hard and soft marks know nothing of each other. The worst fate counts, so a hard mark also removes what is
-//! stale, and a soft one brings nothing back.
+//! Hard and soft marks are independent and the worst fate wins: a hard mark also removes stale
+//! items, and a soft mark never restores one.
 //!
-//! **Marks end.** Each is remembered until a time ([`Mark::until`]), and membership says when that has come. By then the
-//! shards have removed what a hard mark concerns, and have noted on the items of a soft one that they are stale.
+//! **Marks expire.** Membership retires a mark after [`Mark::until`]. By then the shards have
+//! removed the items it covers or, for a soft mark, flagged them as stale.
 //!
-//! **Bounds**: as many marks as `HYPERCACHE_MARKS` says, with names of [`NAME_BYTES_MAX`] bytes.
+//! **Limits**: `HYPERCACHE_MARKS` marks, with names of up to [`NAME_BYTES_MAX`] bytes.
 
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
@@ -38,30 +38,30 @@ use crate::clock::{UnixMs, Version};
 use crate::hash::{KeyHash, splitmix64};
 use crate::namespace::{self, Namespace};
 
-/// The most names that a node may be set to have marked at a time. The table is copied whenever a mark is added, and told as a
-/// whole to whoever has missed one.
+/// The highest configurable number of marks. The table is copied whenever a mark is added, and sent
+/// in full to any node that missed one.
 pub const MARKS_MAX: usize = 65_536;
 
-/// The longest name of a mark, as nodes tell it each other.
+/// The maximum length of a mark's name on the wire.
 pub const NAME_BYTES_MAX: usize = u8::MAX as usize;
 
-/// The longest prefix that can be marked, in the form in which its keys are stored.
+/// The longest prefix that can be marked, in stored form.
 pub const PREFIX_BYTES_MAX: usize = NAME_BYTES_MAX - SOFT.len();
 
-/// The names of tags begin so. No stored key does, because no namespace has so long a name.
+/// The prefix of tag names. No stored key has it, because no namespace name is that long.
 const TAG: [u8; 2] = [0xFF, 0xFF];
 
-/// The names of soft marks begin so, and go on like those of hard ones. No stored key begins so either: a release that
-/// does not know soft marks takes one for a mark that concerns nothing.
+/// Prepended to a hard mark's name to make it soft. No stored key has this prefix either, so on a
+/// release without soft marks the name matches nothing.
 const SOFT: [u8; 2] = [0xFF, 0xFE];
 
-/// A tag of an item: a part of the hash of its text and its namespace. Two tags are hardly ever the same by chance. If they
-/// are, an item is invalidated too early.
+/// An item's tag: a truncated hash of its text and namespace. Collisions are rare, and only
+/// invalidate an item early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag(pub(super) [u8; Tag::BYTES]);
 
 impl Tag {
-    /// What one takes on an item.
+    /// The stored size of a tag.
     pub const BYTES: usize = 6;
 
     /// The tag of this text in a namespace.
@@ -70,19 +70,19 @@ impl Tag {
         Self([a, b, c, d, e, f])
     }
 
-    /// The name of its soft mark, which ends with that of the hard one.
+    /// The name of the tag's soft mark. The hard mark's name is a suffix of it.
     fn soft_name(self) -> [u8; SOFT.len() + TAG.len() + Self::BYTES] {
         let [a, b, c, d, e, f] = self.0;
         [SOFT[0], SOFT[1], TAG[0], TAG[1], a, b, c, d, e, f]
     }
 }
 
-/// What a mark concerns, and whether it is soft.
+/// Identifies the items a mark covers, and whether the mark is soft.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name(Arc<[u8]>);
 
 impl Name {
-    /// All keys of a namespace: the name is what their stored forms begin with, which is nothing in the default one.
+    /// All keys of a namespace. The name is their stored prefix, empty for the default namespace.
     pub fn namespace(namespace: &Namespace) -> Self {
         match *namespace == Namespace::DEFAULT {
             true => Self::default(),
@@ -90,7 +90,7 @@ impl Name {
         }
     }
 
-    /// The keys of a namespace that begin so; none beyond [`PREFIX_BYTES_MAX`].
+    /// The keys of a namespace with this prefix; `None` if it exceeds [`PREFIX_BYTES_MAX`].
     pub fn prefix(namespace: &Namespace, prefix: &[u8]) -> Option<Self> {
         if prefix.is_empty() {
             return Some(Self::namespace(namespace));
@@ -104,22 +104,22 @@ impl Name {
         Self(Arc::from(&tag.soft_name()[SOFT.len()..]))
     }
 
-    /// The name of the soft mark that concerns the same; none beyond [`NAME_BYTES_MAX`].
+    /// The soft variant of this name; `None` if it exceeds [`NAME_BYTES_MAX`].
     pub fn soft(&self) -> Option<Self> {
         Self::of_bytes(&[&SOFT, self.bytes()].concat())
     }
 
-    /// Whether it is that of a soft mark.
+    /// Whether this names a soft mark.
     pub fn is_soft(&self) -> bool {
         self.0.starts_with(&SOFT)
     }
 
-    /// The name of these [`Name::bytes`]; none if they are too many.
+    /// The inverse of [`Name::bytes`]; `None` if the input is too long.
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
         (bytes.len() <= NAME_BYTES_MAX).then(|| Self(Arc::from(bytes)))
     }
 
-    /// As nodes tell it each other.
+    /// The wire form.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -137,25 +137,25 @@ impl Borrow<[u8]> for Name {
     }
 }
 
-/// What is known of a name. Both numbers only grow, so nodes may hear of them in any order.
+/// The state of a marked name. Both fields only grow, so updates can merge in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
-    /// The mark concerns what was written up to this version.
+    /// The mark covers writes up to and including this version.
     pub version: Version,
-    /// Until when the cluster remembers it.
+    /// When the mark expires.
     pub until: UnixMs,
 }
 
-/// What marks make of an item. The worst comes last.
+/// The effect of marks on an item, in increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
-    /// Nothing: it stays as it is.
+    /// Unaffected.
     Kept,
-    /// Its value is to be served as a stale one ([`Attributes::made_stale`]).
+    /// Served as stale ([`Attributes::made_stale`]).
     Stale,
-    /// It is as good as a tombstone of the same version, which has to be remembered until then.
+    /// Treated as a tombstone of the same version that expires at the given time.
     Deleted(UnixMs),
-    /// It is as good as absent.
+    /// Treated as absent.
     Forgotten,
 }
 
@@ -170,32 +170,32 @@ impl Fate {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
     marks: BTreeMap<Name, Mark>,
-    // All below follows from these.
+    // The remaining fields are derived from `marks`.
     newest: Version,
     newest_soft: Version,
     newest_partial: Version,
-    /// Whether one concerns keys of the default namespace.
+    /// Whether any mark by key applies to the default namespace.
     concerns_default: bool,
     digest: u64,
 }
 
 impl Marks {
-    /// How many there are.
+    /// The number of marks.
     pub fn len(&self) -> usize {
         self.marks.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no marks.
     pub fn is_empty(&self) -> bool {
         self.marks.is_empty()
     }
 
-    /// Whether there is a soft one.
+    /// Whether any mark is soft.
     pub fn has_soft(&self) -> bool {
         self.newest_soft > Version::ZERO
     }
 
-    /// Each of them.
+    /// Iterates over the marks in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&Name, Mark)> {
         self.marks.iter().map(|(name, mark)| (name, *mark))
     }
@@ -205,27 +205,27 @@ impl Marks {
         self.marks.get(name).copied()
     }
 
-    /// The newest version of any mark: what is newer is kept.
+    /// The newest version of any mark. Newer writes are unaffected.
     pub fn newest(&self) -> Version {
         self.newest
     }
 
-    /// The newest version of the marks that may leave a key something of what it has held: those of tags, and soft ones.
+    /// The newest version of any partial mark: a tag or soft mark, which may leave an item behind.
     pub fn newest_partial(&self) -> Version {
         self.newest_partial
     }
 
-    /// The same for the same marks, and hardly ever for others; 0 for none.
+    /// An order-independent checksum of the marks; 0 if there are none.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// The first version under a stored key that is not forgotten.
+    /// The lowest version of a stored key that no hard mark by key covers.
     pub fn kept_from(&self, stored_key: &[u8]) -> Version {
         self.after_beginnings(stored_key, 0)
     }
 
-    /// The first version under a stored key that no soft mark of keys concerns.
+    /// The lowest version of a stored key that no soft mark by key covers.
     fn fresh_from(&self, stored_key: &[u8]) -> Version {
         if !self.has_soft() {
             return Version::ZERO;
@@ -237,8 +237,8 @@ impl Marks {
         self.after_beginnings(&soft[..SOFT.len() + length], SOFT.len())
     }
 
-    /// The first version after all marks whose names `whole` begins with: a stored key, behind the `kind` bytes with which
-    /// all names of that kind begin.
+    /// The first version after all marks whose names are prefixes of `whole`. `whole` is a stored
+    /// key preceded by `kind` bytes: `SOFT` for soft marks, none for hard ones.
     fn after_beginnings(&self, whole: &[u8], kind: usize) -> Version {
         let in_default = namespace::split(&whole[kind..]).0.is_empty();
         if in_default && !self.concerns_default {
@@ -246,11 +246,11 @@ impl Marks {
         }
         let mut from = Version::ZERO;
         let mut part = whole;
-        // The last name up to a part of the key is the longest that the part begins with, or it shows how long that can be.
+        // The greatest name <= `part` is its longest marked prefix, or bounds that prefix's length.
         while let Some((Name(name), mark)) = self.last_up_to(part) {
             let common = name.iter().zip(part).take_while(|(a, b)| a == b).count();
             let is_prefix = common == name.len();
-            // The name of the default namespace is empty, and so begins the keys of the others, too.
+            // The default namespace's name is empty, but must not match other namespaces' keys.
             if is_prefix && (common > kind || common == kind && in_default) {
                 from = from.max(mark.version.next());
             }
@@ -267,7 +267,7 @@ impl Marks {
         range.next_back()
     }
 
-    /// What becomes of an item that was written under this version with these attributes.
+    /// The fate of an item with this key, version and attributes.
     pub fn fate(&self, key: &[u8], version: Version, attributes: Attributes<'_>) -> Fate {
         if self.is_empty() {
             return Fate::Kept;
@@ -290,7 +290,7 @@ impl Marks {
         }
     }
 
-    /// The first version that no mark concerns, hard or soft, of an item under this stored key with these attributes.
+    /// The lowest version of this stored key and attributes that no mark, hard or soft, covers.
     pub fn unmarked_from(&self, key: &[u8], attributes: Attributes<'_>) -> Version {
         let of_tags = [false, true].map(|is_soft| self.of_tags(attributes, is_soft));
         let of_tags = of_tags.into_iter().flatten().map(|mark| mark.version);
@@ -306,7 +306,7 @@ impl Marks {
         tags.filter_map(move |tag| self.marks.get(&tag.soft_name()[start..]))
     }
 
-    /// Adds what another node, or this one, knows of a name. Says whether it is news.
+    /// Merges in a local or remote mark. Returns whether anything changed.
     pub fn add(&mut self, name: Name, mark: Mark) -> bool {
         let known = self.marks.get(&name).copied().unwrap_or_default();
         let all = Mark {
@@ -324,7 +324,7 @@ impl Marks {
         true
     }
 
-    /// Keeps those for which `keeps` is true.
+    /// Retains the marks for which `keeps` returns true.
     pub fn retain(&mut self, mut keeps: impl FnMut(&Name, Mark) -> bool) {
         self.marks.retain(|name, mark| keeps(name, *mark));
         let marks = std::mem::take(self).marks;
@@ -332,7 +332,7 @@ impl Marks {
         self.marks = marks;
     }
 
-    /// Has all be remembered until then, at least.
+    /// Extends every mark's expiry to at least `until`.
     pub fn renew(&mut self, until: UnixMs) {
         self.marks
             .values_mut()

@@ -1,14 +1,13 @@
 //! What an allocation really costs.
 //!
-//! The byte bound is worth something only if it counts what the process takes
-//! from the system, so every block is charged as glibc's malloc lays it out: the
-//! request plus 8 bytes of bookkeeping, in steps of 16, never below 32. Other
-//! allocators differ by a few bytes per block, not by kind. Large values are charged
-//! as the node's [allocator](super::allocator) rounds them.
+//! The byte limit must reflect real memory use, so allocations are charged as glibc's malloc lays
+//! them out: the request plus an 8-byte header, rounded up to 16, and at least 32. Other allocators
+//! differ by only a few bytes. Large values are charged as the node's [allocator](super::allocator)
+//! rounds them.
 
 use super::allocator::large_charge;
 
-/// What malloc takes for a request of `size` bytes; nothing for no request.
+/// The memory malloc uses for a request of `size` bytes; 0 for an empty request.
 #[inline]
 pub(super) const fn malloc_charge(size: usize) -> usize {
     if size == 0 {
@@ -18,7 +17,7 @@ pub(super) const fn malloc_charge(size: usize) -> usize {
     if chunk < 32 { 32 } else { chunk }
 }
 
-/// What an `Arc<[u8]>` of `len` bytes takes: two counters, then the bytes.
+/// The memory used by an `Arc<[u8]>` of `len` bytes, including its two reference counts.
 #[inline]
 pub(super) fn shared_charge(len: usize) -> usize {
     let size = len.saturating_add(16 + 7) & !7;

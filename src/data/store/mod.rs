@@ -1,24 +1,20 @@
 //! One shard: everything one data core stores.
 //!
-//! Pure state: no I/O, no async, no threads, no clock. Callers pass the time
-//! it in as [`UnixMs`](crate::clock::UnixMs). The same code therefore serves a
-//! data core, the simulation and the tests.
+//! Pure state: no I/O, no async, no threads, no clock. Callers pass in the time as
+//! [`UnixMs`](crate::clock::UnixMs), so the same code serves a data core, the simulation and tests.
 //!
-//! What a [`Shard`] promises:
+//! A [`Shard`] guarantees:
 //!
-//! * **Last writer wins.** [`Shard::apply`] is the one way in. Of two writes of a
-//!   key the one with the greater (version, origin) stays, in whatever order and
-//!   however often they arrive. A stale write changes nothing.
-//! * **Bounds hold after every call.** Items, bytes and tombstones are bounded;
-//!   room is made in the call that needs it. Bytes are what the allocator really
-//!   hands out, our own structures included.
-//! * **Bounded work.** No call walks all items: tables are small and grow one at a
-//!   time, expiry is a timing wheel advanced in steps, eviction sweeps stop after
-//!   a fixed number of items.
-//! * **Exact expiry.** An item is invisible from the millisecond it expires, reaped
-//!   or not, and reading it never moves that millisecond.
+//! * **Last writer wins.** All writes go through [`Shard::apply`]. The greatest (version, origin)
+//!   wins, regardless of reordering or duplication. A stale write changes nothing.
+//! * **Limits hold after every call.** Items, bytes and tombstones are bounded, and the call that
+//!   needs room makes it. Bytes are counted as allocated, the shard's own structures included.
+//! * **Bounded work.** No call walks all items: tables are small and grow one at a time, the timing
+//!   wheel advances in steps, and eviction sweeps stop after a fixed number of items.
+//! * **Exact expiry.** An item is invisible from the millisecond it expires, reaped or not. Reads
+//!   never extend its TTL.
 //!
-//! What it never does: hash a key to find it, read a clock, decide who owns a partition.
+//! A shard never hashes a key for a caller's lookup, reads a clock, or assigns partitions.
 //!
 //! ```text
 //!   KeyHash ─ partition ─► Table (hashbrown, u32 ids) ─► Slab ─► Item (one block of the Pool)

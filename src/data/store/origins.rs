@@ -1,4 +1,4 @@
-//! One-byte numbers for the origins of a shard's items.
+//! Interns the origins of a shard's items as one-byte numbers.
 //!
 //! An origin takes four bytes, but a shard sees few different ones: one for each start of each
 //! node. A number is free again when its last item has gone. If an origin gets no number, its
@@ -7,7 +7,7 @@
 use crate::clock::Origin;
 
 const NUMBERS: usize = 1 << u8::BITS;
-/// How many numbers an origin tries.
+/// How many slots an origin probes for a number.
 const PROBES_MAX: u8 = 8;
 
 /// Stands for an origin from [`Origins::acquire`] until [`Origins::release`].
@@ -24,7 +24,7 @@ impl Default for Origins {
 }
 
 impl Origins {
-    /// A number for one more item. An origin may come to have several, which does no harm.
+    /// Acquires a number for one more item. An origin may end up with several, which is harmless.
     #[inline]
     pub(super) fn acquire(&mut self, origin: Origin) -> Option<OriginNumber> {
         let first = (origin.0.wrapping_mul(0x9E37_79B9) >> 24) as u8;

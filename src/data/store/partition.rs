@@ -5,8 +5,8 @@
 //! holds a four-thousandth of the shard, and growing one, which rehashes it, stays
 //! well below a millisecond for tens of millions of items.
 //!
-//! The caller routes: a hash of a partition that another core owns is a bug there.
-//! It is caught by a debug assertion and harmless to memory otherwise.
+//! The caller must route each key to its core. A hash of another core's partition trips a debug
+//! assertion; in release builds it is still memory-safe.
 
 use std::mem::size_of;
 
@@ -17,7 +17,7 @@ use super::slab::Slab;
 use super::table::Table;
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
 
-/// The tables of a shard are picked by bits below this one of the hash's top 48.
+/// Within the hash's top 48 bits, the bits just below this one select a partition's table.
 const TABLE_BIT_END: u32 = 29;
 
 /// The tables and digests of all partitions of a core.
@@ -57,13 +57,13 @@ impl Partitions {
         self.tables[self.table_of(hash)].find(slab, hash, key)
     }
 
-    /// What is probably the item of this hash, of a partition of this core: no item is looked at.
+    /// The likely item for a hash that this core owns. Reads no item.
     #[inline]
     pub(super) fn guess(&self, hash: KeyHash) -> Option<ItemId> {
         self.tables[self.table_of(hash)].guess(hash)
     }
 
-    /// Adds an item whose key, of this hash, is not here yet.
+    /// Adds an item whose key is not present yet.
     pub(super) fn insert(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let at = self.table_of(hash);
         self.change_table(at, |table| table.insert(slab, hash, id));
@@ -71,7 +71,7 @@ impl Partitions {
         *digest = digest.with(slab.item(id).digest(hash));
     }
 
-    /// Takes out an item that is here.
+    /// Removes an item, which must be present.
     pub(super) fn remove(&mut self, slab: &Slab, id: ItemId) {
         let hash = slab[id].hash();
         let at = self.table_of(hash);
@@ -80,7 +80,7 @@ impl Partitions {
         *digest = digest.without(slab.item(id).digest(hash));
     }
 
-    /// An item of `partition` was replaced by another with the same key.
+    /// Updates the digest of `partition` after an overwrite.
     pub(super) fn replaced(&mut self, partition: PartitionId, old: Digest, new: Digest) {
         let digest = self.digest_mut(partition);
         *digest = digest.without(old).with(new);
@@ -95,7 +95,7 @@ impl Partitions {
         }
     }
 
-    /// The items of this core whose keys have this hash, as far as replicas compare it.
+    /// This core's items whose key hash matches in the 48 bits that replicas compare.
     pub(super) fn with_hash(&self, slab: &Slab, hash: KeyHash) -> impl Iterator<Item = ItemId> {
         let table = self.owns(hash.partition()).then(|| self.table_of(hash));
         table
@@ -103,7 +103,7 @@ impl Partitions {
             .flat_map(move |at| self.tables[at].with_hash(slab, hash))
     }
 
-    /// An item that is here, with a key of this hash, has a new id.
+    /// Updates the id of a moved item.
     pub(super) fn moved(&mut self, hash: KeyHash, from: ItemId, to: ItemId) {
         self.tables[self.table_of(hash)].moved(hash, from, to);
     }
@@ -118,13 +118,13 @@ impl Partitions {
         self.tables_of(partition).iter().map(Table::len).sum()
     }
 
-    /// What tables and digests take.
+    /// The memory used by tables and digests.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.table_bytes + self.bytes_fixed()
     }
 
-    /// What they take when empty.
+    /// The memory used when all tables are empty.
     pub(super) fn bytes_fixed(&self) -> usize {
         malloc_charge(self.tables.len() * size_of::<Table>())
             + malloc_charge(self.digests.len() * size_of::<Digest>())

@@ -1,8 +1,8 @@
 //! Copy permits: other cores may answer from copies of this core's hot items.
 //!
-//! Most keys belong to another core than the one a client is connected to, and asking that core costs more than all the rest
-//! of a small read. So a core may keep copies ([`Copies`](super::Copies)) of other cores' items that its clients read often.
-//! Each copy comes with a [`CopyPermit`], and may be read while that is good.
+//! Most keys belong to a different core than the client's connection, and the cross-core hop
+//! dominates the cost of a small read. So a core may keep [`Copies`](super::Copies) of other cores'
+//! hot items. Each copy comes with a [`CopyPermit`], and may be read while that is valid ("good").
 //!
 //! ```text
 //!            Shard::lend                     the item changes or leaves, or
@@ -11,29 +11,32 @@
 //!      └─────────────────┘ no reader holds it any more (seen by sweep)
 //! ```
 //!
-//! **Invariant.** While a permit is good, the owner holds the very item that it was given for, and would answer a read of the key
-//! at the permit's level with that item. Only its expiry is left to the reader. So the owner revokes a permit *before* it
-//! changes anything, in the same call: [`Shard`](super::Shard) does that for items, the coordinator for views.
+//! **Invariant.** While a permit is valid, the owning core holds the exact item it was granted for,
+//! and would return that item for a read at the permit's level. The reader checks only expiry. So
+//! the owner revokes a permit *before* it changes anything, in the same call:
+//! [`Shard`](super::Shard) does so for items, the coordinator for views.
 //!
-//! To revoke is a store that releases, to look at a permit a load that acquires. Whoever has heard of a change, by an answer, a
-//! message or a client, has heard of it after the permit was revoked, and finds it revoked. So a read from a copy is one that
-//! the owner could have answered at the moment the reader looked at the permit.
+//! Revoking is a release store and checking is an acquire load. A core that learns of a change,
+//! from a response, a message or a client, does so after the revocation and therefore sees it. So a
+//! copy returns what the owner could have returned when the permit was checked.
 //!
-//! **Terms.** Permits stand in [`Page`]s of [`PAGE_PERMITS`] places; they are the one thing that cores share besides mailboxes. A
-//! place has a *term*, a number that only grows. A permit is good while its place has the term in which it was given.
-//! The owner revokes it by adding one to the term. It may then give the place to another item at once, and nobody takes the
-//! new permit for the old one. A place whose terms are used up is never given again.
+//! **Terms.** Permits live in [`Page`]s of [`PAGE_PERMITS`] slots, the only state that cores share
+//! besides mailboxes. Each slot has a *term*, a generation counter. A permit is valid while its
+//! slot's term is unchanged. The owner revokes it by incrementing the term, and can reuse the slot
+//! at once without reviving old permits. A slot that runs out of terms is never reused.
 //!
-//! Terms stand side by side, so those of all hot items fit into a reader's nearest caches. Only the owner writes to their
-//! lines. What readers write has lines of its own. No core ever waits for another.
+//! Terms are contiguous, so those of all hot items fit in a reader's nearest CPU caches. Only the
+//! owner writes those cache lines; readers write to separate ones. No core waits for another.
 //!
-//! **Who owns what.** A reader owns the bytes of its copies. The owner of the items makes a page when it runs out of places. The
-//! page is freed when that core has ended and no permit of it is left. There are at most [`PERMITS_MAX`] places. When all are given
-//! nothing more is lent, and readers go on asking.
+//! **Ownership.** A reader owns the bytes of its copies. The owning core allocates a page when it
+//! runs out of slots. A page is freed once that core has stopped and all its permits are dropped.
+//! When all [`PERMITS_MAX`] slots are in use, no more permits are granted and reads go to the
+//! owner.
 //!
-//! **Who still holds a permit?** The owner has a count of holders, and each takes itself off when it lets go of a permit that is good.
-//! If the permit ends at that very moment, the count of the next term may be too small by one. Then a permit is taken back
-//! although somebody holds it. That copy is lost for no need, but never wrong.
+//! **Holder counts.** Each slot counts its holders, and dropping a valid permit decrements the
+//! count. A drop that races with a revocation may leave the next term's count one too low. The
+//! owner then reclaims a permit that is still held, which loses a copy but never causes a wrong
+//! read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
@@ -46,29 +49,29 @@ use crate::hash::splitmix64;
 /// How many items of a shard may be lent at once.
 pub const PERMITS_MAX: usize = 64 << 10;
 
-/// Places of a page.
+/// Slots per page.
 const PAGE_PERMITS: usize = 1024;
 
-/// How many places one sweep looks at. There are ten sweeps a second, so each place has its turn within some seconds.
+/// Slots checked per sweep. At ten sweeps a second, each slot is checked every few seconds.
 const SWEPT_AT_ONCE: usize = 2048;
 
-/// The last term of a place, in which it is never given.
+/// A slot that reaches this term is retired.
 const TERM_MAX: u32 = u32::MAX;
 
-/// One word for each place of a page. It is aligned so that it shares no line of the caches with anything else, and no pair of
-/// lines that are fetched together.
+/// One word per slot of a page. Aligned to prevent false sharing, also within the pairs of cache
+/// lines that CPUs fetch together.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Column<T>([T; PAGE_PERMITS]);
 
-/// What the owner of some permits and their holders share. See the module's comment.
+/// The state shared between an owner and its permit holders. See the module docs.
 #[derive(Debug)]
 struct Page {
     /// Written by the owner alone.
     terms: Column<AtomicU32>,
-    /// How many readers hold the present permit.
+    /// How many readers hold the current permit.
     held: Column<AtomicI32>,
-    /// How often they said that they used it.
+    /// Sampled reads reported by the holders.
     uses: Column<AtomicU32>,
 }
 
@@ -81,10 +84,10 @@ impl Page {
         }
     }
 
-    /// Ends the permit of a place, and says whether there can be another.
+    /// Revokes a slot's permit. Returns whether the slot can be reused.
     fn end(&self, place: usize) -> bool {
         let term = &self.terms.0[place];
-        // Nobody else writes it.
+        // There is a single writer, so no atomic increment is needed.
         let next = term.load(Ordering::Relaxed).saturating_add(1);
         term.store(next, Ordering::Release);
         next < TERM_MAX
@@ -97,7 +100,7 @@ pub struct CopyPermit {
     page: Arc<Page>,
     term: u32,
     place: u16,
-    /// Whether the copy answers reads at every level, and not only at ONE. It does on a node that is alone.
+    /// Whether the copy serves reads at every level, not only ONE. True in a single-node cluster.
     any_level: bool,
 }
 
@@ -114,9 +117,8 @@ impl CopyPermit {
         self.any_level
     }
 
-    /// Tells the owner that the item was read, so that it is neither evicted as unused nor missing among the keys used most.
-    /// Other cores write to the same line, which is slow, so readers tell one of
-    /// [`HOT_KEYS_SAMPLE`](super::HOT_KEYS_SAMPLE) reads.
+    /// Reports a read to the owner, for eviction and hot key tracking. The cache line is contended,
+    /// so readers report only one read in [`HOT_KEYS_SAMPLE`](super::HOT_KEYS_SAMPLE).
     pub fn note_use(&self) {
         self.page.uses.0[usize::from(self.place)].fetch_add(1, Ordering::Relaxed);
     }
@@ -130,14 +132,14 @@ impl Drop for CopyPermit {
     }
 }
 
-/// The permits that one shard has given, by item.
+/// The permits that one shard has granted.
 #[derive(Debug, Default)]
 pub(super) struct CopyPermits {
     pages: Vec<Arc<Page>>,
-    /// The item lent in each place of all pages.
+    /// The item in each slot, across all pages.
     items: Vec<Option<ItemId>>,
     free: Vec<u32>,
-    /// The places by item.
+    /// Slot numbers, indexed by item.
     by_item: HashTable<u32>,
     next_swept: usize,
     revoked: u64,
@@ -148,7 +150,7 @@ fn order(id: ItemId) -> u64 {
 }
 
 impl CopyPermits {
-    /// Gives the permit of an item that the shard has; none when too many are given.
+    /// Grants a permit for a stored item; `None` if no slot is available.
     pub(super) fn give(&mut self, id: ItemId, any_level: bool) -> Option<CopyPermit> {
         let known = self.by_item.find(order(id), |&at| self.is_of(at, id));
         let (at, is_new) = match known {
@@ -180,7 +182,7 @@ impl CopyPermits {
         Some(permit)
     }
 
-    /// Makes places, and takes one of them.
+    /// Adds a page and returns one of its slots.
     #[cold]
     fn extend(&mut self) -> Option<u32> {
         let first = self.items.len();
@@ -198,7 +200,7 @@ impl CopyPermits {
         self.items[at as usize] == Some(id)
     }
 
-    /// To be called before an item changes or leaves.
+    /// Must be called before an item is changed, moved or removed.
     #[inline]
     pub(super) fn revoke(&mut self, id: ItemId) {
         if !self.by_item.is_empty() && self.end(id) {
@@ -206,7 +208,7 @@ impl CopyPermits {
         }
     }
 
-    /// Ends the permit of an item, if it has one.
+    /// Invalidates an item's permit. Returns whether it had one.
     fn end(&mut self, id: ItemId) -> bool {
         let Self { items, by_item, .. } = self;
         let Ok(entry) = by_item.find_entry(order(id), |&at| items[at as usize] == Some(id)) else {
@@ -221,14 +223,14 @@ impl CopyPermits {
         true
     }
 
-    /// Ends all permits. That takes one store for each, and there are at most [`PERMITS_MAX`].
+    /// Revokes all permits, with one store each: at most [`PERMITS_MAX`].
     pub(super) fn revoke_all(&mut self) {
         if self.by_item.is_empty() {
             return;
         }
         self.revoked += self.len() as u64;
         self.by_item.clear();
-        // In the order in which terms stand, so that each line is fetched once.
+        // In memory order, so that each cache line is fetched once.
         for (at, item) in self.items.iter_mut().enumerate() {
             let (page, place) = place_of(&self.pages, at as u32);
             if item.take().is_some() && page.end(place) {
@@ -237,8 +239,8 @@ impl CopyPermits {
         }
     }
 
-    /// Looks at [`SWEPT_AT_ONCE`] places. Takes back permits that no reader holds, and tells `used` how often readers said that they
-    /// used an item since the last time.
+    /// Checks the next [`SWEPT_AT_ONCE`] slots. Reclaims unheld permits, and passes `used` the
+    /// reads reported for each item since its last sweep.
     pub(super) fn sweep(&mut self, mut used: impl FnMut(ItemId, u32)) {
         let end = (self.next_swept + SWEPT_AT_ONCE).min(self.items.len());
         for at in self.next_swept..end {
@@ -247,7 +249,7 @@ impl CopyPermits {
             };
             let (page, place) = place_of(&self.pages, at as u32);
             let is_held = page.held.0[place].load(Ordering::Relaxed) > 0;
-            // Readers write to this word, too. Where none has, it is only read.
+            // Load before swapping, to avoid a needless write to a contended cache line.
             if page.uses.0[place].load(Ordering::Relaxed) > 0 {
                 used(id, page.uses.0[place].swap(0, Ordering::Relaxed));
             }
@@ -258,18 +260,18 @@ impl CopyPermits {
         self.next_swept = if end == self.items.len() { 0 } else { end };
     }
 
-    /// How many are given.
+    /// The number of items with an outstanding permit.
     pub(super) fn len(&self) -> usize {
         self.by_item.len()
     }
 
-    /// How many were revoked.
+    /// The total number of revocations.
     pub(super) fn revoked(&self) -> u64 {
         self.revoked
     }
 }
 
-/// Where the place numbered `at` is.
+/// The page of slot `at`, and its index there.
 #[inline]
 fn place_of(pages: &[Arc<Page>], at: u32) -> (&Arc<Page>, usize) {
     let at = at as usize;
@@ -288,7 +290,7 @@ mod tests {
         let second = permits.give(ItemId(2), false).unwrap();
         assert_eq!(first.place, second.place);
         assert_eq!((first.is_good(), second.is_good()), (false, true));
-        // Letting go of the old one says nothing of the new one.
+        // Dropping the old permit does not affect the new one.
         drop(first);
         permits.sweep(|_, _| {});
         assert!(second.is_good());
@@ -331,7 +333,7 @@ mod tests {
                 assert_eq!(permits.pages.len() * PAGE_PERMITS, PERMITS_MAX);
             }
             permits.revoke_all();
-            // Those that are held still are in nobody's way.
+            // Revoked permits occupy no slots, even while still held.
             assert!(given.iter().all(|permit| !permit.is_good()));
             assert_eq!(
                 (permits.len(), permits.items.len()),

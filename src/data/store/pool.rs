@@ -1,8 +1,8 @@
-//! Blocks for items: pages of one size each, from the system itself.
+//! The slab allocator for items: pages mapped from the OS, each serving one size class.
 //!
-//! malloc adds 8 bytes to a block and rounds to 16, 15 bytes on an item of a hundred; and when
-//! sizes drift it keeps the holes that items leave, since it cannot move what lies between
-//! them. Here a block takes what was asked for, rounded, and nothing beside it, and moves.
+//! malloc adds an 8-byte header and rounds to 16, about 15 bytes on a 100-byte item. It also
+//! fragments when sizes drift, because it cannot move allocations. Pool blocks have no header and
+//! can be moved.
 //!
 //! ```text
 //!   Pool ── regions (256 pages of address space) ── pages ── blocks of one size
@@ -18,19 +18,17 @@
 //! | small    | 32 to 512 bytes            | 4 bytes, 16 above 256                 | 16 KiB  |
 //! | large    | to [`BLOCK_BYTES_MAX`]     | an even share of the page: 5 % more on average, 14 % at most | 128 KiB |
 //!
-//! * Address space is kept until the pool ends; memory is not: a page that is idle takes
-//!   none. A few empty pages are spare, so that a size that comes and goes costs no calls.
-//! * What the pool holds is counted by the page, unused blocks included, and that is
-//!   what it takes of the system's memory, except where that hands out huge pages.
-//! * Sizes drift: a page stays taken while one block of it is in use. When as many blocks
-//!   of a size are free as a page has, one page of it can be *evacuated*: its items move
-//!   to other pages, at most one page of them at a time. The shard does so when it needs
-//!   room, and without need when a quarter of a size's blocks and a page more lie unused. Less than a page
-//!   of each size may stay unused: 5 MiB of a shard that has items of all large sizes.
+//! * Address space is held until the pool is dropped, but idle pages use no memory. A few empty
+//!   pages stay resident as spares, so that a fluctuating size class causes no system calls.
+//! * Memory is counted in whole pages, including free blocks. That matches resident memory, unless
+//!   the OS uses huge pages.
+//! * One live block pins its page. Once a size class has a page's worth of free blocks, a page can
+//!   be *evacuated*: its items move to other pages, one page at a time. The shard does this when it
+//!   needs room, and proactively when a quarter of a class's blocks plus one page are free. Just
+//!   under a page per class may stay unused: 5 MiB if all large classes are in use.
 //!
-//! An [`ItemId`] is the number of a page and the index of a block in it. What is known of a page
-//! is outside of it, in [`Page`]. A free block begins with [`ItemId::FREE`] and the index of the
-//! next free one.
+//! An [`ItemId`] is a page number and a block index. Page metadata is stored separately, in
+//! [`Page`]. A free block begins with [`ItemId::FREE`] and the index of the next free block.
 //!
 //! The unsafe code rests on one invariant: **the first `touched` blocks of a page lie within that
 //! page**, and have at least [`BLOCK_BYTES_MIN`] bytes each. Every access checks its index against
@@ -53,7 +51,7 @@ const FINE_SIZES: usize = FINE_BYTES_MAX / FINE_STEP;
 /// The largest small block.
 const SMALL_BYTES_MAX: usize = 512;
 const SMALL_SIZES: usize = FINE_SIZES + (SMALL_BYTES_MAX - FINE_BYTES_MAX) / COARSE_STEP + 1;
-/// What large blocks are rounded to.
+/// Large block sizes are multiples of this.
 const LARGE_STEP: usize = 8;
 /// The largest block: a page has 7 of them.
 pub(super) const BLOCK_BYTES_MAX: usize = blocks_bytes(LARGE_BLOCKS_MIN);
@@ -65,18 +63,18 @@ const SIZES: usize = SMALL_SIZES + LARGE_SIZES;
 const PAGE_IDS: u32 = (Kind::Small.page_bytes() / BLOCK_BYTES_MIN) as u32;
 const REGION_PAGES: usize = if cfg!(miri) { 16 } else { 256 };
 const REGIONS_MAX: usize = (ItemId::LIMIT / PAGE_IDS) as usize / REGION_PAGES;
-/// The most that a pool may hold. Ids suffice for this much in small pages and, later, as much in large ones.
+/// The maximum pool size. There are enough ids to fill it with small pages and later large ones.
 pub const SHARD_BYTES_MAX: usize = 112 << 30;
-/// A size is wasteful when more than one in this many of its blocks is free.
+/// A size class is wasteful when 1/N of its blocks, plus one page, are free.
 const WASTE_SHARE: usize = 4;
-/// How many pages are looked at to find an emptier one.
+/// How many pages are compared to pick the emptiest for evacuation.
 const CANDIDATES_MAX: usize = 16;
 
 const NONE: u32 = u32::MAX;
 const NO_BLOCK: u16 = u16::MAX;
 const FREE_MARK: [u8; 4] = ItemId::FREE.0.to_le_bytes();
 
-/// A set of sizes.
+/// A bit set of size classes.
 type Sizes = u128;
 
 const _: () = assert!(SIZES <= Sizes::BITS as usize);
@@ -86,7 +84,7 @@ const _: () = assert!(
         < REGIONS_MAX
 );
 
-/// What a block for `bytes` takes; they are at most [`BLOCK_BYTES_MAX`].
+/// Rounds `bytes`, at most [`BLOCK_BYTES_MAX`], up to a block size.
 #[inline]
 pub(super) const fn block_bytes(bytes: usize) -> usize {
     if bytes <= BLOCK_BYTES_MIN {
@@ -100,8 +98,7 @@ pub(super) const fn block_bytes(bytes: usize) -> usize {
     }
 }
 
-/// How many blocks for `bytes` a page for large ones has: as many as fit, in numbers with
-/// four significant bits.
+/// How many blocks of `bytes` fit in a large page, rounded down to four significant bits.
 #[inline]
 const fn blocks_of(bytes: usize) -> usize {
     let fit = Kind::Large.page_bytes() / bytes.next_multiple_of(LARGE_STEP);
@@ -109,13 +106,13 @@ const fn blocks_of(bytes: usize) -> usize {
     fit >> dropped << dropped
 }
 
-/// What each of so many blocks takes in a page for large ones.
+/// The block size of a large page divided into `blocks` blocks.
 #[inline]
 const fn blocks_bytes(blocks: usize) -> usize {
     Kind::Large.page_bytes() / blocks / LARGE_STEP * LARGE_STEP
 }
 
-/// The place of a large size among them: the largest first, eight for each power of two.
+/// The index among the large size classes: largest first, eight per power of two.
 #[inline]
 const fn large_size(bytes: usize) -> usize {
     let blocks = blocks_of(bytes);
@@ -123,7 +120,7 @@ const fn large_size(bytes: usize) -> usize {
     (blocks >> dropped) + 8 * dropped - LARGE_BLOCKS_MIN
 }
 
-/// What pages are for.
+/// Whether a page holds small or large blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Small,
@@ -153,12 +150,12 @@ impl Kind {
     }
 }
 
-/// One of the sizes that blocks have.
+/// A size class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Size(u8);
 
 impl Size {
-    /// The size of blocks for so many bytes, which are at most [`BLOCK_BYTES_MAX`].
+    /// The size class for `bytes`, which must not exceed [`BLOCK_BYTES_MAX`].
     #[inline]
     fn of(bytes: usize) -> Self {
         assert!(bytes <= BLOCK_BYTES_MAX);
@@ -197,14 +194,14 @@ impl Size {
     }
 }
 
-/// What blocks of a size take, and how many of them a page has.
+/// A size class's block size and blocks per page.
 #[derive(Clone, Copy)]
 struct Measure {
     bytes: u32,
     blocks: u16,
 }
 
-/// By the index of the size. Those below the smallest block are not used.
+/// Indexed by size class. Entries below the smallest block are unused.
 static MEASURES: [Measure; SIZES] = {
     let nothing = Measure {
         bytes: 0,
@@ -239,11 +236,11 @@ const fn measure(index: usize) -> Measure {
     }
 }
 
-/// What it takes to describe a region's pages.
+/// The memory used by one region's page metadata.
 const REGION_CHARGE: usize = malloc_charge(REGION_PAGES * size_of::<Page>());
 
-/// What is known of a page. Pages are chained: those of a size with room; of each kind those
-/// that are spare, and those that are idle.
+/// Page metadata. Pages form linked lists: one per size class for pages with free blocks, and a
+/// spare and an idle list per kind.
 struct Page {
     start: NonNull<u8>,
     prev: u32,
@@ -251,7 +248,7 @@ struct Page {
     block_bytes: u16,
     /// Blocks in use.
     used: u16,
-    /// How many blocks, from the first, are in use or in the chain of free ones. 0 while it has no size.
+    /// How many leading blocks are in use or on the free list. 0 while the page has no size class.
     touched: u16,
     /// The first free block, or [`NO_BLOCK`].
     free: u16,
@@ -272,7 +269,7 @@ struct Pages {
     blocks_free: u32,
 }
 
-/// Pages of one kind that have no size.
+/// The pages of one kind that belong to no size class.
 #[derive(Clone, Copy)]
 struct Empty {
     idle: u32,
@@ -284,13 +281,13 @@ struct Empty {
 pub(super) struct Pool {
     regions: Vec<Region>,
     sizes: [Pages; SIZES],
-    /// The sizes of which a page can be evacuated.
+    /// Size classes with enough free blocks to evacuate a page.
     sparse: Sizes,
-    /// Those of them of which one should be.
+    /// The subset of `sparse` that should be evacuated proactively.
     wasteful: Sizes,
     /// By kind.
     empty: [Empty; 2],
-    /// What pages take that are of a size or spare.
+    /// The total size of pages in use or spare.
     page_bytes: usize,
 }
 
@@ -326,8 +323,8 @@ impl Pool {
         block
     }
 
-    /// The same, to change it. Release builds do not look whether it is free: setting a neighbour's
-    /// link would have to wait for memory.
+    /// A block that is in use, mutably. Only debug builds check that it is not free: the check
+    /// would stall on a cache miss when setting a neighbour's link.
     #[inline]
     pub(super) fn block_mut(&mut self, id: ItemId) -> &mut [u8] {
         debug_assert!(!is_free(self.any_block(id)), "no item {}", id.0);
@@ -393,7 +390,7 @@ impl Pool {
         id
     }
 
-    /// Gives a block back.
+    /// Frees a block.
     pub(super) fn give(&mut self, id: ItemId) {
         let (at, size) = (id.0 / PAGE_IDS, Size::of(self.block(id).len()));
         let page = self.page_mut(at);
@@ -417,7 +414,7 @@ impl Pool {
         self.judge(size);
     }
 
-    /// What the pool takes, unused blocks included.
+    /// The pool's memory use, including free blocks.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.page_bytes
@@ -425,18 +422,18 @@ impl Pool {
             + malloc_charge(self.regions.capacity() * size_of::<Region>())
     }
 
-    /// What a pool of a single block takes beyond it, at most.
+    /// The maximum overhead of a pool that holds a single block.
     pub(super) const fn bytes_min() -> usize {
         Kind::Large.page_bytes() + 2 * REGION_CHARGE + malloc_charge(4 * size_of::<Region>())
     }
 
-    /// What it takes of the system, by the page.
+    /// The total size of pages in use or spare.
     #[inline]
     pub(super) fn page_bytes(&self) -> usize {
         self.page_bytes
     }
 
-    /// Gives a spare page back to the system; whether there was one.
+    /// Releases a spare page to the OS. Returns whether there was one.
     pub(super) fn give_back_spare(&mut self) -> bool {
         let kinds = [Kind::Large, Kind::Small];
         let has_spare = |kind: &Kind| self.empty[*kind as usize].spare != NONE;
@@ -456,7 +453,7 @@ impl Pool {
         at
     }
 
-    /// Gives a page that is in no chain back to the system.
+    /// Releases an unlinked page to the OS.
     fn give_back(&mut self, kind: Kind, at: u32) {
         give_back(self.page(at).start, kind.page_bytes());
         self.page_bytes -= kind.page_bytes();
@@ -464,19 +461,18 @@ impl Pool {
         self.empty[kind as usize].idle = self.chain(idle, at);
     }
 
-    /// A size of which a page can be evacuated.
+    /// A size class in which a page can be evacuated.
     pub(super) fn sparse(&self) -> Option<Size> {
         first_of(self.sparse)
     }
 
-    /// A size of which a page should be evacuated.
+    /// A size class in which a page should be evacuated.
     #[inline]
     pub(super) fn wasteful(&self) -> Option<Size> {
         first_of(self.wasteful)
     }
 
-    /// Begins to evacuate a page of a size that is [`Pool::sparse`]; tells which of its
-    /// blocks are in use.
+    /// Starts evacuating a page of a [`Pool::sparse`] size class. The result lists its live blocks.
     pub(super) fn begin_evacuation(&mut self, size: Size) -> Evacuation {
         let open = self.sizes[size.index()].open;
         let (mut at, mut next) = (open, open);
@@ -515,7 +511,7 @@ impl Pool {
         self.judge(size);
     }
 
-    /// Takes a page for blocks of this size.
+    /// Assigns an empty page to this size class.
     #[cold]
     fn open_page(&mut self, size: Size) -> u32 {
         let kind = size.kind();
@@ -540,7 +536,7 @@ impl Pool {
         at
     }
 
-    /// Takes back a page that is in no chain and has no block in use.
+    /// Retires an empty, unlinked page from its size class.
     #[cold]
     fn close_page(&mut self, at: u32) {
         self.page_mut(at).touched = 0;
@@ -570,7 +566,7 @@ impl Pool {
         }
     }
 
-    /// Notes whether pages of this size can or should be evacuated.
+    /// Updates this size class's bits in `sparse` and `wasteful`.
     #[inline]
     fn judge(&mut self, size: Size) {
         let pages = &self.sizes[size.index()];
@@ -586,7 +582,7 @@ impl Pool {
         self.wasteful = mark(self.wasteful, free >= blocks + all / WASTE_SHARE);
     }
 
-    /// Puts a page before the first of a chain; returns the new first.
+    /// Pushes a page onto the front of a list. Returns the new head.
     fn chain(&mut self, first: u32, at: u32) -> u32 {
         if first != NONE {
             self.page_mut(first).prev = at;
@@ -596,7 +592,7 @@ impl Pool {
         at
     }
 
-    /// Takes a page out of a chain; returns the first of what is left.
+    /// Unlinks a page from a list. Returns the new head.
     fn unchain(&mut self, first: u32, at: u32) -> u32 {
         let page = self.page(at);
         let (prev, next) = (page.prev, page.next);
@@ -648,13 +644,13 @@ fn first_of(sizes: Sizes) -> Option<Size> {
     (sizes != 0).then(|| Size(sizes.trailing_zeros() as u8))
 }
 
-/// Address space of the pool's own.
+/// A range of address space owned by the pool.
 struct Region {
     kind: Kind,
     pages: Box<[Page; REGION_PAGES]>,
 }
 
-// SAFETY: memory that belongs to nobody else.
+// SAFETY: a region owns its memory exclusively.
 unsafe impl Send for Region {}
 
 impl Region {
@@ -677,7 +673,6 @@ impl Region {
 }
 
 impl Kind {
-    /// What a region is.
     const fn region_layout(self) -> Layout {
         match Layout::from_size_align(self.region_bytes(), 1) {
             Ok(layout) => layout,
@@ -694,7 +689,7 @@ mod system {
     pub(super) fn map(kind: Kind) -> Option<NonNull<u8>> {
         let access = ProtFlags::READ | ProtFlags::WRITE;
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: a new mapping anywhere changes none that exists.
+        // SAFETY: the kernel picks the address, so no existing mapping is affected.
         let mapped =
             unsafe { mmap_anonymous(std::ptr::null_mut(), kind.region_bytes(), access, flags) };
         NonNull::new(mapped.ok()?.cast())
@@ -702,7 +697,7 @@ mod system {
 
     impl Drop for Region {
         fn drop(&mut self) {
-            // SAFETY: the mapping is this region's, and with the pool all of its blocks end.
+            // SAFETY: the region owns the mapping, and no block outlives the pool.
             let _ = unsafe {
                 munmap(
                     self.pages[0].start.as_ptr().cast(),
@@ -712,11 +707,10 @@ mod system {
         }
     }
 
-    /// Gives the memory of a page back, of which nothing is in use. Where the system's own
-    /// pages are larger than ours, that cannot be done: the memory stays until the page is used
-    /// again, and is not counted meanwhile.
+    /// Releases an unused page's memory. Does nothing if OS pages are larger than the pool's: the
+    /// memory then stays resident, and is uncounted until the page is reused.
     pub(super) fn give_back(page: NonNull<u8>, bytes: usize) {
-        // The system would round up, and take the neighbours' blocks with it.
+        // The kernel would round up and discard neighbouring pages too.
         if !bytes.is_multiple_of(rustix::param::page_size()) {
             return;
         }
@@ -725,14 +719,14 @@ mod system {
     }
 }
 
-/// Miri has no system to ask.
+/// Under Miri, the global allocator replaces the system calls.
 #[cfg(miri)]
 mod system {
     use super::*;
     use std::alloc::{alloc_zeroed, dealloc};
 
     pub(super) fn map(kind: Kind) -> Option<NonNull<u8>> {
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout's size is not zero.
         NonNull::new(unsafe { alloc_zeroed(kind.region_layout()) })
     }
 
@@ -752,10 +746,10 @@ use system::give_back;
 mod tests {
     use super::*;
 
-    /// Under Miri every access is checked and slow: one byte in so many is looked at.
+    /// Miri is slow, so it checks only every Nth byte.
     const LOOK_STEP: usize = if cfg!(miri) { 997 } else { 1 };
 
-    /// A block with a pattern in it, for which it is watched.
+    /// A block filled with a pattern, to detect corruption.
     struct Held {
         block: ItemId,
         bytes: usize,

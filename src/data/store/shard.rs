@@ -1,6 +1,6 @@
 //! One shard: the single owner of a core's items.
 //!
-//! An item is in one of these states; every change is one call here.
+//! An item is in one of these states; each transition is a single call.
 //!
 //! ```text
 //!            apply(value)              apply(tombstone)
@@ -10,29 +10,27 @@
 //!    └──────────────── reap, purge, clear ──────────────────┘
 //! ```
 //!
-//! What was written up to a version that is cleared, or that a mark concerns ([`super::marks`]), is as good as
-//! absent, deleted or stale from then on. Giving back its memory, or noting on it that it is stale, is done in steps.
+//! An item covered by a clear or a mark ([`super::marks`]) is immediately treated as absent,
+//! deleted or stale. Freeing it, or flagging it as stale, happens incrementally.
 //!
-//! A value that has expired is still a value to last writer wins, until it is reaped;
-//! readers do not see it. One that was kept from eviction becomes a tombstone then ([`super::kept`]).
+//! An expired value is invisible to readers, but takes part in last-writer-wins until it is reaped.
+//! Reaping a kept value leaves a tombstone ([`super::kept`]).
 //!
 //! Invariants between calls:
-//! * every item is in one table, in one list (values in the policy's, tombstones in
-//!   the queue, kept items and their tombstones in [`Kept`]) and, if it expires, in the wheel;
+//! * every item is in one table, in one list (values in the policy's, tombstones in the queue, kept
+//!   items and their tombstones in [`Kept`]) and, if it expires, in the wheel;
 //! * a partition's digest is the sum over its items;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
-//! * an item whose permit is good is as it was when that was given ([`super::permit`]).
+//! * an item with a valid permit is unchanged since the permit was granted ([`super::permit`]).
 //!
-//! Items move, and their ids change then ([`super::slab`]). So no id may be held across a call of
-//! `tidy`, `insert`, `replace` or `settle`. The last three return the id that their item has afterwards.
+//! An item's id changes when it moves ([`super::slab`]), so never hold an id across `tidy`,
+//! `insert`, `replace` or `make_room_and_link`. The last three return their item's new id.
 //!
-//! What happens when full: the call that goes over a bound evicts values until it
-//! holds, and purges the oldest tombstones when no value is left, then what is kept. The item being
-//! written is in no list meanwhile, so nothing that makes room can find it: what
-//! `apply` reports as stored can be read afterwards. That this ends in time follows
-//! from three bounds: fixed structures take at most a quarter of `bytes_max`, an item
-//! at most half, and with all others gone tables and slab shrink to less than the
-//! last quarter.
+//! A call that exceeds a limit makes room: it evicts values, then purges the oldest tombstones,
+//! then kept items. The item being written is in no list meanwhile and cannot be evicted, so a
+//! write that `apply` reports as stored can be read afterwards. It always fits: fixed structures
+//! take at most a quarter of `bytes_max`, an item at most half, and with all other items gone,
+//! tables and slab shrink to less than the last quarter.
 
 use std::fmt;
 use std::mem::size_of;
@@ -56,50 +54,48 @@ use crate::clock::{UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 
-/// Fixed structures may take one part in this many of a shard, and as much what a single item
-/// takes beyond its charge.
+/// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
 const FIXED_SHARE: usize = 4;
-/// An item may take one part in this many of a shard.
+/// One item may use 1/N of a shard.
 const ITEM_SHARE: usize = 2;
-/// A shard is nearly full when no more than this part of a bound is free.
+/// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
-/// What an item is taken to be when only the number of items is to be guessed.
+/// The assumed item size, for estimating the item count from the byte limit.
 const ITEM_BYTES_GUESS: usize = 256;
 
-/// How many keys [`Shard::prefetch`] looks after at once: as many as loads are in progress in one core
-/// of a processor, and some more.
+/// Maximum keys per [`Shard::prefetch`]: a few more than the loads a CPU core can have in flight.
 pub const PREFETCHED_MAX: usize = 16;
 
-/// How many items a scan brings into the caches before it visits them.
+/// How many items a scan prefetches at a time.
 const FETCHED_AT_ONCE: usize = 64;
 
-/// How large a shard may become, and which one it is.
+/// A shard's identity and limits.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
     /// How many cores the node runs.
     pub cores: CoreCount,
-    /// Which of them this shard belongs to.
+    /// The core that owns this shard.
     pub core: CoreId,
-    /// The most items it holds, tombstones not counted; 0 for no such bound.
+    /// Maximum items, excluding tombstones; 0 for no limit.
     pub items_max: usize,
-    /// The most bytes it takes, everything included; no more than [`SHARD_BYTES_MAX`] are used.
+    /// Maximum bytes, including all overhead; capped at [`SHARD_BYTES_MAX`].
     pub bytes_max: usize,
-    /// The longest value it accepts.
+    /// Maximum value length.
     pub value_bytes_max: usize,
-    /// The most tombstones it holds, those of kept items not counted; taken as 1 if 0.
+    /// Maximum tombstones, excluding those of kept items; 0 is treated as 1.
     pub tombstones_max: usize,
     /// How long a deletion is remembered.
     pub tombstone_ttl_ms: u64,
-    /// Which items leave first.
+    /// The eviction policy.
     pub eviction: EvictionPolicy,
 }
 
-/// The byte bound leaves no useful room beside the shard's fixed structures.
+/// The byte limit leaves too little room after the shard's fixed structures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardTooSmall {
-    /// The bound that was asked for.
+    /// The requested limit.
     pub bytes_max: usize,
-    /// The least that works with these settings.
+    /// The smallest limit that works with these settings.
     pub bytes_min: usize,
 }
 
@@ -115,24 +111,24 @@ impl fmt::Display for ShardTooSmall {
 
 impl std::error::Error for ShardTooSmall {}
 
-/// What a shard has counted since it was made.
+/// A shard's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardStats {
     /// Calls of [`Shard::get`].
     pub gets: u64,
-    /// Those that found a visible item.
+    /// Gets that found a visible item.
     pub hits: u64,
     /// Values stored.
     pub sets: u64,
     /// Tombstones stored.
     pub removes: u64,
-    /// Writes that lost to what was there.
+    /// Writes ignored as stale.
     pub stale_writes: u64,
     /// Values evicted to make room.
     pub evicted_items: u64,
-    /// What these were charged for.
+    /// Bytes charged for the evicted values.
     pub evicted_bytes: u64,
-    /// Values that were to be kept from eviction and are not, because too many are.
+    /// Values that were denied protection from eviction, or lost it, for lack of room.
     pub unkept: u64,
     /// Values reaped after they had expired.
     pub expired: u64,
@@ -144,25 +140,24 @@ pub struct ShardStats {
     pub too_large: u64,
 }
 
-/// After a round through all partitions the next one waits for this many times as long as it took: while something is
-/// marked again and again, looking at all items costs little.
+/// The pause after a round, as a multiple of its duration. Bounds the cost of frequent marks.
 const REST_PER_ROUND: u64 = 16;
-/// But no longer than this.
+/// The longest pause between rounds.
 const REST_MS_MAX: u64 = 60_000;
 
-/// The rounds through all partitions that carry out what was cleared or marked.
+/// Background passes over all partitions that apply clears and marks.
 #[derive(Debug)]
 struct Rounds {
     next: PartitionId,
-    /// How many partitions the present round has yet to look at.
+    /// Partitions remaining in the current round.
     left: usize,
-    /// When it began, or the last one.
+    /// When the current or last round began.
     began: UnixMs,
-    /// Until when the next one waits.
+    /// The earliest start of the next round.
     rests_until: UnixMs,
-    /// Since when there is something that only the present round carries out.
+    /// Arrival time of the oldest clear or mark that the current round applies.
     covers: Option<UnixMs>,
-    /// Since when there is something for the next one.
+    /// Arrival time of the oldest clear or mark waiting for the next round.
     waits: Option<UnixMs>,
 }
 
@@ -202,23 +197,22 @@ impl Rounds {
     }
 }
 
-/// What an item takes the place of.
+/// What a new item replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replaces {
     /// An older write.
     Another,
-    /// The same write, which carried other attributes.
+    /// The same write, with different attributes.
     Itself,
 }
 
-/// A line of the processor's caches.
+/// The size of a CPU cache line.
 const LINE_BYTES: usize = 64;
 
-/// Of a longer value only the first lines and the last are looked at: the processor itself
-/// fetches what is read in order.
+/// How many leading cache lines to touch, plus the last. The hardware prefetcher loads the rest.
 const LINES_MAX: usize = 8;
 
-/// Looks at a key and its value, so that they are in the processor's caches.
+/// Touches a key and its value to load them into the CPU cache.
 #[inline]
 pub(super) fn look_at(key: &[u8], value: ValueView<'_>) -> u64 {
     u64::from(key.first().unwrap_or(&0) ^ look_at_lines(value.bytes()))
@@ -245,7 +239,7 @@ pub struct Shard {
     tombstones: List,
     kept: Kept,
     wheel: Wheel,
-    /// How many values there are.
+    /// The number of values.
     len: usize,
     items_max: usize,
     bytes_max: usize,
@@ -254,16 +248,16 @@ pub struct Shard {
     tombstones_max: usize,
     tombstone_ttl_ms: u64,
     stats: ShardStats,
-    /// What was written before this version is forgotten.
+    /// Versions below this one have been cleared.
     kept_from: Version,
-    /// By which names more is forgotten.
+    /// The cluster's marks.
     marks: Arc<Marks>,
-    /// Those that this core has made itself and that are not among these yet.
+    /// Marks made by this core that are not in `marks` yet.
     own_marks: Marks,
-    /// From this version on nothing is forgotten: most reads need look no further.
+    /// No clear or mark covers this version or later ones: the fast path for reads.
     all_kept_from: Version,
     rounds: Rounds,
-    /// Values that are gone from here while readers still had a share of them.
+    /// Removed values that readers still reference.
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
     permits: CopyPermits,
@@ -307,7 +301,7 @@ impl Shard {
         if bytes_max >= bytes_min {
             return Ok(shard);
         }
-        // What the policy takes grows with the bound, though much slower.
+        // The policy's memory grows slowly with the limit, so iterate to a fixed point.
         let others = shard.bytes() - shard.policy.bytes();
         loop {
             let items = items_max.min(bytes_min / ITEM_BYTES_GUESS);
@@ -323,7 +317,8 @@ impl Shard {
         }
     }
 
-    /// Reads a key: counts it, and marks the item as used. Allocates nothing.
+    /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
+    /// requires rewriting the item as stale.
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         self.stats.gets += 1;
@@ -346,17 +341,14 @@ impl Shard {
         Some(self.slab.item(id).view())
     }
 
-    /// Brings what is known of these keys, of which some may be looked up soon, into the
-    /// processor's caches. Changes nothing.
+    /// Loads the items of these keys into the CPU cache ahead of their lookups. Changes nothing.
     ///
-    /// A look-up is a chain of loads, each of which needs the one before and may go to memory: its
-    /// table, its place there, its page, its item. One look-up after the other waits for all of
-    /// them in turn. Here the chains of many keys stand next to each other with little
-    /// between them, so that the processor follows many at once (Chen, Ailamaki, Gibbons and Mowry,
-    /// "Improving hash join performance through prefetching", 2004, without its
-    /// instructions: loads that nobody waits for are enough).
+    /// A lookup is a chain of dependent loads that may each miss the cache: table, slot, page,
+    /// item. Sequential lookups stall on each miss in turn. Running many chains back to back lets
+    /// the CPU overlap them (Chen, Ailamaki, Gibbons and Mowry, "Improving hash join performance
+    /// through prefetching", 2004). Plain loads suffice; no prefetch instructions are needed.
     ///
-    /// No more than [`PREFETCHED_MAX`] are looked after; further ones are left out.
+    /// Ignores keys beyond the first [`PREFETCHED_MAX`].
     pub fn prefetch(&self, hashes: &[KeyHash]) {
         let mut ids = [None; PREFETCHED_MAX];
         for (id, hash) in ids.iter_mut().zip(hashes) {
@@ -365,7 +357,7 @@ impl Shard {
         self.fetch(ids.into_iter().flatten());
     }
 
-    /// Brings these items into the processor's caches. No load waits for the header of an item.
+    /// Loads these items into the CPU cache. No load depends on an item's header.
     #[inline]
     fn fetch(&self, ids: impl Iterator<Item = ItemId>) {
         let mut seen = 0;
@@ -375,7 +367,7 @@ impl Shard {
         std::hint::black_box(seen);
     }
 
-    /// Has the item of a key say so itself if a soft mark makes it stale: [`Shard::peek`] shows items as they are stored.
+    /// Flags the key's item as stale if a soft mark covers it. [`Shard::peek`] does not do this.
     pub fn heed_soft_marks(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
         if self.all_marks().into_iter().any(Marks::has_soft)
             && let Some((id, item)) = self.partitions.find(&self.slab, hash, key)
@@ -385,20 +377,20 @@ impl Shard {
         }
     }
 
-    /// Reads a key without leaving a trace.
+    /// Reads a key without updating the stats or the eviction policy.
     pub fn peek(&self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         let item = self.slab.item(self.find(hash, key)?);
         item.is_visible(now).then(|| item.view())
     }
 
-    /// What is known of a key, even if it is deleted or expired.
+    /// The key's metadata, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
         let (id, _) = self.partitions.find(&self.slab, hash, key)?;
         Some(self.stored(id)?.resident())
     }
 
-    /// Gives the permit of a key's item to a core that is about to copy it, if it is visible: for
-    /// reads at any level, or at ONE. None either when too many are given.
+    /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
+    /// `None` if the item is not visible or the permit limit is reached.
     pub fn lend(
         &mut self,
         hash: KeyHash,
@@ -411,13 +403,13 @@ impl Shard {
         self.permits.give(id, any_level)
     }
 
-    /// Ends all permits: what this core may answer has changed.
+    /// Revokes all permits. Call it when the set of reads this core may serve changes.
     pub fn revoke_permits(&mut self) {
         self.permits.revoke_all();
     }
 
-    /// Takes back permits that nobody holds. What was read from copies counts as used; `used`
-    /// is told of it, and how often that was noted.
+    /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
+    /// that was read and its number of sampled reads.
     pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
         let Self {
             permits,
@@ -434,12 +426,12 @@ impl Shard {
         });
     }
 
-    /// How many permits are given, and how many were revoked so far.
+    /// The number of outstanding permits, and the total revoked.
     pub fn permits(&self) -> (usize, u64) {
         (self.permits.len(), self.permits.revoked())
     }
 
-    /// The item of a key, unless it is cleared and only not gone yet.
+    /// Finds the key's item, unless a clear or a hard mark hides it.
     #[inline]
     fn find(&self, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
         let (id, item) = self.partitions.find(&self.slab, hash, key)?;
@@ -461,7 +453,7 @@ impl Shard {
         }
     }
 
-    /// What becomes of a value that was written so, by what is cleared and marked.
+    /// The effect of clears and marks on a value with this key, version and attributes.
     pub fn fate(&self, key: &[u8], version: Version, attributes: Attributes<'_>) -> Fate {
         match version {
             _ if version >= self.all_kept_from => Fate::Kept,
@@ -474,19 +466,19 @@ impl Shard {
         }
     }
 
-    /// An item as others are to see it, if it is not as good as absent.
+    /// The item as replicas should see it; `None` if it is forgotten.
     #[inline]
     fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
         let item = self.slab.item(id);
         match self.fate_of(&item) {
-            // Who gets a stale one knows the mark, too, or hears of it soon.
+            // The receiver of a stale item has the mark too, or soon will.
             Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None)),
             Fate::Deleted(until) => Some(StoredItem::new(item, Some(until))),
             Fate::Forgotten => None,
         }
     }
 
-    /// Whether something can be stored under this version.
+    /// Whether the key can be stored at this version, given clears and marks.
     pub fn keeps(&self, key: &[u8], version: Version) -> bool {
         version >= self.all_kept_from || version >= self.kept_from(key)
     }
@@ -495,20 +487,20 @@ impl Shard {
         [&self.marks, &self.own_marks]
     }
 
-    /// The first version of which something can be stored under a key.
+    /// The lowest version at which the key can be stored.
     pub fn kept_from(&self, key: &[u8]) -> Version {
         let [from, own] = self.all_marks().map(|marks| marks.kept_from(key));
         self.kept_from.max(from).max(own)
     }
 
-    /// The first version that no mark concerns, hard or soft, of an item with these attributes.
+    /// The lowest version of this key and attributes that no clear or mark, hard or soft, covers.
     pub fn unmarked_from(&self, key: &[u8], attributes: Attributes<'_>) -> Version {
         let marks = self.all_marks();
         let [from, own] = marks.map(|marks| marks.unmarked_from(key, attributes));
         self.kept_from.max(from).max(own)
     }
 
-    /// The first version after all marks that may leave a key something of what it has held.
+    /// The first version after all partial marks: tag marks and soft marks.
     pub fn after_partial_marks(&self) -> Version {
         let [newest, own] = self.all_marks().map(Marks::newest_partial);
         match newest.max(own) {
@@ -517,12 +509,12 @@ impl Shard {
         }
     }
 
-    /// Takes in a write, wherever it comes from. The one way in.
+    /// Applies a write from any source. This is the only write path.
     ///
-    /// Of all writes of a key the one with the greatest (version, origin) stays. The
-    /// same write again is stale, so writes may come late, twice and in any order.
+    /// The greatest (version, origin) wins. A duplicate is stale, so writes may arrive late, twice
+    /// and in any order.
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
-        // The write may borrow this one.
+        // Declared first, because `write` may borrow it.
         let made_stale;
         let mut write = write;
         let fate = self.fate(write.key, write.version, write.attributes());
@@ -578,7 +570,7 @@ impl Shard {
         Ok(Applied::Stored)
     }
 
-    /// Notes on an item that it is stale. It stays the same write, and keeps its place.
+    /// Flags an item as stale, keeping its version, origin and eviction position.
     fn make_stale(&mut self, id: ItemId, now: UnixMs) -> ItemId {
         let item = self.slab.item(id);
         let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
@@ -602,11 +594,11 @@ impl Shard {
         self.replace(id, hash, &noted, Replaces::Itself, now)
     }
 
-    /// Whether a write is small enough to be taken in.
+    /// Checks a write against the size limits.
     ///
     /// # Errors
     ///
-    /// [`TooLarge`] names what is too much.
+    /// [`TooLarge`] holds the offending size and its limit.
     pub fn accepts(&self, write: &Write<'_>) -> Result<(), TooLarge> {
         let check = |bytes, bytes_max| {
             if bytes > bytes_max {
@@ -621,12 +613,12 @@ impl Shard {
         check(shape.charge(), self.charge_max)
     }
 
-    /// Whether a write of a key that is not here is to be kept from eviction, and there is room for that.
+    /// Whether a write of a new key asks to be kept from eviction and there is room to keep it.
     pub fn can_keep(&self, write: &Write<'_>) -> bool {
         self.keeps_instead(write, None)
     }
 
-    /// The same for a write that replaces this item.
+    /// Like [`Shard::can_keep`], for a write that overwrites `replaced`.
     #[inline]
     fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
         match write.content {
@@ -639,12 +631,12 @@ impl Shard {
         }
     }
 
-    /// Until when a deletion at `now` is remembered.
+    /// When the tombstone of a delete at `now` expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
         UnixMs(now.0.saturating_add(self.tombstone_ttl_ms))
     }
 
-    /// Forgets what has expired, doing at most `steps_max` small steps.
+    /// Removes expired items, in at most `steps_max` small steps.
     ///
     /// Returns whether there is more to do at `now`.
     pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
@@ -658,7 +650,7 @@ impl Shard {
         self.wheel.has_work(now)
     }
 
-    /// Forgets an item that has expired and is in the wheel no more.
+    /// Removes an expired item that has already left the wheel.
     fn expire(&mut self, id: ItemId, now: UnixMs) {
         let item = self.slab.item(id);
         let known = item.resident();
@@ -670,14 +662,14 @@ impl Shard {
         self.unlist(id);
         self.forget(id);
         if let Some(key) = kept_key {
-            // Or an older value could show again; see [`super::kept`].
+            // Without a tombstone an older value could reappear; see [`super::kept`].
             let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
             self.bury(&key, known, expires_at, true, now);
         }
         self.tidy(1);
     }
 
-    /// Leaves the tombstone of an item that is gone.
+    /// Inserts a tombstone for a removed item.
     fn bury(&mut self, key: &[u8], item: Resident, expires_at: UnixMs, kept: bool, now: UnixMs) {
         let hash = KeyHash::of(key);
         let write = Write {
@@ -695,25 +687,25 @@ impl Shard {
         self.wheel.has_work(now)
     }
 
-    /// Whether there is something to do at `now` for [`Shard::clear_step`].
+    /// Whether [`Shard::clear_step`] has work at `now`.
     pub fn is_clearing(&self, now: UnixMs) -> bool {
         self.rounds.left > 0 || self.rounds.is_due(now)
     }
 
-    /// Since when there may be items here that marks concern, and that are neither removed nor noted as stale yet.
+    /// Arrival time of the oldest clear or mark that is not yet applied to every item.
     pub fn removing_since(&self) -> Option<UnixMs> {
         self.rounds.covers.or(self.rounds.waits)
     }
 
-    /// Evicts up to `count` values; returns how many there were to evict. None that is kept is among them.
+    /// Evicts up to `count` values, never kept ones. Returns the number evicted.
     pub fn evict(&mut self, count: usize) -> usize {
         let evicted = (0..count).take_while(|_| self.evict_one()).count();
         self.tidy(evicted);
         evicted
     }
 
-    /// Forgets everything written up to `version`: it is not seen from now on, is removed by
-    /// [`Shard::clear_step`], and what is yet to come of it is stale.
+    /// Clears all writes up to `version`. They become invisible at once, [`Shard::clear_step`]
+    /// frees them, and late arrivals are rejected as stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
         let kept_from = version.next();
         if kept_from > self.kept_from {
@@ -723,8 +715,9 @@ impl Shard {
         }
     }
 
-    /// The same for what marks concern. These are all there are: one that is not among them any more was
-    /// remembered until this shard had carried it out ([`Shard::removing_since`]), or all is cleared.
+    /// Like [`Shard::clear`], for items covered by `marks`, which must be the full set. A mark
+    /// leaves the set only once this shard has applied it ([`Shard::removing_since`]) or everything
+    /// is cleared.
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
         if *marks != self.marks {
             self.marks = Arc::clone(marks);
@@ -737,7 +730,7 @@ impl Shard {
         }
     }
 
-    /// Marks these names before all nodes do: there may be older marks on their way, which do not undo it.
+    /// Marks these names locally, ahead of the cluster. Older marks in flight do not undo this.
     pub fn mark(&mut self, names: &[Name], mark: Mark, now: UnixMs) {
         if !names.is_empty() {
             for name in names {
@@ -756,8 +749,8 @@ impl Shard {
         self.rounds.waits.get_or_insert(now);
     }
 
-    /// Removes what was cleared or marked, and notes on what is stale that it is: `steps_max` items at most. Looks at as
-    /// many, give or take a partition.
+    /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
+    /// as many, give or take a partition.
     ///
     /// Returns whether there is more to do.
     pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
@@ -788,16 +781,17 @@ impl Shard {
                 self.forget(id);
             }
             for (key, (item, until, kept)) in deleted {
-                // No other deletion is to be forgotten for it.
+                // Do not purge another tombstone to make room for this one.
                 if kept || self.tombstones.len() < self.tombstones_max {
                     self.bury(&key, item, until, kept, now);
                 }
             }
-            // By their keys: what makes room for one may evict another.
+            // By key, not id: making room for one item may move or evict another.
             for key in stale {
                 self.heed_soft_marks(KeyHash::of(&key), &key, now);
             }
             self.tidy(marked.len());
+            // The partition may have more marked items, so the next step revisits it.
             if marked.len() == left {
                 return true;
             }
@@ -808,8 +802,7 @@ impl Shard {
         self.rounds.left > 0
     }
 
-    /// Removes what is known of one partition, `steps_max` keys at most; returns how many
-    /// there were.
+    /// Removes up to `steps_max` items of a partition, tombstones included. Returns how many.
     pub fn drop_step(&mut self, partition: PartitionId, steps_max: usize) -> usize {
         let ids: Vec<_> = self.partitions.ids(partition).take(steps_max).collect();
         for &id in &ids {
@@ -821,7 +814,7 @@ impl Shard {
         ids.len()
     }
 
-    /// The digest of one partition; that of nothing if another core owns it.
+    /// A partition's digest; the empty digest if another core owns it.
     pub fn digest(&self, partition: PartitionId) -> Digest {
         self.partitions.digest(partition)
     }
@@ -836,11 +829,10 @@ impl Shard {
         }
     }
 
-    /// Visits all that is known of one partition, tombstones and expired items too: what
-    /// its digest is the sum of.
+    /// Visits the items that make up a partition's digest, including tombstones and expired ones.
     pub fn scan_stored(&self, partition: PartitionId, mut visit: impl FnMut(StoredItem<'_>)) {
         let ids: Vec<_> = self.partitions.ids(partition).collect();
-        // The items of a partition lie all over memory.
+        // Prefetch: a partition's items are scattered across memory.
         for ids in ids.chunks(FETCHED_AT_ONCE) {
             self.fetch(ids.iter().copied());
             ids.iter()
@@ -849,65 +841,63 @@ impl Shard {
         }
     }
 
-    /// How many items [`Shard::scan_stored`] visits.
+    /// How many items a partition stores. [`Shard::scan_stored`] visits all but the cleared ones.
     pub fn stored_len(&self, partition: PartitionId) -> usize {
         self.partitions.len(partition)
     }
 
-    /// Finds items by the hash of their keys, tombstones and expired items too. There may
-    /// be others among them, whose keys have the same hash but for its low 16 bits.
+    /// Finds items by key hash, including tombstones and expired ones. Ignores the low 16 bits of
+    /// the hash, so other keys may match.
     pub fn stored_with_hash(&self, hash: KeyHash) -> impl Iterator<Item = StoredItem<'_>> {
         let ids = self.partitions.with_hash(&self.slab, hash);
         ids.filter_map(|id| self.stored(id))
     }
 
-    /// How many values it holds, expired ones included until they are reaped.
+    /// The number of values, including expired ones not yet reaped.
     #[inline]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it holds no value; there may be tombstones.
+    /// Whether the shard has no values; it may still have tombstones.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Whether it is at one of its bounds, or so near that what comes in makes something
-    /// else go.
+    /// Whether the shard is so close to a limit that new items cause evictions.
     pub fn is_full(&self) -> bool {
         let near = |used: usize, max: usize| used >= max - max / NEARLY_FULL_SHARE;
         near(self.len, self.items_max) || near(self.bytes(), self.bytes_max)
     }
 
-    /// How many of them are kept from eviction.
+    /// The number of values kept from eviction.
     pub fn kept(&self) -> usize {
         self.kept.len()
     }
 
-    /// How many tombstones it holds, those of kept items included.
+    /// The number of tombstones, including those of kept items.
     #[inline]
     pub fn tombstones(&self) -> usize {
         self.tombstones.len() + self.kept.tombstones()
     }
 
-    /// What it takes in memory, everything included but permits, of which there are 64 K at most, and
-    /// values that are lent.
+    /// Total memory use, excluding permits (at most 64 K of them) and lent values.
     #[inline]
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.partitions.bytes() + self.slab.bytes() + self.policy.bytes()
     }
 
-    /// The same without what is set aside for later: what an empty shard takes is little.
+    /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
     pub fn touched_bytes(&self) -> usize {
         self.bytes() - self.policy.untouched_bytes()
     }
 
-    /// What of it comes from the system by the page, and not from malloc.
+    /// The part of [`Shard::bytes`] that is mapped from the OS, bypassing malloc.
     pub fn page_bytes(&self) -> usize {
         self.slab.pool.page_bytes()
     }
 
-    /// What it has counted.
+    /// The shard's counters.
     #[inline]
     pub fn stats(&self) -> &ShardStats {
         &self.stats
@@ -940,6 +930,7 @@ impl Shard {
         let digest = Digest::of(hash, item.version, item.origin, is_tombstone);
         self.partitions
             .replaced(hash.partition(), old.digest(hash), digest);
+        // Only an evictable value that replaces another inherits its eviction position.
         let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
         if old.expires_at().is_some() {
             self.wheel.remove(&mut self.slab, old_id);
@@ -959,7 +950,7 @@ impl Shard {
                 self.policy.moved(&mut self.slab, old_id, id);
             }
         }
-        // An item that replaces itself goes on with the same value.
+        // An item that replaces itself still holds the same value.
         if let Some(value) = old_value
             && replaces == Replaces::Another
         {
@@ -980,7 +971,7 @@ impl Shard {
         self.make_room_and_link(id, now)
     }
 
-    /// Makes room for an item that is in no list, then puts it in its own.
+    /// Makes room for an unlisted item, then links it into its list and the wheel.
     fn make_room_and_link(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
         let item = self.slab.item(id);
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
@@ -1010,6 +1001,7 @@ impl Shard {
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
     fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
         while self.len > len_max || self.bytes() > self.bytes_max {
+            // If only bytes are over the limit, try compaction before eviction.
             if self.len <= len_max && self.shrink(unlisted) {
                 continue;
             }
@@ -1035,8 +1027,8 @@ impl Shard {
         true
     }
 
-    /// Drops the oldest tombstone. Only a value of nearly half of a small shard can need more room than all of them
-    /// leave: then what is kept has to go.
+    /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
+    /// only for a value of nearly half the size of a small shard.
     fn purge_oldest(&mut self) -> bool {
         let oldest = self.tombstones.front().or_else(|| self.kept.oldest());
         oldest.inspect(|&id| self.purge(id)).is_some()
@@ -1052,7 +1044,7 @@ impl Shard {
         self.forget(id);
     }
 
-    /// Takes an item out of the list it is in.
+    /// Unlinks an item from its list.
     fn unlist(&mut self, id: ItemId) {
         let item = &self.slab[id];
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
@@ -1075,7 +1067,7 @@ impl Shard {
         charge
     }
 
-    /// Moves items together if much lies unused between those of one size: at most a page for each item that was `removed`.
+    /// Compacts fragmented size classes: at most one page for each item `removed`.
     #[inline]
     fn tidy(&mut self, removed: usize) {
         for _ in 0..removed {
@@ -1086,8 +1078,7 @@ impl Shard {
         }
     }
 
-    /// Gives memory back that no item uses, moving a page of items at most; whether there
-    /// was any.
+    /// Releases unused memory, moving at most one page of items. Returns whether there was any.
     fn shrink(&mut self, unlisted: &mut ItemId) -> bool {
         if self.slab.pool.give_back_spare() {
             return true;
@@ -1121,7 +1112,7 @@ impl Shard {
         self.slab.pool.end_evacuation(evacuation);
     }
 
-    /// Ends a shared value, or remembers it while readers still have a share.
+    /// Drops a shared value, or tracks it as lent if readers still reference it.
     fn let_go(&mut self, value: Arc<[u8]>) {
         if Arc::strong_count(&value) > 1 {
             self.lent_bytes += value.len();
@@ -1129,13 +1120,13 @@ impl Shard {
         }
     }
 
-    /// Bytes of values that are gone from here while readers had a share of them, as of
-    /// the last [`Shard::collect_lent`] at least.
+    /// Bytes of removed values that readers still reference. An overestimate until the next
+    /// [`Shard::collect_lent`].
     pub fn lent_bytes(&self) -> usize {
         self.lent_bytes
     }
 
-    /// Forgets the values that readers are done with.
+    /// Frees lent values that no reader references any more.
     pub fn collect_lent(&mut self) {
         self.lent.retain(|value| Arc::strong_count(value) > 1);
         self.lent_bytes = self.lent.iter().map(|value| value.len()).sum();
@@ -1145,7 +1136,7 @@ impl Shard {
     }
 }
 
-/// Whether a planted fault has the rounds leave out what has this fate.
+/// Whether a planted fault makes the rounds skip items with this fate.
 fn is_left_out(fate: Fate) -> bool {
     fate == Fate::Stale && planted(Mutation::FreshenStale)
 }
@@ -1168,7 +1159,7 @@ mod tests {
     use super::*;
     use crate::clock::{Origin, Version};
 
-    /// Small enough for Miri, and through every state an item can be in.
+    /// Covers every item state, and is small enough for Miri.
     #[test]
     fn a_short_busy_life_under_every_policy() {
         for eviction in EvictionPolicy::ALL {

@@ -37,7 +37,7 @@ impl SharedValues {
         }
     }
 
-    /// What the values and their table take.
+    /// The memory used by the values and their table.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
@@ -47,7 +47,7 @@ impl SharedValues {
     fn grow(&mut self) -> u32 {
         self.bytes -= self.table_bytes();
         self.values.push(None);
-        // Removing a value must never take memory.
+        // Removing a value must never allocate.
         self.vacant.reserve(self.values.len());
         self.bytes += self.table_bytes();
         self.values.len() as u32 - 1

@@ -1,8 +1,8 @@
 //! The items of a shard, by 32-bit ids.
 //!
-//! An id names a block of the [`Pool`], so no pointer is stored for an item. In return **an item's
-//! id changes when it moves**: when a write of another size replaces it, and when its page is
-//! evacuated. The shard then tells its table, its list and the timing wheel.
+//! An id addresses a block of the [`Pool`], so no pointer is stored per item. The price is that
+//! **an item's id changes when it moves**: on an overwrite of a different size, and when its page
+//! is evacuated. The shard then updates the item's table, its list and the timing wheel.
 //!
 //! Blocks are plain bytes. They refer to origins and to shared values by number, and the slab has
 //! the tables for both. `slab[id]` is the block, [`Slab::item`] the whole item.
@@ -47,7 +47,7 @@ impl Slab {
         id
     }
 
-    /// Ends an item. Returns its value if that was shared.
+    /// Frees an item. Returns its value if that was shared.
     pub(super) fn remove(&mut self, id: ItemId) -> Option<Arc<[u8]>> {
         let shared = self.release_numbers(id);
         self.pool.give(id);
@@ -78,7 +78,7 @@ impl Slab {
         (id, shared)
     }
 
-    /// What the items take, unused blocks included.
+    /// The items' memory use, including free blocks.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.pool.bytes() + self.shared.bytes()

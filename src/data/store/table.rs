@@ -1,9 +1,8 @@
 //! One hash table of ids.
 //!
-//! The table stores 4 bytes per slot, a byte of hashbrown's tags beside them, and
-//! hashes each item's key again when it grows, having fetched the keys before. It stays
-//! small (see `partition.rs`), so growing it is short. When fewer than an eighth of its
-//! places are used it shrinks; when empty it holds no memory at all.
+//! A slot takes 4 bytes plus hashbrown's tag byte. Growing prefetches and rehashes every key, which
+//! is quick because tables stay small (see `partition.rs`). A table shrinks when less than an
+//! eighth full, and holds no memory when empty.
 //!
 //! hashbrown takes the position from the low bits of a hash and its tag from the
 //! top 7. The top 12 bits are equal within a partition and would make every tag the
@@ -18,10 +17,10 @@ use super::memory::malloc_charge;
 use super::slab::Slab;
 use crate::hash::KeyHash;
 
-/// Tables of at most this many places are not worth shrinking, except to nothing.
+/// Tables with at most this many slots shrink only when empty.
 const SHRINK_PLACES_MIN: usize = 32;
 
-/// Growing a table of fewer items is short as it is.
+/// Smaller tables grow quickly enough without prefetching.
 const FETCH_ITEMS_MIN: usize = 64;
 
 /// Ids of items, found by hash and key.
@@ -39,7 +38,7 @@ impl Table {
         hash: KeyHash,
         key: &[u8],
     ) -> Option<(ItemId, Item<'a>)> {
-        // The first item with the right tag is nearly always the one, and this much can be inlined.
+        // The first tag match is nearly always right, and this fast path can be inlined.
         let id = self.guess(hash)?;
         let item = slab.item(id);
         if item.key() == key {
@@ -56,20 +55,20 @@ impl Table {
         found.copied().map(ItemId)
     }
 
-    /// What is probably the item of this hash, by its tag alone: no item is looked at.
+    /// The likely item for this hash, by tag alone. Reads no item.
     #[inline]
     pub(super) fn guess(&self, hash: KeyHash) -> Option<ItemId> {
         let first = self.ids.find(spread(hash), |_| true);
         first.copied().map(ItemId)
     }
 
-    /// The items whose keys have this hash, as far as replicas compare it.
+    /// The items whose key hash matches in the 48 bits that replicas compare.
     pub(super) fn with_hash(&self, slab: &Slab, hash: KeyHash) -> impl Iterator<Item = ItemId> {
         let ids = self.ids.iter_hash(spread(hash)).copied().map(ItemId);
         ids.filter(move |&id| slab.item(id).has(hash))
     }
 
-    /// Adds an item whose key, of this hash, is not here yet.
+    /// Adds an item whose key is not present yet.
     pub(super) fn insert(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let hasher = |&id: &u32| spread(slab[ItemId(id)].hash());
         if self.ids.len() == self.ids.capacity() && self.ids.len() >= FETCH_ITEMS_MIN {
@@ -78,21 +77,21 @@ impl Table {
         self.ids.insert_unique(spread(hash), id.0, hasher);
     }
 
-    /// Reads of each item what hashing its key will read. The processor waits for many of
-    /// these reads at once; while it hashes it waits for one or two.
+    /// Prefetches all keys before a rehash. The CPU overlaps many cache misses in this loop, but
+    /// only one or two while hashing.
     #[cold]
     fn fetch_keys(&self, slab: &Slab) {
         let last = |&id: &u32| slab[ItemId(id)].key().last().copied().unwrap_or(0);
         black_box(self.ids.iter().map(last).fold(0, u8::wrapping_add));
     }
 
-    /// Takes out an item that is here, and shrinks if few are left.
+    /// Removes an item, and shrinks the table if few are left.
     pub(super) fn remove(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let hasher = |&id: &u32| spread(slab[ItemId(id)].hash());
         if let Ok(entry) = self.ids.find_entry(spread(hash), |&other| other == id.0) {
             entry.remove();
         }
-        // Not the capacity: that of hashbrown sinks as removals leave marks behind.
+        // Not `capacity()`, which drops as removals leave deleted markers behind.
         let (len, places) = (self.ids.len(), self.ids.num_buckets());
         if len == 0 {
             self.ids = HashTable::new();
@@ -101,7 +100,7 @@ impl Table {
         }
     }
 
-    /// An item that is here has a new id.
+    /// Updates the id of a moved item.
     pub(super) fn moved(&mut self, hash: KeyHash, from: ItemId, to: ItemId) {
         match self.ids.find_mut(spread(hash), |&id| id == from.0) {
             Some(id) => *id = to.0,
@@ -114,13 +113,12 @@ impl Table {
         self.ids.iter().copied().map(ItemId)
     }
 
-    /// How many items it holds.
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.ids.len()
     }
 
-    /// What the table takes beyond its own struct.
+    /// The table's heap usage.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         malloc_charge(self.ids.allocation_size())
@@ -130,9 +128,8 @@ impl Table {
 /// The hash given to hashbrown: of the 36 bits that vary within a partition and
 /// that replicas compare, the upper ones become the tag and the lower the position.
 ///
-/// Bits 29..=35 of these end up in the tag, bits 0..=27 in the position;
-/// `partition.rs` picks the table by bits 28 and below, of which a table of less than
-/// half a million places uses none.
+/// Bits 29..=35 of these become the tag, bits 0..=27 the position. `partition.rs` selects the table
+/// by bits 28 and below; these overlap the position only beyond half a million slots.
 #[inline]
 fn spread(hash: KeyHash) -> u64 {
     let kept = hash.0 >> 16;

@@ -6,16 +6,14 @@
 //! `u64`, so there is no "too far" case. Slots are lists threaded through the items, so
 //! adding and removing one is O(1) and allocates nothing.
 //!
-//! The wheel promises: an item is handed out only after it has expired, at most one
-//! tick (plus whatever steps are outstanding) late. Each [`Wheel::step`] moves or hands
-//! out one item; empty slots are skipped by bit masks, so a jump of the clock by years
-//! costs no more than the items it made due. A clock that steps back delays reaping,
-//! which readers do not notice: they compare times themselves.
+//! The wheel yields an item only after it has expired, and at most one tick late (plus any backlog
+//! of steps). Each [`Wheel::step`] moves or yields one item. Bit masks skip empty slots, so the
+//! cost of a clock jump depends only on the items that become due. A backward jump delays reaping,
+//! but readers check expiry themselves and are unaffected.
 //!
-//! Invariant: with `current` the tick reached, an item of tick `t` stands at the level
-//! of the highest 6-bit digit in which `t` and `current` differ, in the slot of `t`'s
-//! digit. Hence at level 0 no slot below `current`'s digit is in use; above level 0 no
-//! slot at or below it, except one: the slot being emptied to lower levels.
+//! Invariant: an item of tick `t` is at the level of the highest 6-bit digit in which `t` and
+//! `current` differ, in the slot for `t`'s digit. So at level 0, slots below `current`'s digit are
+//! empty. At higher levels, slots at or below it are empty, except the one being cascaded.
 
 use super::item::ItemId;
 use super::slab::Slab;
@@ -27,7 +25,7 @@ const SLOTS: usize = 1 << SLOT_BITS;
 /// 56 bits of ticks, 6 bits a level.
 const LEVELS: usize = (u64::BITS - TICK_BITS).div_ceil(SLOT_BITS) as usize;
 
-/// In the previous link of a slot's first item: this plus the slot.
+/// The `prev` link of a slot's first item is this value plus the slot's index.
 const FIRST_IN_SLOT: u32 = ItemId::LIMIT;
 const _: () = assert!(LEVELS * SLOTS <= (u32::MAX - FIRST_IN_SLOT) as usize);
 
@@ -44,7 +42,7 @@ pub(super) enum Step {
 
 /// Expiring items, ordered roughly by time.
 pub(super) struct Wheel {
-    /// Every tick before this one has been handed out.
+    /// All earlier ticks have been processed.
     current: u64,
     /// One bit per slot of a level, set when the slot has items.
     occupied: [u64; LEVELS],
@@ -69,21 +67,21 @@ impl Wheel {
         }
     }
 
-    /// Adds an item that is not in the wheel; nothing if it never expires.
+    /// Adds an item that is not in the wheel. A no-op if it never expires.
     #[inline]
     pub(super) fn insert(&mut self, slab: &mut Slab, id: ItemId, now: UnixMs) {
         let Some(at) = slab[id].expires_at() else {
             return;
         };
         if self.len == 0 {
-            // An empty wheel may stand anywhere: start at the present.
+            // An empty wheel can skip straight to the present.
             self.current = now.0 >> TICK_BITS;
         }
         self.len += 1;
         self.link(slab, id, at);
     }
 
-    /// Takes out an item that is in the wheel; nothing if it never expires.
+    /// Removes an item that is in the wheel. A no-op if it never expires.
     #[inline]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         if slab[id].expires_at().is_some() {
@@ -92,7 +90,7 @@ impl Wheel {
         }
     }
 
-    /// An item in the wheel has moved to `id`, with its links; nothing if it never expires.
+    /// Relinks an item that has moved to `id` with its links intact. A no-op if it never expires.
     pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
         if slab[id].expires_at().is_some() {
             let (prev, next) = slab[id].wheel_links();
@@ -128,7 +126,7 @@ impl Wheel {
         self.next(now).is_some()
     }
 
-    /// The slot to work on at `now`: one being emptied, else the earliest.
+    /// The slot to process at `now`: the one being cascaded, or else the earliest due.
     fn next(&self, now: UnixMs) -> Option<Slot> {
         let now_tick = now.0 >> TICK_BITS;
         for level in (1..LEVELS).rev() {
@@ -157,7 +155,7 @@ impl Wheel {
     }
 
     fn link(&mut self, slab: &mut Slab, id: ItemId, at: UnixMs) {
-        // What is past already goes to the tick at hand.
+        // An already expired item goes into the current tick.
         let tick = (at.0 >> TICK_BITS).max(self.current);
         let differing = tick ^ self.current;
         let level = if differing == 0 {
@@ -374,7 +372,7 @@ mod tests {
                 }
                 prop_assert_eq!(timed.wheel.len, model.len());
             }
-            // What was past when it came waits for the tick it came in to pass.
+            // An item that arrived expired is due only after its arrival tick.
             now = now.saturating_add(TICK_MS);
             let (due, _) = timed.reap(now);
             prop_assert!(due.iter().all(|&at| at <= now));

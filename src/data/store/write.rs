@@ -1,4 +1,4 @@
-//! What goes into a shard and what comes of it.
+//! Writes to a shard, and their results.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,8 +12,7 @@ use crate::hash::KeyHash;
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// From this length on a value is kept in a block of its own that readers share
-/// instead of copying.
+/// Values of at least this length get their own allocation, which readers share without copying.
 pub const SHARED_VALUE_BYTES: usize = 16 * 1024;
 
 /// A write as it comes from a client or a replica.
@@ -25,45 +24,45 @@ pub struct Write<'a> {
     pub key: &'a [u8],
     /// When it was written.
     pub version: Version,
-    /// Who stamped that version.
+    /// The node that stamped the version.
     pub origin: Origin,
     /// What was written.
     pub content: Content<'a>,
 }
 
-/// What a write says about its key.
+/// The payload of a write: a value or a tombstone.
 #[derive(Clone, Debug)]
 pub enum Content<'a> {
     /// The key has this value.
     Value {
         /// The value.
         value: ValueIn<'a>,
-        /// What the item carries beside it.
+        /// The item's attributes.
         attributes: Attributes<'a>,
-        /// From when on it is invisible; a point in time, so that replicas agree.
+        /// When the value expires. An absolute time, so that replicas agree.
         expires_at: Option<UnixMs>,
     },
     /// The key was deleted.
     Tombstone {
         /// Until when the deletion must be remembered.
         expires_at: UnixMs,
-        /// Whether it is that of an item that was kept from eviction; where that is stored, nobody need say so.
+        /// Whether the deleted item was kept. Implied on a shard that stores the kept item.
         kept: bool,
     },
 }
 
-/// A value on its way in. The store decides how it is kept: in a shared block from
-/// [`SHARED_VALUE_BYTES`] on, else copied next to its key.
+/// An incoming value. It is stored shared if it has at least [`SHARED_VALUE_BYTES`], and otherwise
+/// inline after its key.
 #[derive(Clone, Debug)]
 pub enum ValueIn<'a> {
-    /// Bytes that belong to someone else.
+    /// Borrowed bytes.
     Bytes(&'a [u8]),
-    /// A block that may be kept as it is.
+    /// A shared buffer that the store may retain without copying.
     Shared(Arc<[u8]>),
 }
 
 impl ValueIn<'_> {
-    /// The bytes, wherever they are.
+    /// The value's bytes.
     pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
@@ -79,21 +78,21 @@ impl ValueIn<'_> {
     }
 }
 
-/// What became of a write.
+/// The result of applying a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// It is now what the shard holds for its key.
+    /// The write is now the key's current state.
     Stored,
-    /// The shard holds this very write or a newer one; nothing changed.
+    /// The shard has this write or a newer one, or its version was cleared; nothing changed.
     Stale,
 }
 
 /// The write is larger than this shard accepts; nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge {
-    /// The length or charge that was too much.
+    /// The offending length or charge.
     pub bytes: usize,
-    /// What it may be at most.
+    /// The limit it exceeds.
     pub bytes_max: usize,
 }
 
@@ -106,7 +105,7 @@ impl fmt::Display for TooLarge {
 impl std::error::Error for TooLarge {}
 
 impl<'a> Write<'a> {
-    /// What the item will carry beside its value.
+    /// The value's attributes; none for a tombstone.
     pub(super) fn attributes(&self) -> Attributes<'a> {
         match &self.content {
             Content::Value { attributes, .. } => *attributes,
@@ -139,7 +138,7 @@ impl<'a> Write<'a> {
     pub(super) fn item(&self, kept: bool) -> NewItem<'_> {
         let (body, attributes, expires_at) = match &self.content {
             Content::Tombstone { expires_at, .. } => {
-                // Wherever it goes, it is among those of kept items.
+                // The attribute travels with the tombstone, so replicas treat it as kept too.
                 let attributes = if kept {
                     Attributes::KEPT
                 } else {

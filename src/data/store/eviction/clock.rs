@@ -1,9 +1,8 @@
 //! CLOCK: Corbató, "A Paging Experiment with the Multics System" (MIT, 1968).
 //!
-//! Items stand in a ring; a hand goes round. An item that was used since the hand last
-//! passed is spared and loses its mark, the first that was not leaves; new items enter
-//! just behind the hand. The ring is cut at the hand and kept as a queue: the front is
-//! under the hand, and moving the hand on moves the front to the back.
+//! A hand sweeps a ring of items. It clears the reference bit of each item used since its last
+//! pass, and evicts the first unused one. New items enter just behind the hand. The ring is stored
+//! as a queue: the front is under the hand, and advancing the hand moves the front to the back.
 //!
 //! A hit sets one bit, and only if it was clear. The sweep is bounded as `mod.rs` says.
 

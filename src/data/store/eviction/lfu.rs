@@ -1,12 +1,11 @@
 //! LFU: least frequently used, by the constant-time scheme of Shah, Mitra, Matani, "An
 //! O(1) algorithm for implementing the LFU cache eviction scheme" (2010).
 //!
-//! One list per use count. A hit moves the item to the next list; the oldest item of the
-//! lowest list in use leaves. The paper's list of lists grows; ours is an array, because
-//! counts are 8 bits and stop at 255. From there on the last list is an LRU list.
+//! One list per use count. A hit moves the item to the next list; the victim is the oldest item of
+//! the lowest non-empty list. An array replaces the paper's list of lists, because counts are 8
+//! bits and saturate at 255. The last list therefore behaves as LRU.
 //!
-//! Counts never decay: what was popular once stays until its peers catch up. That is
-//! LFU; those who mind choose another policy.
+//! Counts never decay, so a formerly popular item stays until others catch up, as in any plain LFU.
 
 use std::mem::size_of;
 

@@ -1,8 +1,8 @@
-//! LRU: least recently used. The measure of the others: Mattson, Gecsei, Slutz, Traiger,
+//! LRU: least recently used, the baseline for the other policies. Mattson, Gecsei, Slutz, Traiger,
 //! "Evaluation techniques for storage hierarchies" (IBM Systems Journal, 1970).
 //!
-//! A hit moves the item to the front, which touches up to four items; the back leaves.
-//! One scan over more keys than fit empties the cache of everything else.
+//! A hit moves the item to the front, which touches up to four items; the victim is at the back.
+//! One scan over more keys than fit flushes the cache.
 
 use super::super::item::ItemId;
 use super::super::list::List;

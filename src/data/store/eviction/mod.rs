@@ -1,17 +1,15 @@
-//! Which item leaves when room is needed.
+//! Eviction policies.
 //!
-//! Each policy is a small struct that threads its order through the items' links and
-//! keeps what it knows of an item in the 8 state bits of its header; only S3-FIFO has
-//! memory of its own, fixed at start. Order is per shard: a core never asks another.
+//! Each policy orders items through their intrusive links and keeps 8 bits of state in each header.
+//! Only S3-FIFO and LFU allocate, a fixed amount at startup. Each shard evicts independently.
 //!
-//! Every operation is O(1) amortised and bounded: SIEVE, CLOCK and S3-FIFO give items
-//! that were used another chance, and an unlucky sweep could pass over all of them. A
-//! sweep therefore looks at [`SWEEP_MAX`] items and then takes the one at hand. Each
-//! item it passed lost its mark, so the next sweep starts where this one ended and the
-//! whole list is still covered; the deviation from the papers shows only when more
-//! than that many neighbours were all used since the hand last came by.
+//! Every operation is amortised O(1) and bounded. SIEVE, CLOCK and S3-FIFO give used items a second
+//! chance, so a sweep could pass over every item. Instead it stops after [`SWEEP_MAX`] items and
+//! evicts the next. The following sweep resumes there, so the whole list is still covered. This
+//! differs from the papers only when more than that many consecutive items were used since the hand
+//! last passed.
 //!
-//! Dispatch is by enum: a branch that is always taken the same way, not a virtual call.
+//! Dispatch is by enum: a predictable branch instead of a virtual call.
 
 mod clock;
 mod lfu;
@@ -30,13 +28,13 @@ use lru::Lru;
 use s3fifo::S3Fifo;
 use sieve::Sieve;
 
-/// How many items one sweep may spare before it takes one regardless.
+/// How many items a sweep may spare before it evicts one regardless.
 const SWEEP_MAX: usize = 128;
 
 /// Which eviction policy a shard runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
-    /// S3-FIFO: a small queue filters what is used once from the main queue.
+    /// S3-FIFO: a small queue keeps one-hit wonders out of the main queue.
     #[default]
     S3Fifo,
     /// SIEVE: one queue, one bit, a hand that spares what was used.
@@ -71,7 +69,7 @@ impl fmt::Display for EvictionPolicy {
     }
 }
 
-/// A name that is no eviction policy's.
+/// The name matches no eviction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnknownEvictionPolicy;
 
@@ -98,30 +96,29 @@ impl FromStr for EvictionPolicy {
     }
 }
 
-/// What a policy must be able to do. It sees values only, never tombstones.
+/// An eviction policy. It tracks only values, never tombstones.
 pub(super) trait Policy {
-    /// Takes in an item that is in no list. Its state is 0 unless it was taken out
-    /// with [`Policy::remove`] before.
+    /// Adds an unlisted item. Its state is 0 unless it returns after [`Policy::remove`].
     fn insert(&mut self, slab: &mut Slab, id: ItemId);
 
-    /// An item it holds was read or overwritten.
+    /// Records a read or overwrite of a tracked item.
     fn access(&mut self, slab: &mut Slab, id: ItemId);
 
-    /// Lets go of an item it holds, for a reason of the caller's.
+    /// Stops tracking an item, without treating it as evicted.
     fn remove(&mut self, slab: &mut Slab, id: ItemId);
 
-    /// An item it holds has a new id, and the same links and state. It keeps its place.
+    /// Updates the id of a moved item. Its links, state and position are unchanged.
     fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId);
 
-    /// Chooses the item to evict and lets go of it; `None` if it holds none.
+    /// Chooses a victim and unlinks it; `None` if there are no items.
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId>;
 
-    /// What it takes on the heap.
+    /// The policy's heap usage.
     fn bytes(&self) -> usize {
         0
     }
 
-    /// What of these was never written, so that the system has given no memory for it yet.
+    /// The part of `bytes` that was never written, and so is not resident yet.
     fn untouched_bytes(&self) -> usize {
         0
     }
@@ -137,7 +134,7 @@ pub(super) enum Evictor {
 }
 
 impl Evictor {
-    /// The policy `policy` for a shard that may hold about `items` items.
+    /// Creates `policy` for a shard with a capacity of about `items`.
     pub(super) fn new(policy: EvictionPolicy, items: usize) -> Self {
         match policy {
             EvictionPolicy::Sieve => Self::Sieve(Sieve::default()),

@@ -1,17 +1,15 @@
 //! S3-FIFO: Yang, Zhang, Qiu, Yue, Rashmi, "FIFO queues are all you need for cache
 //! eviction" (SOSP '23).
 //!
-//! New items enter a small queue, a tenth of all; those used more than once by the time
-//! they reach its end move to the main queue, the others leave and are remembered in the
-//! ghost. An item the ghost remembers enters the main queue at once. The main queue
-//! gives an item as many further rounds as it was used, three at most.
+//! New items enter the small queue, which holds a tenth of all items. At its end, items used more
+//! than once move to the main queue; the rest are evicted and recorded in the ghost. A key found in
+//! the ghost enters the main queue directly. There, each use earns one reinsertion, up to three.
 //!
-//! The ghost is a table of fingerprints in sets of eight; a set forgets its oldest when
-//! it is full. Its size is fixed at start, 4 bytes for each item that the main queue of a
-//! full shard is expected to hold. A shard that is full with fewer items, because they are
-//! large, uses only so many of the sets: a longer ghost is not a better one, what was
-//! used twice in a long time would crowd out what is used often. It is never searched
-//! beyond one set, and a false match (one in 268 million) merely promotes an item too early.
+//! The ghost is an 8-way set-associative table of fingerprints; a full set drops its oldest. Its
+//! size is fixed at startup: 4 bytes per item expected in a full main queue. A shard that fills up
+//! with fewer, larger items uses proportionally fewer sets, because an oversized ghost lets rarely
+//! used keys crowd out hot ones. A lookup searches one set. A false positive (one in 268 million)
+//! only promotes an item early.
 
 use super::super::item::ItemId;
 use super::super::list::List;
@@ -23,10 +21,10 @@ use crate::hash::KeyHash;
 const USES: u8 = 0b011;
 const USES_MAX: u8 = 3;
 const IN_MAIN: u8 = 0b100;
-/// The small queue aims at one in this many items.
+/// The small queue's target size is 1/N of all items.
 const SMALL_SHARE: usize = 10;
 
-/// How many of so many items are for the main queue.
+/// The main queue's share of `items`.
 fn main_share(items: usize) -> usize {
     items - items / SMALL_SHARE
 }
@@ -65,7 +63,7 @@ impl S3Fifo {
         self.main.push_back(slab, id);
     }
 
-    /// Spares the next candidate if it deserves it; else returns it.
+    /// Returns the next candidate, or requeues it if `spare` is set and it was used enough.
     fn next_victim(&mut self, slab: &mut Slab, spare: bool) -> Option<ItemId> {
         if self.small_is_due()
             && let Some(id) = self.small.front()
@@ -138,18 +136,18 @@ impl Policy for S3Fifo {
 }
 
 const WAYS: usize = 8;
-/// At most 2^26 entries: 256 MiB for a shard that has far more than that.
+/// At most 2^26 entries (256 MiB), which only a far larger shard reaches.
 const GHOST_SETS_MAX: usize = 1 << 23;
-/// It uses no fewer, if it has them: so few items need no exact ghost.
+/// The minimum sets in use, if that many exist. A tiny shard needs no exactly sized ghost.
 const GHOST_SETS_USED_MIN: usize = 64;
 
-/// Keys that left the small queue lately.
+/// Keys recently evicted from the small queue.
 struct Ghost {
-    /// Fingerprints, the latest of a set first; 0 is none.
+    /// Fingerprints, newest first within a set; 0 means empty.
     sets: Box<[[u32; WAYS]]>,
-    /// How many of the sets are in use, from the first.
+    /// How many leading sets are in use.
     used: usize,
-    /// How many were in use when something was remembered, at most.
+    /// The highest value of `used` at any insertion.
     touched: usize,
 }
 
@@ -163,8 +161,8 @@ impl Ghost {
         }
     }
 
-    /// Uses as many sets as hold `entries`, give or take a quarter: another number of them gives
-    /// the keys other places, so that what is remembered is as good as forgotten.
+    /// Resizes to hold `entries`, unless already within a quarter of that. Resizing remaps keys to
+    /// other sets, which in effect empties the ghost.
     fn fit(&mut self, entries: usize) {
         let least = GHOST_SETS_USED_MIN.min(self.sets.len());
         let wanted = entries.div_ceil(WAYS).clamp(least, self.sets.len());
@@ -180,7 +178,7 @@ impl Ghost {
         set[0] = fingerprint;
     }
 
-    /// Whether `hash` was remembered; it no longer is.
+    /// Removes `hash` and returns whether it was present.
     fn forget(&mut self, hash: KeyHash) -> bool {
         // A shard that has never been full is spared a cache miss for each new key.
         if self.touched == 0 {
@@ -196,7 +194,7 @@ impl Ghost {
     }
 
     fn place(&mut self, hash: KeyHash) -> (&mut [u32; WAYS], u32) {
-        // Items keep the top 48 bits; a multiplication spreads them over the word.
+        // A multiplication spreads the hash's top 48 bits over the word.
         let word = (hash.0 >> 16).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         // The upper half of the word as a fraction of the sets in use.
         let at = ((word >> 32) * self.used as u64) >> 32;

@@ -1,9 +1,9 @@
 //! SIEVE: Zhang, Yang, Yue, Vigfusson, Rashmi, "SIEVE is Simpler than LRU: an Efficient
 //! Turn-Key Eviction Algorithm for Web Caches" (NSDI '24).
 //!
-//! New items enter at the front. A hand walks from back to front: an item that was used
-//! is spared and loses its mark, the first that was not leaves. Unlike CLOCK, what is
-//! spared stays where it is, so new items are sieved quickly and popular ones settle.
+//! New items enter at the front. A hand moves from back to front, clears the visited bit of each
+//! used item and evicts the first unused one. Unlike in CLOCK, survivors stay in place, so new
+//! items are sieved out quickly and popular ones settle.
 //!
 //! A hit sets one bit, and only if it was clear. The sweep is bounded as `mod.rs` says.
 

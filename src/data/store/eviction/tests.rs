@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use std::collections::{HashMap, HashSet, VecDeque};
 use trace::{Disturbance, Shape};
 
-/// A policy as its paper tells it, over plain numbers.
+/// A policy as its paper describes it, over plain numbers.
 trait Model {
     fn insert(&mut self, id: u64);
     fn access(&mut self, id: u64);
@@ -218,7 +218,7 @@ impl Model for S3FifoModel {
     }
 }
 
-/// The model of a policy for so many items.
+/// The model of a policy with a capacity of `items`.
 fn model(policy: EvictionPolicy, items: usize) -> Box<dyn Model> {
     match policy {
         EvictionPolicy::Sieve => Box::new(SieveModel::default()),
@@ -232,10 +232,10 @@ fn model(policy: EvictionPolicy, items: usize) -> Box<dyn Model> {
     }
 }
 
-/// More than the tests of single evictions put in: there the ghost forgets nothing.
+/// More than the single-eviction tests insert, so that the ghost drops nothing.
 const ITEMS: usize = 1 << 16;
 
-/// A policy over numbered items, each held by a key of its number.
+/// A policy over items keyed by number.
 struct Policed {
     slab: Slab,
     evictor: Evictor,
@@ -294,7 +294,7 @@ enum Op {
 }
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
-    // Fewer keys than a sweep may spare: within it the papers hold to the letter.
+    // Fewer keys than `SWEEP_MAX`, so the policies match their papers exactly.
     let op = prop_oneof![
         6 => (0_u64..40).prop_map(Op::Use),
         1 => (0_u64..40).prop_map(Op::Remove),
@@ -434,7 +434,7 @@ fn on_a_skewed_trace_the_newer_policies_beat_lru() {
     }
 }
 
-/// A shard that holds so many items and nothing else that matters.
+/// A shard whose only effective limit is `items_max`.
 fn shard(eviction: EvictionPolicy, items_max: usize) -> Shard {
     Shard::new(ShardConfig {
         cores: CoreCount::ONE,
@@ -449,7 +449,7 @@ fn shard(eviction: EvictionPolicy, items_max: usize) -> Shard {
     .unwrap()
 }
 
-/// How often the shard has the key that is asked for; what it lacks is stored.
+/// Replays a trace on a shard, filling on each miss. Returns the hits.
 fn hits_of_shard(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize {
     let mut shard = shard(policy, items);
     let now = UnixMs(1);
@@ -474,7 +474,7 @@ fn hits_of_shard(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize {
     shard.stats().hits as usize
 }
 
-/// The same of a policy that was made for far more items than there may be.
+/// Like `hits_of_shard`, for a policy sized for far more than `items`.
 fn hits_of_policed(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize {
     let mut policed = Policed::new(policy);
     let mut hits = 0;
@@ -492,7 +492,7 @@ fn hits_of_policed(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize
     hits
 }
 
-/// The same of the policy's paper.
+/// Like `hits_of_shard`, for the paper's model.
 fn hits_of_model(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize {
     let mut model = model(policy, items);
     let mut held = HashSet::new();
@@ -534,8 +534,8 @@ fn every_policy_hits_as_often_as_its_paper_says() {
             let paper = hits_of_model(policy, items, &trace);
             let most = match policy {
                 EvictionPolicy::Lru | EvictionPolicy::Lfu => 0,
-                // Sets of the ghost forget a little earlier or later than a queue, and sweeps are
-                // bounded: half a point.
+                // Allow half a percentage point: the ghost only approximates a queue, and sweeps
+                // are bounded.
                 _ => trace.len() / 200,
             };
             assert!(
@@ -561,7 +561,7 @@ fn a_ghost_for_far_more_items_remembers_no_more_than_there_are() {
     assert!(ours.abs_diff(paper) <= 500, "{ours}, its paper {paper}");
 }
 
-/// The ghost of a shard that may hold much is large, and no memory before something is evicted.
+/// A large shard has a large ghost, which is not resident until the first eviction.
 #[test]
 fn an_empty_shard_holds_little_however_much_it_may() {
     for policy in EvictionPolicy::ALL {
