@@ -36,10 +36,10 @@ use crate::server::pipeline::{Format, Subject};
 use crate::server::{Context, Pipeline};
 use crate::store::PREFETCHED_MAX;
 
-/// What clients speak. Each has a listener of its own on every core.
+/// A client protocol. Each has its own listener on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientProtocol {
-    /// The API of this project: [`http`].
+    /// The native API: [`http`].
     Http,
     /// [`redis`].
     Redis,
@@ -48,7 +48,7 @@ pub enum ClientProtocol {
 }
 
 impl ClientProtocol {
-    /// As it stands in logs.
+    /// The name used in logs.
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -58,8 +58,8 @@ impl ClientProtocol {
     }
 }
 
-/// For speed only: prefetches the items of keys that are about to be asked for, and tells the fanout which
-/// other cores will be asked.
+/// For speed only: prefetches the items for upcoming requests, and tells the fanout which other
+/// cores to expect commands for.
 #[inline]
 pub fn expect(hashes: &mut [KeyHash], cluster: &Coordinator, fanout: &mut Fanout) {
     let others = match hashes {
@@ -69,7 +69,7 @@ pub fn expect(hashes: &mut [KeyHash], cluster: &Coordinator, fanout: &mut Fanout
     fanout.expect(others);
 }
 
-/// The same by their keys, of which so many count as can be prefetched at once.
+/// Like [`expect`], but takes keys. Only the first [`PREFETCHED_MAX`] are used.
 #[inline]
 pub fn expect_keys<'k>(
     keys: impl Iterator<Item = &'k [u8]>,
@@ -82,9 +82,9 @@ pub fn expect_keys<'k>(
     expect(&mut hashes[..count], cluster, fanout);
 }
 
-/// Carries a command out and writes the response, if this core can do so alone; else both wait for the
-/// core that owns the key, and maybe for other nodes.
-// Always inlined: most callers know action and format, and keep only their own branch.
+/// Runs a command and writes its response if this core can do so alone. Otherwise queues it for the
+/// key's core, which may in turn wait for other nodes.
+// Always inlined: most callers pass a constant action and format, so only one branch remains.
 #[inline(always)]
 pub fn execute<F: Format>(
     command: &Command<'_>,
@@ -104,13 +104,13 @@ pub fn execute<F: Format>(
     let is_own = owner == cluster.config().core;
     let now = context.now;
     let outcome = match (is_own, &command.action) {
-        // It would overtake a write of this connection that waits for other nodes.
+        // A read must not overtake this connection's write that is waiting for other nodes.
         (true, Action::Get | Action::Lease(_)) if pipeline.fanout.writes(hash) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),
-        // The same holds for a copy. And where its owner is asked anyway, one more read there costs less than
-        // a copy that is in no near cache.
+        // Nor may a read from a copy. Also, if a batch goes to the owning core anyway, one more
+        // read there is cheaper than a CPU cache miss on the copy.
         (false, _) if pipeline.fanout.asks(owner) => None,
         (false, Action::Get) => cluster.get_copy(hash, key, consistency, now),
         (false, Action::Lease(ask)) => {
@@ -130,7 +130,7 @@ pub fn execute<F: Format>(
     defer(command, owner, format, cluster, pipeline);
 }
 
-/// Queues a command for the core that owns its key, and leaves a place for its response.
+/// Queues a command for the key's core, and reserves a slot for its response.
 #[inline(never)]
 fn defer<F: Format>(
     command: &Command<'_>,

@@ -1,11 +1,11 @@
-//! The requests of one connection, for protocols other than HTTP: [`Requests`] is the loop, and a [`KeyProtocol`] handles
-//! one request after the other.
+//! The request loop of a non-HTTP connection: [`Requests`] passes one request at a time to a
+//! [`KeyProtocol`].
 //!
 //! ```text
-//!  received ─► handle ─┬─► Done: the next one
-//!     ▲                ├─► Job: it has its response when that is done
-//!     │                ├─► Part: the rest is waited for
-//!     └────────────────┴─► Not: what has to happen first, or the end
+//!  received ─► handle ─┬─► Done: go on to the next request
+//!     ▲                ├─► Job: run the job, which writes the response
+//!     │                ├─► Part: wait for more bytes
+//!     └────────────────┴─► Not: do something else first, or close
 //! ```
 //!
 //! If an incomplete request is rejected, its handler reports its length and the remaining bytes are
@@ -21,7 +21,7 @@ use crate::server::{ApiError, Pipeline};
 
 /// Handles the requests of one connection.
 pub trait KeyProtocol<S: KeyService> {
-    /// Handles the request that `received` begins with, behind so many others.
+    /// Handles the first request in `received`. `others` counts those handled earlier in this pass.
     fn handle(
         &mut self,
         received: &[u8],
@@ -32,7 +32,7 @@ pub trait KeyProtocol<S: KeyService> {
         pipeline: &mut Pipeline<S::Format>,
     ) -> Handled<S::Job>;
 
-    /// Whether the next request has left the input already.
+    /// Whether the next request comes from the protocol's own queue instead of the input.
     fn has_queued(&self) -> bool {
         false
     }
@@ -40,36 +40,36 @@ pub trait KeyProtocol<S: KeyService> {
     /// Writes an error that ends the connection.
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>);
 
-    /// Bytes it holds until the next request.
+    /// Bytes of memory retained between requests.
     fn held(&self) -> usize;
 
-    /// Gives back what a large request took.
+    /// Frees the memory allocated for a large request.
     fn shrink(&mut self) {}
 }
 
-/// What became of the bytes that a request begins with.
+/// The result of [`KeyProtocol::handle`].
 pub enum Handled<J> {
-    /// So many of them, also of those that have yet to arrive, were a request that has its response or a place for it.
+    /// The response is written or has a reserved slot. Holds the request's length, which may
+    /// include bytes that have not arrived yet.
     Done(usize),
-    /// The same, once this is done.
+    /// Like `Done`, but the job writes the response.
     Job(usize, J),
-    /// It is not whole before there are so many.
+    /// The request is incomplete and needs at least this many bytes in total.
     Part(usize),
-    /// It is to be handled once this has happened, or never.
+    /// Not handled: the connection takes this step, then retries the request or closes.
     Not(Next<J>),
 }
 
-/// See the module's comment.
+/// The request loop of one connection.
 pub struct Requests<P> {
     protocol: P,
-    /// How many are answered in one write.
+    /// The maximum number of requests answered in one write.
     pipeline_depth: usize,
-    /// How much is still to come of one that was handled.
+    /// Bytes of an already handled request that must be discarded when they arrive.
     bytes_to_skip: usize,
 }
 
 impl<P> Requests<P> {
-    /// None yet.
     pub fn new(limits: &Rc<Limits>, protocol: P) -> Self {
         Self {
             protocol,
@@ -78,7 +78,7 @@ impl<P> Requests<P> {
         }
     }
 
-    /// Handles requests until one is incomplete, or there are responses enough.
+    /// Handles requests until one is incomplete or the pipeline is full.
     #[inline]
     fn respond_to_each<S: KeyService>(
         &mut self,
@@ -127,7 +127,7 @@ impl<P> Requests<P> {
         }
     }
 
-    /// Lets go of a request of so many bytes, also of those that have not arrived.
+    /// Consumes `length` bytes of input. Any that have not arrived yet are skipped later.
     #[inline]
     fn consume(&mut self, input: &mut Input, length: usize) {
         let arrived = input.unread().len().min(length);

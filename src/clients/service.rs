@@ -6,9 +6,9 @@
 //! read-modify-write, is a [`Job`]:
 //!
 //! ```text
-//!  step ─► Commands: the core carries out what the fanout holds ─┐
-//!   ▲  ├─► Keys: all nodes look through their keys ──────────────┤
-//!   │  └─► Clear: a namespace, or everything, is forgotten ──────┤
+//!  step ─► Commands: the core runs the commands in the fanout ───┐
+//!   ▲  ├─► Keys: all nodes scan their keys ──────────────────────┤
+//!   │  └─► Clear: one namespace, or everything, is cleared ──────┤
 //!   └────────────────────────────────────────────────────────────┘
 //!      └─► Done: the response is written
 //! ```
@@ -28,16 +28,18 @@ use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
 
-/// What a data core does with the requests of a protocol other than HTTP.
+/// The services that a data core provides to non-HTTP protocols.
 pub trait KeyService: Service {
-    /// Whether a request may do what needs `scope`: nothing if it may, else what has to happen before it is handed over
-    /// again. `shown` is what the client has shown, as HTTP writes it (`Basic …` or `Bearer …`): sessions remember
-    /// credentials in that form. If the caller has the scope for a part of the keys, `is_within` says whether the request is
-    /// about no others.
+    /// Authorizes a request for `scope`. Returns `None` if it may proceed, or else the step to take
+    /// before retrying it.
+    ///
+    /// `shown` holds the client's credentials in HTTP form (`Basic …` or `Bearer …`), which is how
+    /// sessions cache them. If the caller has the scope for only some keys, `is_within` decides
+    /// whether the request stays within them.
     ///
     /// # Errors
     ///
-    /// Why it may not.
+    /// If access is denied.
     fn admit(
         &self,
         state: &Self::State,
@@ -46,7 +48,7 @@ pub trait KeyService: Service {
         is_within: impl FnOnce(&Identity, Scope) -> bool,
     ) -> Result<Option<Next<Self::Job>>, ApiError>;
 
-    /// Counts a request, and hands over what it is handled with. Nothing in it may wait.
+    /// Counts a request and calls `handle` with the core's coordinator. `handle` must not block.
     fn with_cluster<R>(
         &self,
         state: &Self::State,
@@ -54,17 +56,16 @@ pub trait KeyService: Service {
         handle: impl FnOnce(&mut Coordinator, &mut Pipeline<Self::Format>, &Context<'_>) -> R,
     ) -> R;
 
-    /// Whether connections are to close after the next response.
+    /// Whether connections should close after the next response.
     fn closes_connections(&self) -> bool;
 
     /// How long the node has been running.
     fn uptime(&self) -> Duration;
 
-    /// What each core of the node counts.
+    /// The counters of every core on this node.
     fn counters(&self) -> &[Arc<CoreCounters>];
 
-    /// For speed only: told the keys of requests that are about to be handled, as far as they can be
-    /// guessed.
+    /// For speed only: prefetches the guessed keys of upcoming requests.
     fn prefetch_keys<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -72,18 +73,19 @@ pub trait KeyService: Service {
     );
 }
 
-/// Work for one request that takes more than one command.
+/// A request that takes more than one command.
 pub trait Job<F: Format>: 'static {
-    /// What was asked for, as durations are recorded.
+    /// The label for latency metrics.
     fn operation(&self) -> Operation;
 
-    /// How much memory it takes beside the commands it asks for.
+    /// The job's memory use in bytes, excluding its commands.
     fn weight(&self) -> usize {
         0
     }
 
-    /// Goes on, once what it asked for last is there. Outcomes of commands are in the fanout until it is reset: a
-    /// job that asks for more resets it first. When it is done, it has written its response.
+    /// Advances the job after the previous [`Step`] has completed. Outcomes stay in the fanout
+    /// until it is reset, which a job must do before adding more commands. A job writes its
+    /// response before it returns [`Step::Done`].
     fn step(
         &mut self,
         pipeline: &mut Pipeline<F>,
@@ -94,17 +96,17 @@ pub trait Job<F: Format>: 'static {
 
 /// What a [`Job`] waits for.
 pub enum Step {
-    /// The outcomes of the commands that it has added to the fanout.
+    /// The outcomes of the commands that the job added to the fanout.
     Commands,
-    /// The keys of the whole cluster.
+    /// A cluster-wide key listing.
     Keys(list::Request),
-    /// Everything, or what was written to one namespace, is forgotten everywhere.
+    /// A cluster-wide clear of one namespace, or of all (`None`).
     Clear(Option<Namespace>),
-    /// Nothing.
+    /// Nothing: the response is written.
     Done,
 }
 
-/// What a [`Job`] has waited for, if that is not in the fanout.
+/// The result of a [`Step`] that does not use the fanout.
 pub enum Answer {
     /// After [`Step::Keys`].
     Keys(Keys),
@@ -112,11 +114,11 @@ pub enum Answer {
     Cleared(Result<Version, NotCleared>),
 }
 
-/// Keys of the whole cluster.
+/// The result of a cluster-wide key listing.
 pub struct Keys {
-    /// Each key once, in order.
+    /// Sorted and deduplicated.
     pub keys: Vec<Box<[u8]>>,
-    /// Whether there are more: the scan was cut short by its limits.
+    /// Whether the scan hit a limit and left keys out.
     pub truncated: bool,
     /// How many nodes did not answer.
     pub silent: usize,

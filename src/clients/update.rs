@@ -16,9 +16,9 @@ use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 
-/// Decides what a key becomes, and replies to that.
+/// Computes a key's new value, and writes the response.
 pub trait Decide: change::Decide + 'static {
-    /// Writes the response. What it says of the key is what was decided last.
+    /// Writes the response, based on the most recent decision.
     fn reply(
         &self,
         key: &[u8],
@@ -28,30 +28,29 @@ pub trait Decide: change::Decide + 'static {
     );
 }
 
-/// What the core that has the key shares with the one that replies. Only one of them works with it at a time, so neither
-/// waits.
+/// State shared by the key's core and the connection's core. They take turns, so the lock is never
+/// contended.
 #[derive(Debug, Default)]
 pub struct Shared<T>(Mutex<T>);
 
 impl<T> Shared<T> {
-    /// What they share.
+    /// Locks the state, ignoring poisoning.
     pub fn get(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The change of one key.
+/// A read-modify-write job on one key.
 #[derive(Debug)]
 pub struct Update<D> {
     key: Box<[u8]>,
     cores: CoreCount,
-    /// What decides.
+    /// The protocol's update logic.
     pub decides: Arc<D>,
     asked: Option<CommandId>,
 }
 
 impl<D: Decide> Update<D> {
-    /// A change of `key` on a node of so many cores.
     pub fn new(key: &[u8], cores: CoreCount, decides: D) -> Self {
         Self {
             key: key.into(),
@@ -88,7 +87,7 @@ impl<F: Format, D: Decide> service::Job<F> for Update<D> {
             return Step::Commands;
         };
         let outcome = pipeline.fanout.outcome(asked);
-        // Every batch comes back with all its outcomes.
+        // A batch always returns with all its outcomes.
         let outcome = outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome);
         let responses = &mut pipeline.responses;
         self.decides.reply(&self.key, outcome, responses, context);

@@ -5,9 +5,9 @@
 //! `HYPERCACHE_BATCH_LIMIT` items, and a response over [`RESPONSE_BYTES_MAX`] is refused with 413
 //! rather than built.
 //!
-//! Bodies are parsed by simd-json into borrowed text. It builds its tape without
-//! recursion but skips unknown members recursively, so the nesting is bounded
-//! before it sees the body. `null` counts as absent, as in Go, whose clients write an empty list so.
+//! simd-json parses bodies into borrowed strings. It builds its tape without recursion but skips
+//! unknown members recursively, so the nesting depth is checked first. `null` counts as absent,
+//! because Go clients encode an empty list as `null`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -38,32 +38,29 @@ use crate::telemetry::latency;
 /// The largest JSON response to one batch.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-/// How many bytes of values one batch may have copied between cores and nodes: as base64 they fill the
-/// response.
+/// The limit on value bytes that one batch copies between cores and nodes. In base64, this many
+/// fill the largest response.
 pub const COPIES_BYTES_MAX: usize = RESPONSE_BYTES_MAX / 4 * 3;
 
-/// Memory of an item beside its text, while the batch is in progress.
+/// The memory overhead per item while a batch is in progress.
 pub const ITEM_BYTES: usize = 256;
 
-/// The shortest text of an item: `"",`.
+/// The length of the shortest item in JSON: `"",`.
 const ITEM_TEXT_MIN: usize = 3;
 
 /// How deeply arrays and objects may nest in a batch body.
 const NESTING_MAX: usize = 32;
 
-/// Which of the three batches.
+/// The operation that a batch applies to its items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Read keys.
     Get,
-    /// Write items.
     Put,
-    /// Delete keys.
     Delete,
 }
 
 impl Kind {
-    /// As durations are recorded.
+    /// The label for latency metrics.
     pub fn operation(self) -> latency::Operation {
         match self {
             Self::Get => latency::Operation::BatchGet,
@@ -73,33 +70,32 @@ impl Kind {
     }
 }
 
-/// A batch that was received and not yet read.
+/// A batch request with its unparsed body.
 #[derive(Debug)]
 pub struct Request {
-    /// Which of the three.
     pub kind: Kind,
     namespace: Namespace,
     body: Vec<u8>,
     consistency: Consistency,
-    /// Who asks, if it has a right to some keys only.
+    /// The caller, if its access is restricted to some keys.
     caller: Option<Identity>,
 }
 
 /// One item of a batch, while other cores work on it.
 #[derive(Debug)]
 pub enum Entry {
-    /// Its outcome will be in the fanout.
+    /// Submitted: the outcome will be in the fanout.
     Asked {
-        /// Under this number.
+        /// The command's id in the fanout.
         command: CommandId,
-        /// How long the value is that is put.
+        /// The length of the value, for a put.
         bytes: usize,
     },
-    /// It was refused without asking.
+    /// Rejected without running a command.
     Refused {
-        /// Its key.
+        /// The key as the client sent it.
         key: String,
-        /// What is wrong with it.
+        /// Why the item was rejected.
         error: ApiError,
     },
 }
@@ -137,7 +133,7 @@ struct PutItem<'a> {
 }
 
 impl PutItem<'_> {
-    /// What the key must hold.
+    /// The precondition given by `if_version` or `if_absent`.
     fn condition(&self) -> Result<Condition, ApiError> {
         match (self.if_version, self.if_absent) {
             (None, None | Some(false)) => Ok(Condition::Any),
@@ -155,7 +151,7 @@ impl PutItem<'_> {
     }
 }
 
-/// The default for `null`.
+/// Deserializes `null` as the default value.
 fn or_absent<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -164,7 +160,7 @@ where
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// A string, borrowed from the body, in which the parser undoes escapes; empty for `null`.
+/// A string borrowed from the body, which the parser unescapes in place. Empty for `null`.
 #[derive(Clone, Copy, Default)]
 struct Text<'a>(&'a str);
 
@@ -192,8 +188,7 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 }
 
-/// A value that is read from an object only: derived deserializers also take an array of the members'
-/// values.
+/// Accepts only a JSON object. Derived deserializers would also accept an array of field values.
 struct Object<T>(T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -216,8 +211,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// A whole number, however it is written: JSON has one kind of number, and 60000.0 and
-/// 6e4 are what some clients make of 60000.
+/// An integer in any JSON notation: some clients encode 60000 as 60000.0 or 6e4.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Whole(i64);
 
@@ -247,7 +241,7 @@ impl Visitor<'_> for WholeVisitor {
     }
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<Whole, E> {
-        // 2^63, which floats can tell from what is within, but not from what is just beyond.
+        // Exclude ±2^63: numbers just outside the range of i64 round to it.
         let fits = number.abs() < 9_223_372_036_854_775_808.0;
         if fits && number.fract() == 0.0 {
             Ok(Whole(number as i64))
@@ -258,7 +252,6 @@ impl Visitor<'_> for WholeVisitor {
 }
 
 impl Request {
-    /// A batch that was received.
     pub fn new(kind: Kind, namespace: Namespace, body: Vec<u8>, consistency: Consistency) -> Self {
         Self {
             kind,
@@ -269,10 +262,10 @@ impl Request {
         }
     }
 
-    /// The same, asked by this caller: items whose keys it has no right to are refused.
+    /// Sets the caller. Items whose keys it may not access are rejected.
     #[must_use]
     pub fn of(self, caller: Option<&Identity>) -> Self {
-        // Others were admitted for all keys.
+        // A caller without partial rights is already authorized for all keys.
         let caller = caller.filter(|caller| !caller.partial.is_empty());
         Self {
             caller: caller.cloned(),
@@ -280,18 +273,17 @@ impl Request {
         }
     }
 
-    /// How much memory it takes: the body, its parts for other cores, and the items.
+    /// Estimated memory use: the body, the parts copied to other cores, and the items.
     pub fn weight(&self, items_max: usize) -> usize {
         let items = items_max.min(self.body.len() / ITEM_TEXT_MIN);
         2 * self.body.len() + items * ITEM_BYTES
     }
 
-    /// Reads the body and adds one command per good item to `fanout`.
+    /// Parses the body and adds one command per valid item to `fanout`.
     ///
     /// # Errors
     ///
-    /// 400 when the body is not of the expected form, 413 when it names more
-    /// items than one batch may; nothing was added then.
+    /// 400 for a malformed body, 413 for more than `items_max` items. No commands are added then.
     pub fn ask(
         &mut self,
         fanout: &mut Fanout,
@@ -357,7 +349,7 @@ impl Request {
             if out.len() > RESPONSE_BYTES_MAX {
                 return Err(response_too_large());
             }
-            // It is there twice when it is put behind its head.
+            // The body exists twice while it is copied into the response buffer.
             if !writer.responses.has_room_for(2 * out.len()) {
                 return Err(ApiError::over_budget());
             }
@@ -368,7 +360,7 @@ impl Request {
         Ok(())
     }
 
-    /// The result of one item, or why there can be no response to the batch.
+    /// Builds the result of one item. An error fails the whole batch.
     fn result<'a>(
         &self,
         entry: &'a Entry,
@@ -416,7 +408,7 @@ impl Request {
                 ..self.failed(key, ApiError::precondition_failed(present))
             },
             Outcome::Unknown => self.failed(key, ApiError::unknown()),
-            // No item of a batch counts, or asks for a lease.
+            // Cannot occur: batches have no counter or lease commands.
             Outcome::NotANumber | Outcome::Counted { .. } | Outcome::Due { .. } => {
                 self.failed(key, ApiError::not_a_number())
             }
@@ -536,11 +528,11 @@ fn bound(items: usize, items_max: usize) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Reads a body that is one object.
+/// Parses a body that is a single JSON object.
 ///
 /// # Errors
 ///
-/// 400, with the form that is `expected`.
+/// 400, with a message that shows the `expected` form.
 pub(super) fn parse<'a, T: Deserialize<'a>>(
     body: &'a mut [u8],
     expected: &str,
@@ -564,11 +556,11 @@ fn response_too_large() -> ApiError {
     ))
 }
 
-/// Puts U+FFFD in the place of each half of a surrogate pair that stands alone.
+/// Replaces each unpaired surrogate escape with U+FFFD.
 ///
-/// JavaScript cuts text between the halves of an emoji and writes what is left as an escape. It
-/// is no character (RFC 8259 section 8.2), and the parser would refuse all of the body for it.
-/// Browsers replace it in the same way when they send text by itself, and so does Go.
+/// JavaScript can cut a string in the middle of an emoji and escape the remaining half. That is not
+/// a character (RFC 8259 section 8.2), and the parser would reject the whole body. Browsers make
+/// the same replacement when they send plain text, and so does Go.
 fn replace_lone_surrogates(body: &mut [u8]) {
     let mut at = 0;
     while let Some(found) = memchr::memchr(b'\\', &body[at..]) {
@@ -580,13 +572,13 @@ fn replace_lone_surrogates(body: &mut [u8]) {
                 body[at + 2..at + 6].copy_from_slice(b"fffd");
                 6
             }
-            // The second of two backslashes begins nothing.
+            // Skip the escaped byte too: in `\\`, the second backslash starts no escape.
             _ => 2.min(body.len() - at),
         };
     }
 }
 
-/// The UTF-16 unit of the `\uXXXX` that this begins with.
+/// Parses a leading `\uXXXX` as a UTF-16 code unit.
 fn escaped_unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"\\u")?.first_chunk::<4>()?;
     digits.iter().try_fold(0, |unit, digit| {
@@ -595,8 +587,8 @@ fn escaped_unit(text: &[u8]) -> Option<u16> {
     })
 }
 
-/// How deeply arrays and objects nest, strings left out. Malformed text gets a
-/// number too; the parser refuses it afterwards.
+/// The maximum nesting depth of arrays and objects, ignoring brackets in strings. Malformed JSON is
+/// left for the parser to reject.
 fn nesting(body: &[u8]) -> usize {
     let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
     for &byte in body {
@@ -622,7 +614,7 @@ fn nesting(body: &[u8]) -> usize {
     deepest
 }
 
-/// The result of one item, without the fields that do not concern it.
+/// The result of one item. Fields that do not apply are omitted.
 #[derive(Default, Serialize)]
 struct ItemResult<'a> {
     key: Cow<'a, str>,
@@ -644,7 +636,7 @@ struct ItemResult<'a> {
     code: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     outcome: Option<WriteOutcome>,
-    /// Of what was put, or of what the key holds instead.
+    /// The version written, or the current version if the precondition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
 }

@@ -8,11 +8,11 @@ use crate::commands::{Condition, LeaseToken};
 use crate::http::{Restriction, Status, fields};
 use crate::server::{ApiError, checks};
 
-/// What a write demands of the item that is there.
+/// Parses the precondition of a write.
 ///
 /// # Errors
 ///
-/// 400 for what is no condition, 501 for one that is not served.
+/// 400 for a malformed condition, 412 for contradictory ones, 501 for an unsupported one.
 pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
     let Some(restriction) = request.head.rare.restriction else {
         return Ok(Condition::Any);
@@ -70,19 +70,19 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
     }
 }
 
-/// The version that a reader has: it wants the value only if that is another one. Several versions count
-/// as none, since a whole response is never wrong.
+/// The version that a reader has cached, from `If-None-Match`. A list of versions is ignored, since
+/// a full response is always correct.
 pub fn known_version(request: &Request<'_>) -> Option<Version> {
     let tag = fields(request.raw_head, ["If-None-Match"]).ok()?[0]?;
     version(tag.strip_prefix(b"W/").unwrap_or(tag))
 }
 
-/// Refuses a field that may come only once.
+/// The error for a repeated header that may appear only once.
 pub(super) fn given_twice(name: &str) -> ApiError {
     ApiError::bad_request(format!("{name} is given twice"))
 }
 
-/// Reads a version as `ETag` tells it, or as `X-Cache-Version` does.
+/// Parses a version, either quoted (`ETag`) or bare (`X-Cache-Version`).
 fn version(tag: &[u8]) -> Option<Version> {
     let quoted = tag
         .strip_prefix(b"\"")

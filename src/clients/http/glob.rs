@@ -12,15 +12,15 @@
 /// Which keys to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyFilter {
-    /// Those that begin so; all, when it is empty.
+    /// Keys with this prefix, which may be empty.
     Prefix(Vec<u8>),
-    /// Those that match as a whole.
+    /// Keys that match a Go-style glob.
     Glob(Pattern),
-    /// Those that match a pattern as Redis has it.
+    /// Keys that match a Redis pattern.
     Redis(Vec<u8>),
 }
 
-/// A checked pattern.
+/// A validated glob.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     parts: Vec<Part>,
@@ -41,11 +41,11 @@ enum Part {
     },
 }
 
-/// A character's code point; a byte that belongs to none is 0x11_0000 above its value.
+/// A code point, or 0x11_0000 plus the value of a byte that is invalid UTF-8.
 type Char = u32;
 
 impl KeyFilter {
-    /// Reads `q`: a prefix, unless it has one of `*?[`.
+    /// Parses the `q` parameter: a glob if it contains any of `*?[`, otherwise a prefix.
     ///
     /// # Errors
     ///
@@ -58,7 +58,6 @@ impl KeyFilter {
         }
     }
 
-    /// Whether a key is to be listed.
     pub fn matches(&self, key: &[u8]) -> bool {
         match self {
             Self::Prefix(prefix) => key.starts_with(prefix),
@@ -68,9 +67,9 @@ impl KeyFilter {
     }
 }
 
-/// Whether the whole of `text` matches a pattern as Redis has it.
+/// Whether all of `text` matches a Redis pattern.
 fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
-    // Where to go on after the last star, and the text it has not taken yet.
+    // For backtracking: the pattern after the last star, and the text that the star has left.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {
         let next = match (pattern, text) {
@@ -94,7 +93,7 @@ fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
     }
 }
 
-/// What is left of a pattern whose first part takes this byte; nothing if it does not.
+/// Matches `byte` against the first element of `pattern`, and returns the rest on success.
 fn after_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [b'?', rest @ ..] => Some(rest),
@@ -104,7 +103,7 @@ fn after_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
                 class => (false, class),
             };
             let mut is_in = false;
-            // A class that is not closed ends with the pattern.
+            // An unclosed class extends to the end of the pattern.
             while let [first, rest @ ..] = class {
                 class = match (first, rest) {
                     (b']', _) => break,
@@ -131,12 +130,12 @@ fn after_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
 }
 
 impl Pattern {
-    /// Checks a pattern.
+    /// Parses and validates a pattern.
     ///
     /// # Errors
     ///
-    /// [`BadPattern`] for an unfinished class or escape, and an empty class. A reversed
-    /// range is none: it matches nothing.
+    /// [`BadPattern`] for an unfinished class or escape, or an empty class. A reversed range is
+    /// valid and matches nothing.
     pub fn new(pattern: &[u8]) -> Result<Self, BadPattern> {
         let mut chars = Chars(pattern);
         let mut parts = Vec::new();
@@ -156,7 +155,7 @@ impl Pattern {
     pub fn matches(&self, text: &[u8]) -> bool {
         let mut text = Chars(text);
         let mut part = 0;
-        // Where to go on after the last star, and the text it has not taken yet.
+        // For backtracking: the part after the last star, and the text that the star has left.
         let mut retry: Option<(usize, Chars<'_>)> = None;
         loop {
             let before = text;
@@ -175,7 +174,7 @@ impl Pattern {
                 }
                 _ => {}
             }
-            // A mismatch: let the last star take one character more.
+            // Mismatch: let the last star consume one more character.
             let Some((after_star, mut untaken)) = retry else {
                 return false;
             };
@@ -216,7 +215,7 @@ const NOT: Char = b'^' as Char;
 const DASH: Char = b'-' as Char;
 const SLASH: Char = b'/' as Char;
 
-/// The rest of a class, behind its `[`.
+/// Parses a character class after its `[`.
 fn class(chars: &mut Chars<'_>) -> Result<Part, BadPattern> {
     let mut ahead = *chars;
     let negated = ahead.next() == Some(NOT);
@@ -248,7 +247,7 @@ fn class_char(chars: &mut Chars<'_>) -> Result<Char, BadPattern> {
         Some(ESCAPE) => chars.next().ok_or(BadPattern)?,
         Some(char) => char,
     };
-    // A class that is not closed is malformed, wherever the text ends.
+    // The closing `]` must still follow.
     if chars.0.is_empty() {
         Err(BadPattern)
     } else {

@@ -30,7 +30,7 @@ fn capabilities<S: Serializer>(scopes: &Scopes, serializer: S) -> Result<S::Ok, 
     serializer.collect_seq(scopes.iter().map(Scope::capability))
 }
 
-/// Tells who the caller is.
+/// Responds with the caller's identity.
 pub fn me(caller: &Identity, writer: &mut ResponseWriter<'_>) {
     let me = Me {
         id: &caller.id,
@@ -40,11 +40,11 @@ pub fn me(caller: &Identity, writer: &mut ResponseWriter<'_>) {
     writer.json(Status::Ok, &me);
 }
 
-/// Tells whether the caller holds one capability.
+/// Responds with whether the caller has the capability named in the query.
 ///
 /// # Errors
 ///
-/// 400 when the query names none.
+/// 400 for a missing or unknown capability.
 pub fn can(
     caller: &Identity,
     query: Option<&[u8]>,

@@ -25,18 +25,19 @@ struct Body {
     soft: Option<bool>,
 }
 
-/// What a request wants to have marked.
+/// Parses the body into the names of the marks to create.
 ///
 /// # Errors
 ///
-/// 400 for a body that does not say exactly one thing, 403 if the caller may not write all of it, 413 for too many tags.
+/// 400 for a malformed or ambiguous body, 403 unless the caller may write all affected keys, 413
+/// for too many tags.
 pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, ApiError> {
     let body: Body = parse(&mut body, EXPECTED)?;
     let namespace = match &body.namespace {
         None => Namespace::DEFAULT,
         Some(name) => key_requests::namespace(name.as_bytes())?,
     };
-    // A tag may be on any item of its namespace.
+    // A tag can be on any item, so it needs write access to the whole namespace.
     let beginning = body.prefix.as_deref().unwrap_or_default();
     key_requests::check_right(caller, Scope::Write, &namespace, beginning.as_bytes())?;
     let too_long = || {
@@ -46,7 +47,7 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
     };
     let names: Result<Vec<_>, _> = match (body.tags, body.prefix) {
         (None, None) if body.namespace.is_some() => Ok(vec![Name::namespace(&namespace)]),
-        // Nothing must not stand for everything.
+        // An empty list must not mean "everything".
         (Some(tags), None) if tags.is_empty() => Err(ApiError::bad_request("no tag is named")),
         (Some(tags), None) if tags.len() > TAGS_NAMED_MAX => Err(ApiError::too_large(format!(
             "more than {TAGS_NAMED_MAX} tags; send them in parts"
@@ -73,7 +74,7 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
     }
 }
 
-/// The error for what was not invalidated.
+/// The error for a failed invalidation.
 pub fn refused(not_cleared: NotCleared) -> ApiError {
     let message = not_cleared.to_string();
     match not_cleared {

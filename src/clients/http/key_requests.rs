@@ -19,25 +19,25 @@ use crate::store::{
     KEY_BYTES_MAX, NewAttributes, SHARED_VALUE_BYTES, TAGS_MAX, Tag, TooLarge, ValueIn,
 };
 
-/// The longest tag; the item keeps a part of its hash.
+/// The maximum tag length. Items store only part of a tag's hash.
 pub const TAG_BYTES_MAX: usize = 256;
 
 const TAGS_FIELD: &str = "X-Cache-Tags";
 
-/// How long a value lives that is put.
+/// The lifetime of a new value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Life {
-    /// For how long it is fresh; 0 for ever.
+    /// How long the value is fresh; 0 means no expiry.
     ttl_ms: u64,
-    /// For how long it is there behind that.
+    /// How long it is served stale after that.
     stale_ms: u64,
 }
 
-/// How long a value is to live, if one is put.
+/// Parses the `ttl` and `stale` parameters of a PUT. Other operations get the default.
 ///
 /// # Errors
 ///
-/// 400 for what is no duration, and for one that would become stale but never ends.
+/// 400 for a malformed duration, or for `stale` without `ttl`.
 #[inline]
 pub fn life(operation: Operation, request: &Request<'_>) -> Result<Life, ApiError> {
     if operation != Operation::PutKey || request.head.query.is_none() {
@@ -54,13 +54,12 @@ pub fn life(operation: Operation, request: &Request<'_>) -> Result<Life, ApiErro
     }
 }
 
-/// Notes what a value that is put carries: its `Content-Type` and its `Content-Encoding`, as they are, the tags by which
-/// it can be invalidated, whether it is to be kept from eviction, and until when it is fresh, if it is there for
-/// longer. The type that curl sends unasked is none.
+/// Collects the attributes of a PUT: `Content-Type` and `Content-Encoding` verbatim, tags, `keep`,
+/// and the end of freshness if `stale` is set. curl's default content type is ignored.
 ///
 /// # Errors
 ///
-/// 400 for one that is too long, or is given twice, for a malformed `keep`, and for tags of what is not put.
+/// 400 for an oversized or repeated header, a malformed `keep` or tag, or tags outside a PUT.
 #[inline]
 pub fn note_attributes(
     operation: Operation,
@@ -71,7 +70,7 @@ pub fn note_attributes(
     attributes: &mut Option<NewAttributes>,
 ) -> Result<(), ApiError> {
     let is_described = request.head.rare.describes_body();
-    // Most requests have neither. The attributes are too long to be moved about for them.
+    // The common case. `attributes` is an out parameter because it is large to move.
     if !is_described && request.head.query.is_none() {
         return Ok(());
     }
@@ -98,7 +97,7 @@ pub fn note_attributes(
 
 #[inline]
 fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
-    // Most queries are a `ttl`: neither stands in it.
+    // Fast path: most queries are just a `ttl`, which contains neither byte.
     let query = query.filter(|query| memchr::memchr2(b'k', b'%', query).is_some());
     match Query::first(query, b"keep").as_deref() {
         None | Some(b"false") => Ok(false),
@@ -110,11 +109,11 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
     }
 }
 
-/// Refuses the tags of a request that puts no item.
+/// Rejects `X-Cache-Tags` on a request other than PUT.
 ///
 /// # Errors
 ///
-/// 400 if there are any.
+/// 400 if the header is present.
 pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
     match fields(raw_head, [TAGS_FIELD]).map_err(given_twice)? {
         [None] => Ok(()),
@@ -149,7 +148,7 @@ fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, 
     Ok(attributes)
 }
 
-/// Whether a request asks for the bare value of a key and nothing else, as most do.
+/// Whether this is the common case: a GET of the raw value, without options.
 #[inline]
 pub fn is_plain_get(operation: Operation, head: &Head<'_>) -> bool {
     operation == Operation::GetKey
@@ -159,8 +158,8 @@ pub fn is_plain_get(operation: Operation, head: &Head<'_>) -> bool {
         && !head.accept.is_some_and(accepts_json)
 }
 
-/// What a request does with its key, and what its response will hold. A value that is put carries
-/// `attributes`.
+/// Translates a request to an action and the kind of response body. A PUT stores `attributes` with
+/// its value.
 ///
 /// # Errors
 ///
@@ -199,7 +198,7 @@ pub fn action<'r>(
     }
 }
 
-/// The same for what looks at the item before it changes it.
+/// Like [`action`], for conditional writes and read-modify-writes.
 fn change<'r>(
     operation: Operation,
     request: &'r Request<'_>,
@@ -243,7 +242,7 @@ fn put<'r>(
     (value_in(&request.body), expires_at, body)
 }
 
-/// What to add: by default one, to a number of 64 bits, and to nothing as if it were 0.
+/// Parses the parameters of `/add`. By default it adds 1 to an `i64`; a missing key counts as 0.
 fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
     let number = |name: &'static str| {
         let Some(value) = Query::first(request.head.query, name.as_bytes()) else {
@@ -277,11 +276,11 @@ fn ttl_of(request: &Request<'_>) -> Result<Option<u64>, ApiError> {
     }
 }
 
-/// How many owners a request asks for.
+/// The consistency level from `X-Cache-Consistency`, or the configured default.
 ///
 /// # Errors
 ///
-/// 400 for a level that does not exist.
+/// 400 for an unknown level.
 #[inline]
 pub fn consistency(
     head: &Head<'_>,
@@ -300,28 +299,28 @@ pub fn consistency(
     }
 }
 
-/// The same with the tags of these texts.
+/// Adds tags to `attributes`.
 ///
 /// # Errors
 ///
-/// 400 for more than [`TAGS_MAX`], and as [`tag`].
+/// 400 for more than [`TAGS_MAX`] tags, or an invalid [`tag`].
 pub fn with_tags<'t>(
     attributes: NewAttributes,
     namespace: &Namespace,
     texts: impl Iterator<Item = &'t [u8]>,
 ) -> Result<NewAttributes, ApiError> {
-    // One more shows that there are too many.
+    // Take one extra to detect too many.
     let tags = texts.take(TAGS_MAX + 1).map(|text| tag(namespace, text));
     let tags = tags.collect::<Result<Vec<_>, _>>()?;
     let tagged = attributes.with_tags(&tags);
     tagged.map_err(|_| ApiError::bad_request(format!("an item has at most {TAGS_MAX} tags")))
 }
 
-/// The tag of this text.
+/// Validates and hashes a tag.
 ///
 /// # Errors
 ///
-/// 400 for one that `X-Cache-Tags` cannot name.
+/// 400 if the tag is empty, too long, or cannot be written in `X-Cache-Tags`.
 pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
     let is_tag = (1..=TAG_BYTES_MAX).contains(&text.len())
         && !text.contains(&b',')
@@ -334,11 +333,11 @@ pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
     })
 }
 
-/// The namespace of this name.
+/// Parses a namespace name.
 ///
 /// # Errors
 ///
-/// 400 for a name that none has.
+/// 400 for an invalid name.
 pub fn namespace(name: &[u8]) -> Result<Namespace, ApiError> {
     Namespace::parse(name).ok_or_else(|| {
         ApiError::bad_request(format!(
@@ -348,7 +347,7 @@ pub fn namespace(name: &[u8]) -> Result<Namespace, ApiError> {
     })
 }
 
-/// Refuses a caller without this scope for all keys of a namespace that begin so.
+/// Checks that the caller has `scope` for all keys in `namespace` with the prefix `beginning`.
 ///
 /// # Errors
 ///
@@ -368,7 +367,7 @@ pub fn check_right(
     }
 }
 
-/// The form in which a key is stored.
+/// Validates a key and returns its stored form.
 ///
 /// # Errors
 ///
@@ -383,7 +382,7 @@ pub fn stored<'k>(namespace: &Namespace, key: &'k [u8]) -> Result<Cow<'k, [u8]>,
 ///
 /// # Errors
 ///
-/// 400 for one of no bytes, or of too many.
+/// 400 if the key is empty or too long.
 #[inline]
 pub fn check(namespace: &Namespace, key: &[u8]) -> Result<(), ApiError> {
     match namespace.stored_bytes(key) {
@@ -401,7 +400,7 @@ fn bad_length(length: usize, stored_bytes: usize) -> ApiError {
     ApiError::bad_request(format!("the key has {length} bytes, more than {most}"))
 }
 
-/// Decodes the key of a path.
+/// Percent-decodes the key in a path.
 ///
 /// # Errors
 ///
@@ -412,7 +411,7 @@ pub fn decode(raw_key: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
         .map_err(|_| ApiError::bad_request("the key has a malformed percent escape"))
 }
 
-/// Whether an `Accept` header names `application/json` without refusing it.
+/// Whether an `Accept` header lists `application/json` with a nonzero quality.
 fn accepts_json(accept: &[u8]) -> bool {
     accept.split(|&byte| byte == b',').any(|range| {
         let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
@@ -423,7 +422,7 @@ fn accepts_json(accept: &[u8]) -> bool {
     })
 }
 
-/// A value to be put: a large one is copied into the block that the store will keep.
+/// Wraps a value for a put. A large one is copied into the allocation that the store will keep.
 pub fn value_in(body: &[u8]) -> ValueIn<'_> {
     if body.len() >= SHARED_VALUE_BYTES {
         ValueIn::Shared(Arc::from(body))
@@ -442,11 +441,11 @@ fn ttl_ms(value: &[u8]) -> Result<u64, ApiError> {
     duration_ms("ttl", value)
 }
 
-/// The same of another parameter.
+/// Parses the duration parameter `name` as milliseconds, rounded up; 0 when empty.
 ///
 /// # Errors
 ///
-/// 400 for what is no duration.
+/// 400 for a malformed or negative duration.
 pub fn duration_ms(name: &str, value: &[u8]) -> Result<u64, ApiError> {
     if value.is_empty() {
         return Ok(0);

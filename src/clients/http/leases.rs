@@ -14,26 +14,26 @@ use crate::store::ValueView;
 /// The longest that a client may wait for a value.
 pub const WAIT_MS_MAX: u64 = 30_000;
 
-/// What a GET says of leases.
+/// The lease parameters of a GET.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked {
-    /// When it wants the lease, and for how long.
+    /// When the client wants the lease, and for how long.
     pub ask: LeaseAsk,
-    /// How long it waits for one who has it.
+    /// How long to wait for the value while another client holds the lease.
     pub wait_ms: u64,
 }
 
-/// Whether a request asks for a lease: then its caller must be allowed to write, too.
+/// Whether a request asks for a lease, which also requires the write scope.
 #[cold]
 pub fn asks(head: &Head<'_>) -> bool {
     Query::first(head.query, b"lease").is_some()
 }
 
-/// What a GET with this query says of leases, if it does.
+/// Parses the lease parameters of a GET, if it has any.
 ///
 /// # Errors
 ///
-/// 400 for what makes no sense.
+/// 400 for an invalid value, or for `wait` or `refresh` without `lease`.
 #[inline]
 pub fn asked(query: Option<&[u8]>) -> Result<Option<Asked>, ApiError> {
     match query {
@@ -94,18 +94,15 @@ fn read(query: &[u8]) -> Result<Option<Asked>, ApiError> {
 /// A GET that waits for a value while another client computes it.
 #[derive(Debug)]
 pub struct Request {
-    /// The key as it is stored.
+    /// The key in stored form.
     pub key: Box<[u8]>,
-    /// What it asks for.
     pub asked: Asked,
-    /// How many owners have to answer.
     pub consistency: Consistency,
-    /// What the response holds.
+    /// The kind of response body.
     pub body: Body,
 }
 
 impl Request {
-    /// The same as a command.
     pub fn command(&self) -> Command<'_> {
         Command {
             hash: KeyHash::of(&self.key),
@@ -116,7 +113,7 @@ impl Request {
     }
 }
 
-/// What a response tells of a value besides: that it is stale, and that the client is to compute it anew.
+/// The response headers that mark a value as stale or grant a lease to recompute it.
 #[derive(Debug)]
 pub struct Notes {
     lease: Option<String>,
@@ -124,7 +121,7 @@ pub struct Notes {
 }
 
 impl Notes {
-    /// Those on an item, which allocate nothing if there are none.
+    /// Allocates only if the item is stale or a lease is granted.
     pub fn of(found: &Found<ValueView<'_>>, lease: Option<LeaseToken>, now: UnixMs) -> Self {
         let fresh_until = found.attributes().fresh_until();
         let is_stale = fresh_until.is_some_and(|at| at <= now);
@@ -135,12 +132,11 @@ impl Notes {
         }
     }
 
-    /// Whether the value is stale.
     pub fn is_stale(&self) -> bool {
         self.age.is_some()
     }
 
-    /// They as header fields.
+    /// The header names and values.
     pub fn fields(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
         let fields: [Option<(&'static str, &[u8])>; 3] = [
             self.lease.as_ref().map(|token| (TOKEN, token.as_bytes())),
@@ -151,5 +147,5 @@ impl Notes {
     }
 }
 
-/// The field in which the token of a lease is told, and shown.
+/// The header that carries a lease token, in both responses and requests.
 pub const TOKEN: &str = "X-Cache-Lease";

@@ -37,45 +37,45 @@ const LIMIT_MAX: usize = 500;
 const MATCHES_DEFAULT: usize = 10_000;
 const MATCHES_MAX: usize = 50_000;
 
-/// How much memory the keys of one scan may take: a listing of longer keys is truncated and says so.
+/// The memory limit for the keys of one scan. Beyond it, the listing is reported as truncated.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
 
-/// The longest pattern: no key is longer, and it fits into the request to other nodes. How long it takes to match is bounded
-/// by its length times that of the key.
+/// The maximum pattern length. No key is longer, and it fits in a request to a peer. Matching time
+/// is bounded by pattern length times key length.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 
-/// What a key takes in a scan beside its bytes.
+/// A scan's memory overhead per key.
 const KEY_OVERHEAD: usize = size_of::<Entry>() + 16;
 
 /// How many deletes of matching keys a scan reports.
 const DELETES_MAX: usize = 1024;
 
-/// What a key of usual length takes in a scan.
+/// A scan's estimated memory use per typical key.
 const KEY_BYTES_GUESS: usize = 128;
 
 /// How many items one step of a scan looks at, give or take a partition.
 const ITEMS_PER_STEP: usize = 2048;
 
-/// A listing that was asked for.
+/// A request for a key listing.
 #[derive(Clone, Debug)]
 pub struct Request {
     namespace: Namespace,
     filter: Arc<KeyFilter>,
-    /// The filter as it was given, for other nodes.
+    /// The filter's source text, for forwarding to peers.
     pattern: Arc<[u8]>,
     cursor: usize,
     limit: usize,
     matches_max: usize,
-    /// In which partitions to look.
+    /// The partitions to scan.
     partitions: Range<usize>,
-    /// How another node sends its keys.
+    /// The format in which a peer returns its keys.
     pub format: Format,
 }
 
 fn number(name: &str, value: &[u8], least: usize) -> Result<usize, ApiError> {
     let text = as_text(value);
     let is_number = !value.is_empty() && value.iter().all(u8::is_ascii_digit);
-    // Digits that overflow mean "as many as there can be".
+    // Saturate on overflow.
     let number = is_number.then(|| text.parse().unwrap_or(usize::MAX));
     number.filter(|&number| number >= least).ok_or_else(|| {
         ApiError::bad_request(format!(
@@ -84,7 +84,7 @@ fn number(name: &str, value: &[u8], least: usize) -> Result<usize, ApiError> {
     })
 }
 
-/// Checks how long a pattern is.
+/// Checks the length of a pattern.
 ///
 /// # Errors
 ///
@@ -104,7 +104,7 @@ pub struct KeyScan {
     namespace: Namespace,
     filter: Arc<KeyFilter>,
     matches_max: usize,
-    /// Where it has yet to look.
+    /// The partitions left to scan.
     partitions: Range<usize>,
     /// The smallest matching keys, largest on top.
     found: BinaryHeap<Entry>,
@@ -116,7 +116,7 @@ pub struct KeyScan {
 }
 
 impl KeyScan {
-    /// Looks at some more partitions of `core`; true when there are more.
+    /// Scans the next few partitions of `core`. Returns whether any remain.
     pub fn step(&mut self, shard: &Shard, core: CoreId, cores: CoreCount, now: UnixMs) -> bool {
         let mut looked_at = 0;
         while looked_at < ITEMS_PER_STEP
@@ -195,12 +195,12 @@ struct ListKeysResponse<'a> {
 }
 
 impl Request {
-    /// Reads the query, whose names were checked
-    /// ([`checks::parameters`](crate::server::checks::parameters)).
+    /// Parses the query. Its parameter names were already validated by
+    /// [`checks::parameters`](crate::server::checks::parameters).
     ///
     /// # Errors
     ///
-    /// 400 for a malformed or too long pattern, and for numbers that are none or not positive.
+    /// 400 for a malformed or oversized pattern, or an invalid number or namespace.
     pub fn parse(query: Option<&[u8]>) -> Result<Self, ApiError> {
         let mut request = Self {
             namespace: Namespace::DEFAULT,
@@ -226,7 +226,7 @@ impl Request {
                 b"limit" => request.limit = number("limit", &value, 1)?.min(LIMIT_MAX),
                 b"namespace" => request.namespace = key_requests::namespace(&value)?,
                 b"max" => request.matches_max = number("max", &value, 1)?.min(MATCHES_MAX),
-                // Only nodes ask for these.
+                // Only peers send the remaining parameters.
                 b"match" => {
                     request.filter = Arc::new(KeyFilter::Redis(check_pattern(&value)?.to_vec()));
                     request.pattern = Arc::from(&*value);
@@ -240,7 +240,7 @@ impl Request {
         Ok(request)
     }
 
-    /// The keys of some partitions that match a pattern as Redis has it.
+    /// Lists the keys in `partitions` that match a Redis pattern.
     pub fn of_partitions(partitions: Range<usize>, pattern: &[u8]) -> Self {
         Self {
             namespace: Namespace::DEFAULT,
@@ -254,18 +254,18 @@ impl Request {
         }
     }
 
-    /// The same for the keys of this namespace.
+    /// Sets the namespace to list.
     #[must_use]
     pub fn within(self, namespace: Namespace) -> Self {
         Self { namespace, ..self }
     }
 
-    /// How much memory it takes, for each core and node that is asked.
+    /// Estimated memory use per core or node queried.
     pub fn weight(&self) -> usize {
         ((self.matches_max + DELETES_MAX) * KEY_BYTES_GUESS).min(SCAN_BYTES_MAX)
     }
 
-    /// The scan each core is to carry out.
+    /// Creates the scan for one core.
     pub fn scan(&self) -> KeyScan {
         KeyScan {
             namespace: self.namespace,
@@ -279,7 +279,7 @@ impl Request {
         }
     }
 
-    /// The query by which another node is asked for the same keys.
+    /// The query string that asks a peer for the same keys.
     pub fn query(&self) -> String {
         let bytes = self.pattern.iter();
         let pattern: String = bytes.map(|byte| format!("%{byte:02X}")).collect();
@@ -293,13 +293,13 @@ impl Request {
             query.push_str("&versions=1");
         }
         match self.namespace {
-            // Releases that know no namespaces refuse to be asked for one.
+            // Releases without namespaces reject the parameter.
             Namespace::DEFAULT => query,
             namespace => format!("{query}&namespace={}", namespace.name()),
         }
     }
 
-    /// What another node has found.
+    /// Wraps a peer's results as a finished scan.
     pub fn found_elsewhere(&self, entries: Vec<Entry>, truncated: bool) -> KeyScan {
         KeyScan {
             found: entries.into(),
@@ -323,7 +323,7 @@ impl Request {
             entries.extend(scan.found);
             entries.extend(scan.deletes.into_iter().map(|Reverse((_, entry))| entry));
         }
-        // Descending, because the first of equal keys stays.
+        // Sort descending, so that deduplication keeps the last write of each key.
         entries.sort_unstable_by(|one, other| other.cmp(one));
         entries.dedup_by(|one, other| one.key == other.key);
         entries.reverse();

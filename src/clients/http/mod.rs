@@ -51,12 +51,12 @@ pub const OPENAPI_YAML: &str = include_str!("openapi.yaml");
 /// A request of the client API.
 pub type Request<'r> = http::Request<'r, Route<'r>>;
 
-/// Whether a request only asks if the node lives.
+/// Whether the route is the liveness probe.
 pub fn is_liveness(route: Route<'_>) -> bool {
     matches!(route, Route::Found(endpoint, _) if endpoint.operation == Operation::Liveness)
 }
 
-/// Whether a request takes a lease, for which its caller has to hold the scope write besides that of its route.
+/// Whether a request asks for a lease, which needs the write scope in addition to its route's.
 #[inline]
 pub fn takes_lease(head: &Head<'_>, route: Route<'_>) -> bool {
     let is_get =
@@ -64,21 +64,21 @@ pub fn takes_lease(head: &Head<'_>, route: Route<'_>) -> bool {
     head.query.is_some() && is_get() && leases::asks(head)
 }
 
-/// Work that takes more than one step. It is small, because every request is asked whether it needs any.
+/// A multi-step request. Keep it small: every request returns an `Option<Job>`.
 #[derive(Debug)]
 pub enum Job {
     /// A batch of keys.
     Batch(Box<batch::Request>),
     /// A listing of keys.
     List(Box<list::Request>),
-    /// To have the cluster forget what these names concern.
+    /// A cluster-wide invalidation of these tags, prefixes or namespaces.
     Invalidate(Vec<Name>),
     /// A read that waits for a value.
     Lease(Box<leases::Request>),
 }
 
 impl Job {
-    /// How much memory it takes, beside its response.
+    /// The job's memory use in bytes, excluding its response.
     pub fn weight(&self, batch_items_max: usize) -> usize {
         match self {
             Self::Batch(request) => request.weight(batch_items_max),
@@ -89,8 +89,8 @@ impl Job {
     }
 }
 
-/// Responds to a request, or says what it takes. A returned job is to be done, and its response written,
-/// before the next request of the connection is handled.
+/// Responds to a request, or returns a job. The caller must run the job and write its response
+/// before handling the connection's next request.
 #[inline]
 pub fn handle(
     request: Request<'_>,
@@ -108,7 +108,7 @@ pub fn handle(
     }
 }
 
-/// The checks that all endpoints share.
+/// Runs the checks that all endpoints share, then dispatches the request.
 #[inline]
 fn respond(
     request: Request<'_>,
@@ -144,7 +144,7 @@ fn respond(
     }
 }
 
-/// What the method and the path of a request say.
+/// The parsed method and path of a request.
 #[derive(Clone, Copy)]
 struct Target<'r> {
     operation: Operation,
@@ -230,7 +230,7 @@ fn respond_on_key(
     Ok(None)
 }
 
-/// Responds to a request on many keys, or on none.
+/// Handles all but single-key requests.
 #[inline(never)]
 fn respond_otherwise(
     request: Request<'_>,
@@ -256,8 +256,7 @@ fn respond_otherwise(
         Operation::ListKeys => {
             key_requests::check_right(caller, Scope::Read, namespace, b"")?;
             let request = list::Request::parse(head.query)?.within(*namespace);
-            // Before it has found its cluster a node knows neither whom to ask nor whether
-            // what it holds is current.
+            // Until it has joined, a node knows neither its peers nor whether its data is current.
             match context.view.joined() {
                 true => Ok(Some(Job::List(Box::new(request)))),
                 false => Err(ApiError::joining()),
@@ -278,7 +277,7 @@ fn respond_otherwise(
     }
 }
 
-/// Responds to what concerns no item.
+/// Handles the informational endpoints, which access no items.
 fn tell(
     operation: Operation,
     head: &Head<'_>,

@@ -20,13 +20,12 @@ pub struct OwnerIds<'a> {
 }
 
 impl<'a> OwnerIds<'a> {
-    /// The owners of a key, given as it is stored.
+    /// The owners of a key in stored form.
     pub fn of(view: &'a View, key: &[u8]) -> Self {
         let partition = KeyHash::of(key).partition();
         Self { view, partition }
     }
 
-    /// Each of them.
     pub fn iter(self) -> impl Iterator<Item = &'a str> {
         self.view.owner_ids(self.partition)
     }
@@ -38,8 +37,8 @@ impl Serialize for OwnerIds<'_> {
     }
 }
 
-/// The node that wrote an item, as the API names it: its id, or the hash of its id in
-/// hexadecimal once it has left and the id is no longer known.
+/// The API's name for the node that wrote an item: its id, or the id's hash in hexadecimal if the
+/// node has left and its id is no longer known.
 pub fn origin_name(view: &View, origin: Origin) -> Cow<'_, str> {
     match view.origin_name(origin) {
         Some(id) => Cow::Borrowed(id),
@@ -54,7 +53,7 @@ struct Owners<'a> {
     node: &'a str,
 }
 
-/// Who is in the cluster: `/cluster/members`. Field names are a contract with monitors and clients.
+/// The body of `/cluster/members`. Field names are a contract with monitors and clients.
 #[derive(Serialize)]
 pub struct Members<'a> {
     replication: usize,
@@ -68,7 +67,7 @@ pub struct Members<'a> {
 struct Member<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
-    /// Its peer listener.
+    /// The peer listener's address.
     address: &'a str,
     state: &'static str,
     incarnation: u64,
@@ -76,18 +75,18 @@ struct Member<'a> {
     for_clients: Option<ForClients<'a>>,
 }
 
-/// The same for clients of another generation, on the client listener.
+/// Lowercase fields for another generation of clients. Served only on the client listener.
 #[derive(Serialize)]
 struct ForClients<'a> {
     id: &'a str,
-    /// Its client listener.
+    /// The client listener's address.
     address: &'a str,
     state: &'static str,
     incarnation: u64,
 }
 
 impl<'a> Members<'a> {
-    /// The members of a view, by their peer addresses.
+    /// The members of a view, with their peer addresses.
     pub fn of(view: &'a View) -> Self {
         let members = view.members().into_iter().map(|node| Member {
             id: &node.id,
@@ -104,7 +103,7 @@ impl<'a> Members<'a> {
     }
 }
 
-/// Tells who owns a key, given as it is stored.
+/// Responds with the owners of a key in stored form.
 pub fn owners(key: &[u8], writer: &mut ResponseWriter<'_>) {
     let body = Owners {
         key: as_text(namespace::split(key).1),
@@ -114,12 +113,11 @@ pub fn owners(key: &[u8], writer: &mut ResponseWriter<'_>) {
     writer.json(Status::Ok, &body);
 }
 
-/// Tells who is in the cluster.
+/// Responds with the cluster's members.
 ///
-/// A client that sends `localhost` as its host, where no member is, came through a mapped port or
-/// a tunnel: it cannot reach members at their addresses. It gets an empty `address` for all and
-/// keeps the one it has. The field must be there, or Go's decoder, which ignores case, would take
-/// `Address` for it.
+/// If `Host` is a localhost port that no member uses, the client came through a port mapping or
+/// tunnel and cannot reach the members' addresses. Every `address` is then empty, so the client
+/// keeps the one it has. Omitting the field would make Go's case-insensitive decoder use `Address`.
 pub fn members(head: &Head<'_>, writer: &mut ResponseWriter<'_>) {
     let view = writer.context.view;
     let nodes = view.members();

@@ -1,14 +1,14 @@
-//! For speed only: guesses which keys requests are about, before they are parsed, so that the items
-//! are in the processor's caches when they are looked up. Nothing depends on a guess being right.
+//! For speed only: guesses the keys of unparsed requests, so that their items are in the CPU cache
+//! by the time of the lookup. A wrong guess is harmless.
 
 use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 
-/// What look like the keys of pipelined requests in `received`, without those that have escapes.
+/// Guesses the keys of the pipelined requests in `received`. Skips percent-encoded keys.
 pub fn pipelined_keys(received: &[u8]) -> impl Iterator<Item = &[u8]> {
     static KEYS: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b" /v1/cache/"));
-    /// Some dozens of requests.
+    /// Enough for a few dozen requests.
     const AHEAD_BYTES_MAX: usize = 4 << 10;
     let received = &received[..received.len().min(AHEAD_BYTES_MAX)];
     let starts = KEYS.find_iter(received).map(|at| at + KEYS.needle().len());
@@ -22,12 +22,12 @@ fn until_target_ends(rest: &[u8]) -> Option<&[u8]> {
     Some(&rest[..end])
 }
 
-/// Whether a key has no escapes: with them it would have another hash.
+/// Whether a key has no percent escapes, so that it can be hashed without decoding.
 fn is_plain(key: &&[u8]) -> bool {
     !key.contains(&b'%')
 }
 
-/// What looks like the key of the first request, unless it has escapes.
+/// Guesses the key of the first request, unless it is percent-encoded.
 #[inline]
 pub fn first_key(received: &[u8]) -> Option<&[u8]> {
     let methods: [&[u8]; 4] = [b"GET ", b"PUT ", b"DELETE ", b"HEAD "];

@@ -21,56 +21,57 @@ use crate::server::{ApiError, Context, ResponseWriter, Responses};
 use crate::store::{Attributes, SHARED_VALUE_BYTES, ValueView};
 use crate::telemetry::latency::Operation;
 
-/// The type of a value of which nothing was said.
+/// The default content type.
 const OCTETS: &[u8] = b"application/octet-stream";
 
-/// What a browser may do with a value that it shows: load nothing, run nothing.
+/// The content security policy for values: a browser may load nothing and run nothing.
 const NO_RIGHTS: &[u8] = b"default-src 'none'; sandbox";
 
 /// How the outcome of a command on a key is written.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpFormat {
-    /// What the response holds when all is well.
+    /// The kind of body on success.
     pub body: Body,
-    /// What the request says of its form.
+    /// Response options taken from the request.
     pub form: Form,
-    /// Whether it looks at the item before it changes it: then a failure says what became of it.
+    /// Whether this is a conditional write. If too few owners answer, its error then states that
+    /// nothing was written.
     pub is_conditional: bool,
 }
 
-/// What a response on a key holds when all is well.
+/// The body of a successful single-key response.
 #[derive(Clone, Copy, Debug)]
 pub enum Body {
-    /// The bare value.
+    /// The raw value.
     Value,
-    /// The same, unless it is of this version: the client has that.
+    /// The raw value, or 304 if it still has this version.
     ValueUnless(Version),
     /// The value in its JSON envelope.
     Envelope,
-    /// Nothing: headers tell about the item.
+    /// No body: the item's metadata is in the headers.
     None,
-    /// What was stored.
+    /// Confirms a put.
     Stored {
         /// Length of the value.
         bytes: usize,
-        /// Its life in milliseconds, 0 for no end.
+        /// The TTL; 0 means no expiry.
         ttl_ms: u64,
     },
-    /// What was deleted.
+    /// Confirms a delete.
     Deleted,
-    /// When it expires now.
+    /// Confirms a TTL change.
     Touched {
-        /// Its life in milliseconds, 0 for no end.
+        /// The new TTL; 0 means no expiry.
         ttl_ms: u64,
     },
-    /// The number that it has come to.
+    /// The counter's new value.
     Number,
-    /// How long its value has become.
+    /// The value's new length.
     Length,
 }
 
 impl Body {
-    /// The same with another life of what is written.
+    /// Maps the reported TTL, if any, through `life`.
     #[must_use]
     pub fn with_ttl(self, life: impl Fn(u64) -> u64) -> Self {
         match self {
@@ -110,7 +111,7 @@ impl Format for HttpFormat {
         prefetch::first_key(received)
     }
 
-    // Always inlined, or each outcome would be copied on its way here.
+    // Always inlined, to avoid copying the outcome.
     #[inline(always)]
     fn write(
         self,
@@ -128,7 +129,7 @@ impl Format for HttpFormat {
 }
 
 impl HttpFormat {
-    /// Writes all but a bare value.
+    /// Writes every response except that of a plain GET hit.
     fn write_other(
         self,
         key: &[u8],
@@ -192,7 +193,7 @@ impl HttpFormat {
             (_, Outcome::TooLarge(too_large)) => {
                 writer.error(&ApiError::too_large(too_large.to_string()));
             }
-            // Pipelined reads of many values at once: the client may ask again.
+            // The pipeline read too many bytes at once. The client can retry.
             (_, Outcome::OverRequestLimit) => writer.error(&ApiError::unavailable(
                 "too many bytes in one pipelined batch",
             )),
@@ -210,14 +211,14 @@ impl HttpFormat {
     }
 }
 
-/// The response to a read that has found nothing, with the lease to compute it.
+/// Writes a miss for a lease request, with the token if the lease was granted.
 fn due(writer: &mut ResponseWriter<'_>, lease: Option<LeaseToken>) {
     let token = lease.map(|lease| lease.number().to_string());
     let field = token.as_ref().map(|token| (TOKEN, token.as_bytes()));
     writer.error_with(&ApiError::due(lease.is_some()), field.as_slice());
 }
 
-/// The response to a read that has found something, with the lease to compute it anew.
+/// Writes a hit, with the token if a lease to recompute the value was granted.
 fn item(
     body: Body,
     writer: &mut ResponseWriter<'_>,
@@ -233,7 +234,7 @@ fn item(
     }
 }
 
-/// The response to most requests there are: a value, as it was put.
+/// Writes a raw value. This is the hot path.
 #[inline]
 fn value(writer: &mut ResponseWriter<'_>, found: &Found<ValueView<'_>>, lease: Option<LeaseToken>) {
     let value = found.value;
@@ -259,10 +260,10 @@ fn value(writer: &mut ResponseWriter<'_>, found: &Found<ValueView<'_>>, lease: O
     responses.push_body(value);
 }
 
-/// What a response says of the bytes of a value, as it was said of them when they were put.
+/// The content headers stored with a value, plus security headers.
 ///
-/// A browser takes them for no other type, and gives a page that somebody has put here no rights: it runs no
-/// script, and is of no site, so it can neither act for whoever opens it nor read other keys.
+/// The security headers disable MIME sniffing and sandbox a stored page. It runs no scripts and has
+/// an opaque origin, so it can neither act as the visitor nor read other keys.
 fn description(attributes: Attributes<'_>) -> impl Iterator<Item = (&'static str, &[u8])> {
     let content_type = attributes.content_type();
     let fields: [Option<(&'static str, &[u8])>; 4] = [
@@ -276,7 +277,7 @@ fn description(attributes: Attributes<'_>) -> impl Iterator<Item = (&'static str
     fields.into_iter().flatten()
 }
 
-/// The response to a reader who has the value already (RFC 9110 section 15.4.5).
+/// Writes 304 Not Modified (RFC 9110 section 15.4.5).
 fn not_modified(
     writer: &mut ResponseWriter<'_>,
     found: &Found<ValueView<'_>>,
@@ -302,8 +303,8 @@ fn push_member(out: &mut Vec<u8>, name: &[u8], number: u64) {
     push_number(out, number);
 }
 
-/// The response to a write that was done, to which `rest` adds what differs. It is as frequent as
-/// writes are, so it is put together by hand.
+/// Responds to a successful write; `rest` adds the operation's own fields. The JSON is built by
+/// hand because this is a hot path.
 fn written(
     writer: &mut ResponseWriter<'_>,
     key: &[u8],
@@ -358,15 +359,15 @@ fn envelope(
     writer.json_with(Status::Ok, &body, &extra);
 }
 
-/// A large envelope takes three times its value while it is written: it is base64, and is copied once
-/// more behind its head.
+/// A large envelope briefly needs three times the value's size: the value is base64-encoded, then
+/// copied into the response buffer.
 fn has_room_for_envelope(responses: &Responses, value: ValueView<'_>) -> bool {
     let bytes = value.bytes().len();
     let factor = if bytes < SHARED_VALUE_BYTES { 1 } else { 3 };
     responses.has_room_for(factor * bytes)
 }
 
-/// The response to HEAD: everything about the item but its bytes.
+/// Responds to HEAD with the item's metadata.
 fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView<'_>>) {
     let Context {
         settings,
@@ -417,7 +418,7 @@ struct ItemEnvelope<'a> {
     owners: OwnerIds<'a>,
 }
 
-/// What an envelope and a batch result say about an item besides its value.
+/// The item metadata in envelopes and batch results.
 #[derive(Debug, Serialize)]
 pub struct ItemFields<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -430,7 +431,6 @@ pub struct ItemFields<'a> {
 }
 
 impl<'a> ItemFields<'a> {
-    /// The fields of an item that was read.
     pub fn of<V>(found: &Found<V>, context: &Context<'a>) -> Self {
         let (calendar, now) = (context.calendar, context.now);
         Self {
@@ -443,12 +443,12 @@ impl<'a> ItemFields<'a> {
     }
 }
 
-/// When a version was written. Versions may run ahead of cluster time; that is not shown.
+/// When a version was written, capped at `now` because versions can run ahead of cluster time.
 fn last_updated(version: Version, calendar: &Calendar, now: UnixMs) -> Rfc3339 {
     calendar.shown(version.stamped_at().min(now))
 }
 
-/// Bytes as base64 text, encoded while they are written.
+/// Serializes bytes as base64 without an intermediate buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Base64Text<'a>(pub &'a [u8]);
 

@@ -54,7 +54,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether it changes anything.
+    /// Whether the operation modifies data.
     #[inline]
     pub fn writes(self) -> bool {
         use Operation::*;
@@ -62,7 +62,7 @@ impl Operation {
             || matches!(self, BatchPut | BatchDelete | Invalidate)
     }
 
-    /// Whether it looks for which keys the caller has its scope; all others need it for every key.
+    /// Whether the handler checks access per key. Other operations need their scope for all keys.
     #[inline]
     pub fn checks_keys(self) -> bool {
         use Operation::*;
@@ -73,20 +73,20 @@ impl Operation {
             )
     }
 
-    /// Whether it is about one key, and so a command.
+    /// Whether the operation is a single-key command. Relies on the order of the variants.
     #[inline]
     pub fn is_on_key(self) -> bool {
         self as u8 <= Self::PrependToKey as u8
     }
 }
 
-/// Where a request leads.
+/// The result of routing a request.
 pub type Route<'r> = routes::Route<'r, Operation>;
 
 const CACHE_PATH: &[u8] = b"/v1/cache/";
 const KEY_PATH: &str = "/v1/cache/{key}";
 const OWNERS_PATH: &str = "/v1/owners/{key}";
-/// What may stand behind a key, each with its path in the table.
+/// The suffixes that can follow a key, each with its path in [`ENDPOINTS`].
 const CHANGES: [(&[u8], &str); 3] = [
     (b"/add", "/v1/cache/{key}/add"),
     (b"/append", "/v1/cache/{key}/append"),
@@ -97,7 +97,7 @@ const READ: Option<Scope> = Some(Scope::Read);
 const WRITE: Option<Scope> = Some(Scope::Write);
 const OPEN: Option<Scope> = None;
 
-/// Everything the client listener serves. The first two are most of what is asked for.
+/// All client endpoints. The two busiest must come first: the router refers to them by index.
 pub static ENDPOINTS: [Endpoint<Operation>; 19] = {
     use Method::{Delete, Get, Head, Patch, Post, Put};
     use Operation::*;
@@ -126,7 +126,6 @@ pub static ENDPOINTS: [Endpoint<Operation>; 19] = {
     ]
 };
 
-/// Finds out where a request leads.
 #[inline]
 pub fn route(method: Method, path: &[u8]) -> Route<'_> {
     if let Some(below) = path.strip_prefix(CACHE_PATH) {
@@ -144,8 +143,8 @@ pub fn route(method: Method, path: &[u8]) -> Route<'_> {
     routes::find(&ENDPOINTS, method, path, b"")
 }
 
-/// Where a request leads whose path has this below [`CACHE_PATH`], if it is about one key. Always inlined: most requests
-/// go this way.
+/// Routes a single-key request; `below` is the path after [`CACHE_PATH`]. Always inlined, because
+/// this is the hot path.
 #[inline(always)]
 fn route_on_key(method: Method, below: &[u8]) -> Option<Route<'_>> {
     let lists_keys = below == b"keys" && method == Method::Get;
@@ -171,7 +170,7 @@ fn route_in_namespace(method: Method, below: &[u8]) -> Route<'_> {
     })
 }
 
-/// The namespace that a path names, and what it has below that namespace's [`CACHE_PATH`].
+/// Splits `/v1/ns/{namespace}/cache/{rest}` into the namespace and the rest.
 #[inline]
 pub fn in_namespace(path: &[u8]) -> Option<(&[u8], &[u8])> {
     let named = path.strip_prefix(b"/v1/ns/".as_slice())?;

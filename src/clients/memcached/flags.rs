@@ -7,16 +7,15 @@ use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, Refresh};
 
 /// The flags of one meta command.
 pub struct MetaFlags {
-    /// Those that it takes, as bits.
+    /// Bit set of the flags that the command accepts.
     taken: u64,
-    /// Those that have come.
+    /// Bit set of the flags parsed so far.
     seen: u64,
-    /// What they say of the reply.
+    /// The reply options that the flags set.
     pub meta: Meta,
 }
 
 impl MetaFlags {
-    /// None yet, for a command that does this.
     #[inline]
     pub fn of(verb: Verb) -> Self {
         Self {
@@ -26,11 +25,11 @@ impl MetaFlags {
         }
     }
 
-    /// Takes in one more.
+    /// Parses one flag and applies it to `request` or to the reply options.
     ///
     /// # Errors
     ///
-    /// The reply to a request that has it.
+    /// The error line for an unsupported, duplicate or malformed flag.
     #[inline]
     pub fn read(
         &mut self,
@@ -80,7 +79,7 @@ impl MetaFlags {
                     b'R' => lease.refresh = Refresh::Within(ms),
                     _ => {
                         lease.of_missing = true;
-                        // 0 is for no end.
+                        // 0 means no expiry, so it wraps around to the longest lease.
                         lease.lease_ms = ms.wrapping_sub(1).min(LEASE_MS_MAX - 1) + 1;
                     }
                 }
@@ -98,15 +97,15 @@ impl MetaFlags {
         Ok(())
     }
 
-    /// All have come.
+    /// Validates the combination of flags, after the last one.
     ///
     /// # Errors
     ///
-    /// The reply if they do not go together.
+    /// The error line for conflicting flags.
     #[inline]
     pub fn end(&self, request: &mut KeyRequest<'_>) -> Result<(), &'static str> {
         let has = |flag| self.seen & bit(flag) != 0;
-        // J says with what a number begins, N that it does.
+        // J sets a counter's initial value, but only N creates a missing counter.
         if !has(b'N') {
             request.initial = None;
         }
@@ -121,14 +120,14 @@ impl MetaFlags {
     }
 }
 
-/// What a client asks for that only renews values.
+/// The defaults for `R` without `N`: no lease is granted on a miss.
 const RENEWAL: LeaseAsk = LeaseAsk {
     lease_ms: 30_000,
     of_missing: false,
     refresh: Refresh::Never,
 };
 
-/// What a command with this mode does.
+/// The verb that the `M` flag selects.
 fn mode(verb: Verb, mode: &[u8]) -> Result<Verb, &'static str> {
     Ok(match (verb, mode) {
         (Verb::Set, b"S") => Verb::Set,
@@ -143,7 +142,7 @@ fn mode(verb: Verb, mode: &[u8]) -> Result<Verb, &'static str> {
     })
 }
 
-/// The flags that a meta command takes. Proxies may be told more by P and L.
+/// The flags that a meta command accepts. P and L are hints for proxies.
 const fn taken_by(verb: Verb) -> u64 {
     const GET: u64 = bits(b"bcfkNOqRstvTPL");
     const SET: u64 = bits(b"bcCFkMOqsTPL");
@@ -168,7 +167,7 @@ const fn bits(flags: &[u8]) -> u64 {
     bits
 }
 
-/// The place of a letter in a set; none for anything else.
+/// A flag's bit in a set, or 0 outside `A..=z`.
 const fn bit(flag: u8) -> u64 {
     match flag {
         b'A'..=b'z' => 1 << (flag - b'A'),

@@ -55,18 +55,17 @@ use revise::Revise;
 use stats::Counted;
 use table::Work;
 
-/// The response to connections beyond those that a node takes.
+/// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
 
-/// Work for requests that take more than one command.
+/// A request that takes more than one command.
 #[derive(Debug)]
 pub enum Job {
-    /// An item is read and changed.
+    /// A read-modify-write.
     Update(Box<Update<Revise>>),
-    /// `flush_all`: the default namespace is emptied, which clients of memcached share with plain HTTP and with database 0
-    /// of Redis.
+    /// `flush_all`: clears the default namespace, which is shared with HTTP and Redis database 0.
     Flush {
-        /// Whether nobody reads the reply.
+        /// Whether to suppress the reply.
         noreply: bool,
     },
 }
@@ -102,13 +101,13 @@ impl service::Job<MemcachedFormat> for Job {
     }
 }
 
-/// The requests of one connection.
+/// The protocol state of one connection.
 #[derive(Debug)]
 pub struct Connection {
-    /// The longest value that is received.
+    /// Longer values are discarded instead of buffered.
     value_bytes_max: u64,
     parser: Parser,
-    /// What the client has shown, as HTTP has it.
+    /// The client's credentials, as an HTTP `Authorization` value.
     authorization: Option<Box<[u8]>>,
 }
 
@@ -127,7 +126,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Ok(parsed) => parsed,
             Err(why) => return self.unparsed(why, received, service, state, pipeline),
         };
-        // Before its value is waited for: who may not write cannot make a node receive what it would write.
+        // Authorize first, so that an unauthorized client cannot make the node buffer a value.
         let shown = self.authorization.as_deref();
         let is_within = |caller: &Identity, scope| parsed.is_within(caller, scope);
         let mut admitted = service.admit(state, shown, parsed.scope(), is_within);
@@ -196,7 +195,6 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
 }
 
 impl Connection {
-    /// No requests yet.
     pub fn new(limits: &Limits) -> Self {
         let value_bytes_max = limits.request.body_bytes_max;
         Self {
@@ -206,7 +204,7 @@ impl Connection {
         }
     }
 
-    /// Says why there is no request, or waits for the rest of one.
+    /// Reports a parse error, or waits for the rest of an incomplete line.
     #[cold]
     fn unparsed<S: KeyService<Format = MemcachedFormat, Job = Job>>(
         &mut self,
@@ -219,7 +217,7 @@ impl Connection {
         let received_bytes = received.len();
         let why = match why {
             Unparsed::Long(why) => {
-                // It gets keys. Who may not cannot make a node receive all of them.
+                // An unauthorized client must not make the node buffer a long list of keys.
                 let is_touching = received.starts_with(b"gat");
                 let scope = if is_touching {
                     Scope::Write
@@ -258,8 +256,8 @@ impl Connection {
         Handled::Done(len)
     }
 
-    /// Refuses a request, unless its client logs in with it: `set`, with any key, of "user password". That is how
-    /// memcached has it.
+    /// Rejects a request, unless it is a login. As in memcached, a client logs in with a `set` of
+    /// any key to "user password".
     #[cold]
     fn denied<S: KeyService<Format = MemcachedFormat, Job = Job>>(
         &mut self,
@@ -279,7 +277,7 @@ impl Connection {
             let shown = shown_by(value);
             match service.admit(state, Some(&shown), Some(Scope::Read), |_, _| true) {
                 Ok(Some(next)) => return Handled::Not(next),
-                // It is known, if it may do something else.
+                // 403 still logs in: the credentials are valid and only lack the read scope.
                 Err(error) if error.status != Status::Forbidden => {
                     reply = error_line(&error);
                 }
@@ -292,18 +290,18 @@ impl Connection {
         if !parsed.request.wants_no_reply() {
             push_line(&mut pipeline.responses.bytes, &reply);
         }
-        // If one key of a line is refused, they all are.
+        // Rejecting one key rejects the rest of its line.
         let rest = &received[received.len().min(whole)..];
         let rest = parsed.rest.and_then(|_| memchr::memchr(b'\n', rest));
         self.parser.go_on(None);
         let whole = whole + rest.map_or(0, |end| end + 1);
-        // As if it had come in pieces.
+        // Close on a long line, as `unparsed` does when the line arrives in pieces.
         pipeline.closes |= rest.is_some() && whole > LINE_BYTES_MAX;
         Handled::Done(whole)
     }
 }
 
-/// What a client shows by "user password", as HTTP has it. Without a user it is a token.
+/// Converts "user password" to an HTTP `Authorization` value. A single word is a bearer token.
 fn shown_by(value: &[u8]) -> Vec<u8> {
     let value = value.strip_suffix(VALUE_END).unwrap_or(value);
     match value.iter().position(|&byte| byte == b' ') {
@@ -312,7 +310,7 @@ fn shown_by(value: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Carries out a request on a key, or says what it takes. Without its value if that was too large to be received.
+/// Runs a single-key request, or returns a job. `value` is `None` if it was too large to receive.
 #[inline]
 pub fn run(
     request: &KeyRequest<'_>,
@@ -329,7 +327,7 @@ pub fn run(
         return None;
     };
     let key = Namespace::DEFAULT.stored(&key);
-    // What is put without flags carries nothing.
+    // Zero flags need no attributes.
     let attributes = (request.client_flags != 0)
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
     match table::work(request, value, attributes.as_ref(), context) {
@@ -365,7 +363,7 @@ pub fn run(
     }
 }
 
-/// Responds to what concerns no key.
+/// Responds to a request without a key.
 #[cold]
 fn respond(
     other: Other<'_>,
@@ -377,9 +375,9 @@ fn respond(
     match other {
         Other::Noop => push_line(out, "MN"),
         Other::Version => push_line(out, &format!("VERSION {}", stats::VERSION)),
-        // How much is logged is for `HYPERCACHE_LOG_LEVEL` to say.
+        // Ignored: `HYPERCACHE_LOG_LEVEL` sets the log level.
         Other::Verbosity => push_line(out, "OK"),
-        // That takes a while.
+        // `Job::Flush` writes the reply.
         Other::FlushAll => {}
         Other::Stats(of) => counted.write(of, context, out),
         Other::Quit => pipeline.closes = true,

@@ -10,32 +10,32 @@ use super::flags::MetaFlags;
 use super::request::{KeyRequest, Other, Parsed, Request, Verb};
 use super::style::{Meta, Place, Style, Text};
 
-/// The longest line, but for one that gets many keys.
+/// The maximum line length, except for multi-key gets.
 pub const LINE_BYTES_MAX: usize = 2048;
 
-/// The longest key, in base64 or not.
+/// The maximum key length, before any base64 decoding.
 pub const KEY_BYTES_MAX: usize = 250;
 
-/// The most that a value may be announced with.
+/// The largest value length that a request may declare.
 const VALUE_BYTES_MAX: u64 = i32::MAX as u64 - 2;
 
-/// How the keys of one line are asked for: each is a request of its own.
+/// The options shared by all keys of a retrieval line. Each key is a separate request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retrieval {
     with_cas: bool,
     exptime: Option<i64>,
 }
 
-/// Why there is no request.
+/// Why parsing produced no request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unparsed {
-    /// Its line has not arrived whole.
+    /// The line has not fully arrived.
     Incomplete,
-    /// The same, or lost for this reason, for a line that gets keys and is longer than any other may be.
+    /// A retrieval line exceeds [`LINE_BYTES_MAX`]. It is incomplete (`None`) or has a fatal error.
     Long(Option<&'static str>),
-    /// It is refused with this line, or without a word if it is empty; the next begins behind so many bytes.
+    /// Rejected with this error line (silently if it is empty). Also holds the bytes to skip.
     Refused(&'static str, usize),
-    /// The same, but nobody can tell where the next one begins.
+    /// Rejected with this error line. Framing is lost, so the connection must close.
     Lost(&'static str),
 }
 
@@ -43,25 +43,24 @@ const MALFORMED: &str = "CLIENT_ERROR bad command line format";
 const TOO_LONG: &str = "CLIENT_ERROR line too long";
 const NO_COMMAND: &str = "ERROR";
 
-/// The first byte of requests in the binary protocol, which memcached itself has given up.
+/// The magic byte of the binary protocol, which memcached has deprecated.
 const BINARY: u8 = 0x80;
 
-/// What stands behind every value.
+/// The terminator of a value.
 pub const VALUE_END: &[u8] = b"\r\n";
 
-/// Finds one request after the other.
+/// Parses one request at a time.
 #[derive(Debug)]
 pub struct Parser {
-    /// The longest line that gets keys.
+    /// The maximum length of a retrieval line.
     keys_line_bytes_max: usize,
-    /// How the rest of a line is asked for that was begun. All of it has arrived.
+    /// Set while keys remain on the current retrieval line, which has fully arrived.
     rest: Option<Retrieval>,
-    /// How much has arrived of a line that gets keys, without its end.
+    /// How many bytes of an incomplete retrieval line were already searched for its end.
     scanned: usize,
 }
 
 impl Parser {
-    /// At the beginning of a line.
     pub fn new(keys_line_bytes_max: usize) -> Self {
         Self {
             keys_line_bytes_max,
@@ -70,7 +69,7 @@ impl Parser {
         }
     }
 
-    /// Reads the request that `received` begins with.
+    /// Parses the first request in `received`.
     ///
     /// # Errors
     ///
@@ -112,7 +111,7 @@ impl Parser {
         })
     }
 
-    /// The next key of a line that gets some.
+    /// Parses the next key of a retrieval line.
     #[inline]
     fn retrieve<'a>(
         &self,
@@ -126,7 +125,7 @@ impl Parser {
             (true, true) => Place::Last,
             (_, false) => Place::Between,
         };
-        // A client may read nothing before it has sent the whole line, so nothing is written before.
+        // Wait for the whole line before replying: a client may not read until it has sent it all.
         if place == Place::Between && self.rest.is_none() {
             self.find_end(&line)?;
         }
@@ -150,7 +149,7 @@ impl Parser {
         })
     }
 
-    /// The same behind the other commands that get keys.
+    /// Parses the options and first key of `gets`, `gat` or `gats`.
     fn retrieve_with_more<'a>(&self, mut line: Line<'a>) -> Result<Parsed<'a>, Unparsed> {
         let command = line.bytes[..line.at].trim_ascii();
         let with_cas = command.ends_with(b"s");
@@ -165,7 +164,7 @@ impl Parser {
         self.retrieve(line, Retrieval { with_cas, exptime })
     }
 
-    /// Where a line ends that gets keys.
+    /// Returns the offset just past the end of a retrieval line.
     fn find_end(&self, line: &Line<'_>) -> Result<usize, Unparsed> {
         if line.is_over {
             return Ok(line.at);
@@ -180,31 +179,31 @@ impl Parser {
         }
     }
 
-    /// The request that was read last is handled.
+    /// Advances past the last parsed request, once it is handled.
     #[inline]
     pub fn go_on(&mut self, rest: Option<Retrieval>) {
         self.rest = rest;
         self.scanned = 0;
     }
 
-    /// Its line is [`Unparsed::Incomplete`] in so many bytes.
+    /// Records that the line is still [`Unparsed::Incomplete`] after `received` bytes.
     pub fn wait(&mut self, received: usize) {
         self.scanned = received;
     }
 }
 
-/// A line, word by word.
+/// A cursor over the words of a line.
 struct Line<'a> {
-    /// What was received from its beginning on.
+    /// The unconsumed input, which may extend past this line.
     bytes: &'a [u8],
-    /// Behind the last word, and its separator.
+    /// The offset after the last word read and its separator.
     at: usize,
-    /// Whether the end was read, too.
+    /// Whether the line terminator was consumed.
     is_over: bool,
 }
 
 impl<'a> Line<'a> {
-    /// The next word; empty behind the last.
+    /// The next word, or an empty slice at the end of the line.
     #[inline]
     fn word(&mut self) -> Result<&'a [u8], Unparsed> {
         while !self.is_over {
@@ -235,14 +234,14 @@ impl<'a> Line<'a> {
         Ok(&[])
     }
 
-    /// Whether no word follows; then its end is read, too.
+    /// Whether no word follows. If so, also consumes the line terminator.
     #[inline]
     fn ends(&mut self) -> Result<bool, Unparsed> {
         while !self.is_over {
             match self.bytes.get(self.at) {
                 Some(b' ') if self.at < LINE_BYTES_MAX => self.at += 1,
                 Some(byte) if *byte > b' ' => return Ok(false),
-                // Its end, or something that is wrong.
+                // The terminator or an error: `word` handles both.
                 _ => {
                     self.word()?;
                 }
@@ -251,7 +250,8 @@ impl<'a> Line<'a> {
         Ok(true)
     }
 
-    /// The words up to the end, without a last one that asks for no reply. The first so many are never that.
+    /// Reads the remaining words and strips a trailing `noreply`, unless it is among the first
+    /// `needed` words.
     fn words(&mut self, needed: usize) -> Result<Words<'a>, Unparsed> {
         let mut words = Words {
             words: [&[]; WORDS_MAX],
@@ -275,14 +275,14 @@ impl<'a> Line<'a> {
         Ok(words)
     }
 
-    /// `set`, and what is like it: `KEY FLAGS EXPTIME BYTES [noreply]`.
+    /// `set` and the other storage commands: `KEY FLAGS EXPTIME BYTES [noreply]`.
     fn store(&mut self, verb: Verb) -> Result<Request<'a>, Unparsed> {
         let words = self.words(1)?;
         match *words.as_slice() {
             [key, flags, exptime, bytes] => {
                 self.stored(verb, [key, flags, exptime, bytes], None, words.noreply)
             }
-            // What follows may be a value.
+            // A value of unknown length may follow.
             _ => Err(Unparsed::Lost(NO_COMMAND)),
         }
     }
@@ -336,7 +336,7 @@ impl<'a> Line<'a> {
             Unparsed::Refused(error, self.at)
         };
         let (key, argument) = match (verb, words.as_slice()) {
-            // Some clients send the delay that deletes had once.
+            // Some clients still send the obsolete delay argument.
             (Verb::Delete, [key] | [key, b"0"]) => (*key, None),
             (Verb::Delete, _) => return Err(refused(MALFORMED)),
             (_, [key, argument]) => (*key, Some(*argument)),
@@ -360,7 +360,7 @@ impl<'a> Line<'a> {
         Ok(Request::Key(request))
     }
 
-    /// A meta command: `KEY [BYTES] FLAGS…`, each flag a letter with what belongs to it.
+    /// A meta command: `KEY [BYTES] FLAGS…`. Each flag is a letter with an optional argument.
     #[inline]
     fn meta(&mut self, verb: Verb) -> Result<Request<'a>, Unparsed> {
         let key = self.word()?;
@@ -371,7 +371,7 @@ impl<'a> Line<'a> {
         let mut flags = MetaFlags::of(verb);
         let mut read = check_key(key);
         while let Some((&flag, argument)) = self.word()?.split_first() {
-            // Even if something is wrong, where the next request begins is at the end.
+            // Keep reading after an error, to find the start of the next request.
             read = read.and_then(|()| flags.read(flag, argument, &mut request));
         }
         if let Err(error) = read.and_then(|()| flags.end(&mut request)) {
@@ -383,7 +383,7 @@ impl<'a> Line<'a> {
         Ok(Request::Key(request))
     }
 
-    /// What concerns no key.
+    /// Parses a command without a key.
     #[cold]
     fn other(&mut self, command: &[u8]) -> Result<Request<'a>, Unparsed> {
         let words = self.words(0)?;
@@ -410,7 +410,7 @@ impl<'a> Line<'a> {
         Ok(Request::Other { other, noreply })
     }
 
-    /// This is another protocol, or a line that no client sends.
+    /// The fatal error for another protocol or a control character.
     #[cold]
     fn lost(&self) -> Unparsed {
         Unparsed::Lost(match self.bytes.first() {
@@ -421,10 +421,10 @@ impl<'a> Line<'a> {
     }
 }
 
-/// The words of a line behind the command: no command has more.
+/// The words after the command name. No command needs more than [`WORDS_MAX`].
 struct Words<'a> {
     words: [&'a [u8]; WORDS_MAX],
-    /// How many there are, also of those that have no place.
+    /// The number of words, including any that did not fit.
     count: usize,
     noreply: bool,
 }
@@ -432,21 +432,21 @@ struct Words<'a> {
 const WORDS_MAX: usize = 7;
 
 impl<'a> Words<'a> {
-    /// All of them; none if there are too many.
+    /// The words, or an empty slice if there were too many.
     fn as_slice(&self) -> &[&'a [u8]] {
         self.words.get(..self.count).unwrap_or_default()
     }
 }
 
 fn check_key(key: &[u8]) -> Result<(), &'static str> {
-    // A word has neither spaces nor other control characters.
+    // `Line::word` has already excluded spaces and control characters.
     match key.len() {
         1..=KEY_BYTES_MAX => Ok(()),
         _ => Err(MALFORMED),
     }
 }
 
-/// Without the length of a value nobody knows where the next request begins: a value must never be taken for one.
+/// Parses a value's length. Failure is fatal: the value could otherwise be mistaken for a request.
 #[inline]
 fn value_bytes(word: &[u8]) -> Result<usize, Unparsed> {
     match unsigned(word) {
@@ -455,7 +455,7 @@ fn value_bytes(word: &[u8]) -> Result<usize, Unparsed> {
     }
 }
 
-/// Reads decimal digits.
+/// Parses an unsigned decimal number.
 #[inline]
 pub fn unsigned(word: &[u8]) -> Option<u64> {
     if word.is_empty() {
@@ -468,7 +468,7 @@ pub fn unsigned(word: &[u8]) -> Option<u64> {
     })
 }
 
-/// The same, maybe behind a minus.
+/// Parses a decimal number with an optional minus sign.
 #[inline]
 pub fn signed(word: &[u8]) -> Option<i64> {
     match word.strip_prefix(b"-") {
@@ -538,7 +538,7 @@ mod tests {
                 ..text("k", Verb::Touch)
             }
         );
-        // A key may be the word that asks for no reply.
+        // `noreply` is a valid key.
         assert_eq!(on_key("get noreply\r\n").key, b"noreply");
     }
 

@@ -1,11 +1,11 @@
-//! For speed only: guesses which keys requests are about, before they are parsed, so that the items
-//! are in the processor's caches when they are looked up. Nothing depends on a guess being right.
+//! For speed only: guesses the keys of unparsed requests, so that their items are in the CPU cache
+//! by the time of the lookup. A wrong guess is harmless.
 
-/// Some dozens of requests.
+/// Enough for a few dozen requests.
 const AHEAD_BYTES_MAX: usize = 4 << 10;
 
-/// What look like the keys of the requests in `received`, which begins with more keys of a line or with a new one.
-/// Values are taken for lines, too.
+/// Guesses the keys of the requests in `received`. `names_more` means that it starts within the
+/// keys of a retrieval line. Values are not skipped, and are treated as lines too.
 pub fn keys(received: &[u8], names_more: bool) -> impl Iterator<Item = &[u8]> {
     let received = &received[..received.len().min(AHEAD_BYTES_MAX)];
     let mut rest = received;

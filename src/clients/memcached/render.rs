@@ -17,17 +17,15 @@ const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
 /// How the outcome of a command is written.
 #[derive(Clone, Copy, Debug)]
 pub struct MemcachedFormat {
-    /// What was to be done.
     pub verb: Verb,
-    /// In which words to tell.
     pub style: Style,
-    /// Whether nothing was changed if too few owners answered.
+    /// Whether this is a conditional write, which changes nothing if too few owners answer.
     pub is_conditional: bool,
-    /// How long the value is that was to be written.
+    /// The length of the value being written.
     pub bytes: u32,
 }
 
-/// How a request has ended that was carried out, or not for a reason that clients expect.
+/// The non-error results of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
     Done,
@@ -36,19 +34,19 @@ enum Ending {
     NotFound,
 }
 
-/// What a client is told about computing a value anew.
+/// The lease status reported to the client.
 #[derive(Clone, Copy, Debug)]
 enum Recache {
-    /// It has not asked.
+    /// No lease is involved.
     Unasked,
-    /// It is to do so.
+    /// This client won the lease and should recompute the value.
     Won(LeaseToken),
-    /// Another one does.
+    /// Another client holds the lease.
     Taken,
 }
 
 impl Recache {
-    /// Appends the flags that say so, in the order of memcached.
+    /// Appends the `Z`, `X` and `W` flags that apply, in memcached's order.
     #[inline]
     fn push(self, is_stale: bool, out: &mut Vec<u8>) {
         if let Self::Taken = self {
@@ -130,7 +128,7 @@ impl Format for MemcachedFormat {
 }
 
 impl MemcachedFormat {
-    /// Tells an item.
+    /// Writes a hit.
     #[inline]
     fn found(
         self,
@@ -203,8 +201,8 @@ impl MemcachedFormat {
         }
     }
 
-    /// Tells a client that wants to compute a missing value whether it is to: in memcached, an empty item stands there
-    /// meanwhile.
+    /// Writes a miss for a lease request. It looks like a hit on an empty item, because memcached
+    /// stores such a placeholder.
     fn empty(self, key: &[u8], recache: Recache, out: &mut Vec<u8>) {
         let Style::Meta(meta) = self.style else {
             return;
@@ -232,7 +230,7 @@ impl MemcachedFormat {
         }
     }
 
-    /// Tells how a write has ended.
+    /// Writes the result of a write.
     #[inline]
     fn ended(self, ending: Ending, key: &[u8], version: Option<u64>, responses: &mut Responses) {
         if ending != Ending::Done {
@@ -252,12 +250,12 @@ impl MemcachedFormat {
                 }),
             Style::Meta(meta) => {
                 let code = match ending {
-                    // Of `mg` only misses are hidden, also when it sets a new time.
+                    // A quiet `mg` suppresses only misses, even when it sets a TTL.
                     Ending::Done if meta.is_quiet && self.verb != Verb::Touch => return,
                     Ending::Done => b"HD",
                     Ending::NotStored => b"NS",
                     Ending::Exists => b"EX",
-                    // For `mg` with a new time.
+                    // `mg` with a new TTL reports `EN`, not `NF`.
                     Ending::NotFound if self.verb == Verb::Touch => {
                         return self.missing(key, responses);
                     }
@@ -269,7 +267,7 @@ impl MemcachedFormat {
         }
     }
 
-    /// Tells a number, or the length of a value that has grown.
+    /// Writes a counter's new value, or the result of an append or prepend.
     fn counted(self, key: &[u8], version: u64, number: i128, responses: &mut Responses) {
         let number = u64::try_from(number).unwrap_or_default();
         let grows = matches!(self.verb, Verb::Append | Verb::Prepend);
@@ -298,7 +296,7 @@ impl MemcachedFormat {
         }
     }
 
-    /// `me`: what there is to know of an item.
+    /// Writes the item's metadata for `me`.
     fn debug(self, key: &[u8], found: &Found<ValueView<'_>>, out: &mut Vec<u8>, now: UnixMs) {
         let Style::Meta(meta) = self.style else {
             return;
@@ -314,7 +312,7 @@ impl MemcachedFormat {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Tells why a command was not carried out, or may not have been.
+    /// Writes the error for a failed command or an unknown outcome.
     #[cold]
     fn failed<V>(self, outcome: &Outcome<V>, responses: &mut Responses) {
         let writes = self.operation() != Operation::Get && !self.is_conditional;
@@ -340,22 +338,21 @@ impl MemcachedFormat {
         self.error(&error, responses);
     }
 
-    /// Writes an error of this node.
     #[cold]
     pub fn error(self, error: &ApiError, responses: &mut Responses) {
         responses.status = error.status as u16;
         self.line(&error_line(error), responses);
     }
 
-    /// Writes a line that says what went wrong, where the client can take one.
+    /// Writes an error line, if the protocol allows one at this point.
     fn line(self, line: &str, responses: &mut Responses) {
         if responses.status == 200 {
             responses.status = 400;
         }
         let line = match self.style {
             Style::Text(text) if text.noreply => return,
-            // In the middle of a list of values an error would be taken for its end. A key that cannot be
-            // read is left out of it, as one that a cache does not hold.
+            // Clients would treat an error in a multi-key get as the end of the response, so report
+            // the key as a miss.
             Style::Text(text) if text.place == Place::Between => return,
             Style::Text(text) if text.place == Place::Last => "END",
             _ => line,
@@ -364,7 +361,7 @@ impl MemcachedFormat {
     }
 }
 
-/// An error of this node as memcached words errors.
+/// Formats an error as a `CLIENT_ERROR` or `SERVER_ERROR` line.
 pub fn error_line(error: &ApiError) -> String {
     let whose = match (error.status as u16) < 500 {
         true => "CLIENT_ERROR",
@@ -373,13 +370,13 @@ pub fn error_line(error: &ApiError) -> String {
     format!("{whose} {}", error.message)
 }
 
-/// Appends a line.
+/// Appends `line` and CRLF.
 pub fn push_line(out: &mut Vec<u8>, line: &str) {
     out.extend_from_slice(line.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-/// For how many seconds an item is there, -1 for always. Rounded, for the clocks of cores differ by a moment.
+/// The remaining TTL in seconds, or -1 for no expiry. Rounded, as core clocks differ slightly.
 fn seconds_left(expires_at: Option<UnixMs>, now: UnixMs) -> i64 {
     let seconds = |at: UnixMs| ((at.0.saturating_sub(now.0) + 500) / 1000) as i64;
     expires_at.map_or(-1, seconds)
@@ -396,7 +393,7 @@ mod tests {
 
     const NOW: UnixMs = UnixMs(1_800_000_000_000);
 
-    /// What becomes of an outcome for the key `k`.
+    /// Renders an outcome for the key `k`.
     fn written(verb: Verb, style: Style, outcome: Outcome<ValueView<'_>>) -> String {
         let Ok(Invocation::Run(settings)) = Settings::from([], [], "n") else {
             panic!("the defaults are refused")

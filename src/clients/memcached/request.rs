@@ -15,63 +15,57 @@ use crate::namespace::Namespace;
 /// What to do with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Read it.
+    /// Read the value.
     Get,
-    /// Tell about its item.
+    /// Read the item's metadata.
     Debug,
-    /// Write it; only over a certain item if there is a `cas`.
+    /// Write the value. With `cas`, only if the version matches.
     Set,
-    /// Write it if it holds nothing.
+    /// Write only if the key is absent.
     Add,
-    /// Write it if it holds something.
+    /// Write only if the key is present.
     Replace,
-    /// Put something behind its value.
     Append,
-    /// Put something before its value.
     Prepend,
-    /// Leave it an empty value.
+    /// Replace the value with an empty one.
     Clear,
-    /// Have its value computed anew.
+    /// Mark the value stale.
     Invalidate,
-    /// Delete it.
     Delete,
-    /// Add to its number.
     Increment,
-    /// Subtract from its number.
     Decrement,
-    /// Have it expire at another time.
+    /// Change the expiry.
     Touch,
-    /// Nothing: its new value is too large.
+    /// Reject an oversized value. A plain `set` also deletes the old one.
     Refuse,
 }
 
 /// A request on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyRequest<'a> {
-    /// The key as it came.
+    /// The key as received, possibly in base64.
     pub key: &'a [u8],
-    /// What to do with it.
     pub verb: Verb,
-    /// How long the value is that follows the line.
+    /// The length of the value that follows the line.
     pub value_bytes: Option<usize>,
-    /// 32 bits that come back with the value.
+    /// Opaque bits that are stored and returned with the value.
     pub client_flags: u32,
-    /// When it is to expire, as memcached tells time.
+    /// The expiry in memcached's format: relative seconds or a Unix time.
     pub exptime: Option<i64>,
     /// The version that the key must hold.
     pub cas: Option<u64>,
-    /// What is added to a number, or subtracted.
+    /// The amount to increment or decrement by.
     pub delta: u64,
-    /// What a number begins with that is not there, and when it expires.
+    /// The initial value and exptime for a missing counter.
     pub initial: Option<(u64, i64)>,
-    /// When the client wants to compute the value.
+    /// When the client wants a lease to recompute the value.
     pub lease: Option<LeaseAsk>,
-    /// In which words to reply.
+    /// The reply style.
     pub style: Style,
 }
 
 impl<'a> KeyRequest<'a> {
-    /// The plainest one of its kind.
+    /// A request with default options.
     pub fn new(key: &'a [u8], verb: Verb, style: Style) -> Self {
         Self {
             key,
@@ -87,7 +81,7 @@ impl<'a> KeyRequest<'a> {
         }
     }
 
-    /// The key itself; nothing if it is in base64, and malformed.
+    /// The key, base64-decoded if necessary. `None` if the base64 is invalid.
     #[inline]
     pub fn decoded_key(&self) -> Option<Cow<'a, [u8]>> {
         let is_base64 = matches!(self.style, Style::Meta(meta) if meta.is_base64);
@@ -99,14 +93,14 @@ impl<'a> KeyRequest<'a> {
     }
 }
 
-/// What a line asks for.
+/// A text or meta request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
-    /// Something of a key.
+    /// A request on one key.
     Key(KeyRequest<'a>),
-    /// Something else.
+    /// A request without a key.
     Other {
-        /// That.
+        /// The command.
         other: Other<'a>,
         /// Whether the client wants no reply.
         noreply: bool,
@@ -114,7 +108,7 @@ pub enum Request<'a> {
 }
 
 impl Request<'_> {
-    /// Whether its client does not read a reply, whatever it is: it would take that for the next one.
+    /// Whether `noreply` is set. Even an error would then be mistaken for the next request's reply.
     pub fn wants_no_reply(&self) -> bool {
         match self {
             Self::Key(request) => request.style == Style::text(true),
@@ -123,18 +117,18 @@ impl Request<'_> {
     }
 }
 
-/// What concerns no key.
+/// A command without a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Other<'a> {
-    /// `mn`: the end of quiet requests.
+    /// `mn`: marks the end of a run of quiet requests.
     Noop,
     /// `version`
     Version,
-    /// `verbosity`: there is nothing to set.
+    /// `verbosity`: accepted and ignored.
     Verbosity,
     /// `flush_all`
     FlushAll,
-    /// `stats`, of this.
+    /// `stats`, with its argument (empty if none).
     Stats(&'a [u8]),
     /// `quit`
     Quit,
@@ -143,16 +137,15 @@ pub enum Other<'a> {
 /// A request, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parsed<'a> {
-    /// What is asked for.
     pub request: Request<'a>,
-    /// How long it is without the value that follows.
+    /// The request's length in bytes, excluding the value.
     pub len: usize,
-    /// How the rest of the line is asked for, if it names more keys.
+    /// Set if more keys follow on this retrieval line.
     pub rest: Option<Retrieval>,
 }
 
 impl Parsed<'_> {
-    /// What its client must be allowed to do.
+    /// The scope that the request needs.
     #[inline]
     pub fn scope(&self) -> Option<Scope> {
         match &self.request {
@@ -171,8 +164,8 @@ impl Parsed<'_> {
         }
     }
 
-    /// Whether a caller that has a scope for a part of the keys has it for this request. What concerns no key is for whoever
-    /// has it for any.
+    /// Whether a caller that has `scope` for only some keys may make this request. Requests without
+    /// a key always pass.
     pub fn is_within(&self, caller: &Identity, scope: Scope) -> bool {
         match &self.request {
             Request::Key(request) => request
@@ -182,13 +175,13 @@ impl Parsed<'_> {
         }
     }
 
-    /// Whether its client must be allowed to read besides: it changes something, and is told the value.
+    /// Whether this is a write that returns the value, and so also needs the read scope.
     pub fn reads_too(&self) -> bool {
         let is_get = matches!(&self.request, Request::Key(request) if request.verb == Verb::Get);
         is_get && self.scope() == Some(Scope::Write)
     }
 
-    /// How long the value is that follows, if one does.
+    /// The length of the value that follows, if any.
     #[inline]
     pub fn value_bytes(&self) -> Option<usize> {
         match &self.request {
@@ -197,14 +190,14 @@ impl Parsed<'_> {
         }
     }
 
-    /// How long it is together with its value.
+    /// The request's length including the value and its terminator.
     #[inline]
     pub fn whole(&self) -> usize {
         let value = self.value_bytes();
         self.len + value.map_or(0, |bytes| bytes + VALUE_END.len())
     }
 
-    /// Whether its client may want to log in by it.
+    /// Whether the request could be a login.
     pub fn may_log_in(&self) -> bool {
         matches!(
             self.request,

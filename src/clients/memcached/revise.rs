@@ -13,37 +13,37 @@ use crate::server::pipeline::Format;
 use crate::server::{Context, Responses};
 use crate::store::{SHARED_VALUE_BYTES, ValueIn, ValueView};
 
-/// What becomes of an item.
+/// An update whose reply includes item data.
 #[derive(Debug)]
 pub struct Revise {
     condition: Condition,
-    /// What is added to it; without it, it stays as it is.
+    /// The increment or decrement. `None` keeps the value.
     addition: Option<Addition>,
-    /// When it ceases to exist from now on, if that is to change.
+    /// The new expiry. `None` keeps the current one.
     expires_at: Option<Option<UnixMs>>,
     /// How to reply.
     pub format: MemcachedFormat,
     decided: Shared<Decided>,
 }
 
-/// What was decided last.
+/// The most recent decision, saved for the reply.
 #[derive(Debug, Default)]
 enum Decided {
-    /// Nothing yet.
+    /// Not decided yet.
     #[default]
     Nothing,
-    /// It becomes this.
+    /// The new item.
     Made {
         value: Arc<[u8]>,
         attributes: Box<[u8]>,
         expires_at: Option<UnixMs>,
     },
-    /// It stays as it is.
+    /// The item is unchanged.
     Not(Unchanged),
 }
 
 impl Revise {
-    /// Has an item expire at another time.
+    /// Changes an item's expiry.
     pub fn touch(expires_at: Option<UnixMs>, format: MemcachedFormat) -> Self {
         Self {
             condition: Condition::Present,
@@ -54,7 +54,7 @@ impl Revise {
         }
     }
 
-    /// Adds to a number, and may have it expire at another time.
+    /// Adds to a counter, and optionally changes its expiry.
     pub fn add(
         condition: Condition,
         addition: Addition,
@@ -142,11 +142,11 @@ impl update::Decide for Revise {
                 },
                 attributes: Some(ValueView::Bytes(attributes)),
                 version,
-                // No reply tells it.
+                // A placeholder: no reply includes the origin.
                 origin: Origin(0),
                 expires_at: *expires_at,
             }),
-            // There is nothing to be told of.
+            // Touching an absent key is an ordinary miss.
             (_, Outcome::Unmet { .. }) if self.addition.is_none() => Outcome::Missing,
             (_, outcome) => outcome,
         };

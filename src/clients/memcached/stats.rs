@@ -7,19 +7,18 @@ use super::render::push_line;
 use crate::server::Context;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 
-/// The release of memcached whose protocol this is; clients look at it to know what they may send.
+/// The memcached release whose protocol is implemented. Clients use it to detect features.
 pub const VERSION: &str = concat!("1.6.38-hypercache-", env!("CARGO_PKG_VERSION"));
 
-/// What there is to tell.
+/// The data that `stats` reports.
 pub struct Counted<'a> {
     /// How long the node has been running.
     pub uptime: Duration,
-    /// What each of its cores has counted.
     pub cores: &'a [Arc<CoreCounters>],
 }
 
 impl Counted<'_> {
-    /// Writes the response to `stats`, of this.
+    /// Writes the response to `stats` with the argument `of`.
     pub fn write(&self, of: &[u8], context: &Context<'_>, out: &mut Vec<u8>) {
         let cores = self.cores;
         let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
@@ -60,7 +59,7 @@ impl Counted<'_> {
                 stat("cas_enabled", &"yes");
                 stat("evictions", &"on");
             }
-            // There are neither classes of slabs nor lists of each.
+            // There are no memcached slab classes or per-class item lists to report.
             b"items" | b"slabs" => {}
             _ => return push_line(out, "CLIENT_ERROR these stats are not served"),
         }

@@ -5,50 +5,49 @@ use base64::engine::general_purpose::STANDARD;
 
 use crate::http::push_number;
 
-/// The words of a reply.
+/// The protocol and options of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// As for the commands there always were.
+    /// For classic text commands.
     Text(Text),
-    /// As for meta commands.
+    /// For meta commands.
     Meta(Meta),
 }
 
-/// What a text command says of its reply.
+/// The reply options of a text command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Text {
-    /// It wants none.
+    /// Whether to suppress the reply.
     pub noreply: bool,
-    /// It wants the version of the item, too.
+    /// Whether to include the item's version as the CAS value.
     pub with_cas: bool,
-    /// Where its key stood in the line.
     pub place: Place,
 }
 
-/// A key in the line that gets it.
+/// The position of a key in a retrieval line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Place {
-    /// It is the only one.
+    /// The only key.
     #[default]
     Only,
-    /// Others follow.
+    /// More keys follow.
     Between,
-    /// It is the last of several.
+    /// The last of several keys.
     Last,
 }
 
-/// What a meta command says of its reply.
+/// The reply options of a meta command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
-    /// The flags that the reply returns, in their order.
+    /// The flags to return, in request order, padded with zeros.
     returned: [u8; RETURNED_MAX],
-    /// What the client knows the request by.
+    /// `O`: the client's token for matching the reply to its request.
     pub opaque: Opaque,
-    /// Whether the value is to be told.
+    /// `v`: return the value.
     pub with_value: bool,
-    /// Whether what is to be expected is not to be told.
+    /// `q`: suppress routine replies (misses for reads, successes for writes).
     pub is_quiet: bool,
-    /// Whether keys are in base64.
+    /// `b`: the key is in base64.
     pub is_base64: bool,
 }
 
@@ -56,7 +55,7 @@ pub struct Meta {
 const RETURNED_MAX: usize = 6;
 
 impl Meta {
-    /// Has the reply return a flag behind those that it returns already.
+    /// Appends a flag to those that the reply returns.
     #[inline]
     pub fn add_returned(&mut self, flag: u8) {
         if let Some(place) = self.returned.iter_mut().find(|returned| **returned == 0) {
@@ -70,7 +69,7 @@ impl Meta {
     }
 }
 
-/// A short text that comes back as it was.
+/// A short token that the reply echoes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Opaque {
     bytes: [u8; OPAQUE_BYTES_MAX],
@@ -80,7 +79,7 @@ pub struct Opaque {
 const OPAQUE_BYTES_MAX: usize = 31;
 
 impl Opaque {
-    /// This text, if it is short enough.
+    /// Returns `None` if `text` is too long.
     #[inline]
     pub fn new(text: &[u8]) -> Option<Self> {
         let mut bytes = [0; OPAQUE_BYTES_MAX];
@@ -95,7 +94,7 @@ impl Opaque {
 }
 
 impl Style {
-    /// A text command that tells of no item.
+    /// The style of a text command other than a retrieval.
     pub fn text(noreply: bool) -> Self {
         Self::Text(Text {
             noreply,
@@ -105,7 +104,7 @@ impl Style {
 }
 
 impl Meta {
-    /// A reply without a value.
+    /// Writes a reply line: `code` and the returned flags.
     #[inline]
     pub fn end(
         &self,
@@ -119,13 +118,13 @@ impl Meta {
         self.push_returned(out, key, |flag| match flag {
             b'c' => version.map(|version| version as i64),
             b's' => bytes.map(i64::from),
-            // Known of an item only.
+            // `f` and `t` are known only when the item was read.
             _ => None,
         });
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Appends the flags that are returned, as far as the number is known that belongs to each.
+    /// Appends the returned flags. Omits a numeric flag if `number` has no value for it.
     #[inline]
     pub fn push_returned(&self, out: &mut Vec<u8>, key: &[u8], number: impl Fn(u8) -> Option<i64>) {
         for flag in self.returned.into_iter().take_while(|&flag| flag != 0) {
@@ -149,7 +148,7 @@ impl Meta {
     }
 }
 
-/// Appends a key as its client writes it, and says so if that is base64.
+/// Appends a key, or its base64 form followed by the `b` flag.
 pub fn push_key(out: &mut Vec<u8>, key: &[u8], is_base64: bool) {
     match is_base64 {
         true => {
@@ -160,7 +159,6 @@ pub fn push_key(out: &mut Vec<u8>, key: &[u8], is_base64: bool) {
     }
 }
 
-/// Appends a number that may be less than 0.
 #[inline]
 pub fn push_signed(out: &mut Vec<u8>, number: i64) {
     if number < 0 {

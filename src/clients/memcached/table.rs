@@ -1,4 +1,4 @@
-//! The table from requests on keys to commands.
+//! Maps single-key requests to commands.
 
 use super::render::MemcachedFormat;
 use super::request::{KeyRequest, Verb};
@@ -10,19 +10,18 @@ use crate::commands::{Action, Addition, Beyond, Change, Condition, LeaseToken};
 use crate::server::Context;
 use crate::store::NewAttributes;
 
-/// Up to this many seconds a time is counted from now, beyond it from 1970.
+/// The largest relative exptime. Larger values are Unix times.
 const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 60 * 60;
 
-/// What a request takes.
+/// How a request is executed.
 pub enum Work<'a> {
     /// One command.
     Command(Action<'a>, MemcachedFormat),
-    /// Several: the reply tells of the item that was changed.
+    /// A read-modify-write job, because the reply includes data of the changed item.
     Revise(Revise),
 }
 
-/// What a request takes that came with this value, to be stored with `attributes`; without a value if that is too large
-/// to be stored.
+/// Translates a request. `value` is stored with `attributes`, and is `None` if it is too large.
 #[inline]
 pub fn work<'a>(
     request: &KeyRequest<'_>,
@@ -39,7 +38,7 @@ pub fn work<'a>(
     let Some(value) = value else {
         format.verb = Verb::Refuse;
         let is_replaced = request.verb == Verb::Set && request.cas.is_none();
-        // Its client must not go on reading the value that it could not replace.
+        // Delete the old value, so that the client does not keep reading it after a failed `set`.
         let action = if is_replaced {
             Action::Delete
         } else {
@@ -71,7 +70,7 @@ pub fn work<'a>(
             };
             return Work::Command(put, format);
         }
-        // Whether there was something is told to nobody.
+        // With `noreply`, there is no need to find out whether the key existed.
         Verb::Delete if request.style == Style::text(true) => {
             return Work::Command(Action::Delete, format);
         }
@@ -86,7 +85,7 @@ pub fn work<'a>(
         Verb::Replace if request.cas.is_none() => (Condition::Present, put()),
         Verb::Set | Verb::Replace => {
             format.verb = Verb::Set;
-            // Who was told to compute the value shows by it that nothing has happened since.
+            // A lease holder sends its token as the CAS value, to check that the key is unchanged.
             let lease = request.cas.and_then(LeaseToken::from_number);
             let present = condition(Condition::Present);
             (lease.map_or(present, Condition::Lease), put())
@@ -119,12 +118,12 @@ pub fn work<'a>(
     Work::Command(Action::Change(condition, change), format)
 }
 
-/// A number that is no version is that of no item.
+/// The condition for a CAS value. One that is not a valid version matches no item.
 fn version_is(cas: u64) -> Condition {
     Condition::Version(Version::new(cas).unwrap_or(Version::ZERO))
 }
 
-/// Unsigned numbers of 64 bits: sums begin anew at 0, and differences end there.
+/// Counters are unsigned 64-bit numbers. Increments wrap around, and decrements stop at 0.
 fn addition(request: &KeyRequest<'_>, context: &Context<'_>) -> Addition {
     let delta = i128::from(request.delta);
     let (by, beyond) = match request.verb {
@@ -142,11 +141,11 @@ fn addition(request: &KeyRequest<'_>, context: &Context<'_>) -> Addition {
     }
 }
 
-/// When an item expires that is written now; `None` for never.
+/// Converts an exptime to cluster time. `None` means no expiry.
 fn expires_at(exptime: i64, context: &Context<'_>) -> Option<UnixMs> {
     Some(match exptime {
         0 => return None,
-        // Past for every core: on the one that has the key it may be a little earlier than here.
+        // Not `now`: the clock of the key's core may be slightly behind this one.
         ..0 => UnixMs(0),
         1..=RELATIVE_SECONDS_MAX => UnixMs(context.now.0 + 1000 * exptime as u64),
         _ => {

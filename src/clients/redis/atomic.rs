@@ -21,32 +21,32 @@ use crate::commands::{Action, Found, Outcome};
 use crate::server::{Context, Responses};
 use crate::store::{Attributes, ValueView};
 
-/// What the requests of one step may copy together, replies included: this, and [`VALUES_MAX`] of the longest values.
+/// A plan may copy this many bytes, replies included, plus [`VALUES_MAX`] maximum-size values.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// See [`COPIED_BYTES_MAX`].
 const VALUES_MAX: usize = 4;
 
-/// What each request counts for besides, whatever comes of it.
+/// The fixed cost charged per request, even if it fails.
 const REQUEST_BYTES: usize = 1 << 10;
 
-/// The version of what a key held when WATCH looked at it, if it held anything; nothing before it has.
+/// The version that WATCH saw: `Some(None)` for a missing key, `None` until WATCH has run.
 pub type Seen = Arc<Shared<Option<Option<Version>>>>;
 
-/// What is done to a key.
+/// The operation that a [`Plan`] runs.
 #[derive(Debug)]
 pub enum Work {
     /// A command.
     Command(OwnedArgs),
-    /// A script, and what [`scripts::run`] is to be told.
+    /// A script and the arguments for [`scripts::run`].
     Script(Script, OwnedArgs),
-    /// WATCH: it is looked at.
+    /// WATCH: records the key's version.
     Watch(Seen),
-    /// EXEC: these commands, if it still holds what was seen.
+    /// EXEC: runs the commands if the key still has the watched version.
     Transaction(Option<Version>, Vec<OwnedArgs>),
 }
 
-/// Work on one key.
+/// An atomic operation on one key, and its buffered reply.
 #[derive(Debug)]
 pub struct Plan {
     work: Work,
@@ -76,7 +76,7 @@ impl Decide for Plan {
             Work::Transaction(_, requests) => draft.transaction(requests, reply),
         };
         if let Err(error) = done {
-            // What was done until then is not done either.
+            // Roll back: discard the draft and the partial reply.
             reply.clear();
             error.write(reply);
             return Err(Unchanged::Unmet);
@@ -101,7 +101,6 @@ impl update::Decide for Plan {
 }
 
 impl Plan {
-    /// Work of this moment, for a client that understands `resp`.
     pub fn new(work: Work, mut moment: Moment, resp: Resp) -> Self {
         moment.has_looked = !matches!(work, Work::Command(_));
         Self {
@@ -112,7 +111,7 @@ impl Plan {
         }
     }
 
-    /// How much memory it takes: the request, and a value that is made of it.
+    /// Estimated memory use: the request, plus a value built from it.
     pub fn weight(&self) -> usize {
         2 * match &self.work {
             Work::Command(args) | Work::Script(_, args) => args.held(),
@@ -122,11 +121,11 @@ impl Plan {
     }
 }
 
-/// A key while requests look at it and change it: nothing is written before all are through.
+/// A working copy of a key. Nothing is committed until all requests have run.
 pub struct Draft<'a> {
-    /// What it holds.
+    /// The stored item.
     present: Option<Present<'a>>,
-    /// What it is to hold, once a request has changed it.
+    /// The pending write, if a request has changed the key.
     made: Option<Made<'static>>,
     /// How many bytes may still be copied.
     bytes_left: usize,
@@ -148,14 +147,14 @@ impl<'a> Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// What the key holds by now.
+    /// The item as modified so far.
     fn present(&self) -> Option<Present<'_>> {
         let Some(made) = &self.made else {
             return self.present;
         };
         let has_expired = made.expires_at.is_some_and(|at| at <= self.moment.now);
         Some(Present {
-            // No reply tells it.
+            // A placeholder: no reply includes the version.
             version: Version::ZERO,
             value: made.value.as_deref().filter(|_| !has_expired)?,
             attributes: Attributes::of(&made.attributes),
@@ -163,11 +162,11 @@ impl Draft<'_> {
         })
     }
 
-    /// Counts what is copied.
+    /// Charges `bytes` to the copy budget.
     ///
     /// # Errors
     ///
-    /// If it is too much: then nothing of it all is done.
+    /// If the budget is exceeded, which aborts the whole plan.
     pub fn charge(&mut self, bytes: usize) -> Result<(), Error> {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left = left.unwrap_or(0);
@@ -175,11 +174,11 @@ impl Draft<'_> {
             .ok_or_else(|| Error::new("this is too much for one step; nothing of it was done"))
     }
 
-    /// Carries out a command on the key.
+    /// Applies a command to the draft and appends its reply.
     ///
     /// # Errors
     ///
-    /// Its own, and for those that cannot be a part of something larger.
+    /// If the command fails, exceeds the copy budget, or is not a single-key command.
     pub fn request(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
         let before = reply.len();
@@ -202,7 +201,7 @@ impl Draft<'_> {
         self.charge(copied)
     }
 
-    /// What an action makes of the key.
+    /// Evaluates an action and appends its reply. Returns the resulting write, if any.
     fn act(
         &self,
         action: Action<'_>,
@@ -253,6 +252,7 @@ impl Draft<'_> {
         for args in requests {
             match self.request(args.get(), reply) {
                 Ok(()) => {}
+                // Only an exhausted copy budget aborts. Other errors become replies, as in Redis.
                 Err(error) if self.bytes_left == 0 => return Err(error),
                 Err(error) => error.write(reply),
             }
@@ -260,7 +260,7 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Carries out a command for a script, which reads replies in the older form.
+    /// Runs a command for a script and returns its reply, always in RESP2.
     ///
     /// # Errors
     ///
@@ -273,7 +273,7 @@ impl Draft<'_> {
         done.map(|()| reply)
     }
 
-    /// What the client understands.
+    /// The client's protocol version.
     pub fn resp(&self) -> Resp {
         self.resp
     }
@@ -284,7 +284,7 @@ fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
         value: ValueView::Bytes(present.value),
         attributes: None,
         version: present.version,
-        // No reply tells it.
+        // A placeholder: no reply includes the origin.
         origin: Origin(0),
         expires_at: present.expires_at,
     })

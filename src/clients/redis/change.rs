@@ -11,21 +11,19 @@ use crate::clock::UnixMs;
 use crate::commands::change::{Made, Present};
 use crate::server::{Calendar, Context};
 
-/// When a request was made, and what was allowed then.
+/// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     /// Cluster time.
     pub now: UnixMs,
-    /// The same for people.
+    /// Converts between cluster time and wall-clock time.
     pub calendar: Calendar,
-    /// How long a value may be.
     pub value_bytes_max: u64,
-    /// Whether the request is a part of a script or a transaction, which may have looked at the key before.
+    /// Whether the request is part of a script or transaction, which may already have read the key.
     pub has_looked: bool,
 }
 
 impl Moment {
-    /// The moment of a request.
     #[inline]
     pub fn of(context: &Context<'_>) -> Self {
         Self {
@@ -37,26 +35,25 @@ impl Moment {
     }
 }
 
-/// What a request sees when it looks at its key.
+/// The input of a read-modify-write command.
 pub struct Lookup<'a> {
-    /// Its arguments; the key is the one numbered 1.
+    /// The request's arguments. The key is at index 1.
     pub args: Args<'a>,
-    /// What the key holds, if it holds a value.
+    /// The current item, if any.
     pub present: Option<Present<'a>>,
-    /// When it was made.
     pub moment: Moment,
-    /// What the client understands.
+    /// The client's protocol version.
     pub resp: Resp,
 }
 
-/// What a key becomes; `None` if it stays as it is.
+/// The write to commit, or `None` to leave the key unchanged.
 pub type Decision<'a> = Option<Made<'a>>;
 
-/// Decides what a key becomes, and writes the reply that is given once that is done.
+/// Computes the write, and the reply to send once it is committed.
 pub type Decide = for<'a> fn(&Lookup<'a>, &mut Vec<u8>) -> Result<Decision<'a>, Error>;
 
 impl<'a> Lookup<'a> {
-    /// The value that is there.
+    /// The current value.
     pub fn value(&self) -> Option<&'a [u8]> {
         self.present.map(|known| known.value)
     }
@@ -65,7 +62,7 @@ impl<'a> Lookup<'a> {
         self.present.and_then(|known| known.expires_at)
     }
 
-    /// Replies with the value, or that there is none.
+    /// Replies with the current value, or null.
     fn push_value(&self, reply: &mut Vec<u8>) {
         match self.value() {
             Some(value) => push_bulk(reply, value),
@@ -73,7 +70,7 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// A value that is made of this one: it expires when this did, and carries what this carried.
+    /// Replaces the value, keeping the expiry and attributes.
     pub fn revised(&self, value: Vec<u8>) -> Made<'a> {
         let attributes = self
             .present
@@ -86,18 +83,18 @@ impl<'a> Lookup<'a> {
         }
     }
 
-    /// The same value, until then.
+    /// Changes the expiry, if the key exists.
     fn touched(&self, expires_at: Option<UnixMs>) -> Decision<'a> {
         self.present.map(|known| known.touched(expires_at))
     }
 
-    /// Nothing, where something is.
+    /// Deletes the key, if it exists.
     fn deleted(&self) -> Decision<'a> {
         self.present.map(|_| Made::default())
     }
 }
 
-/// SET with what one action cannot do
+/// SET with GET, KEEPTTL, IFEQ or IFNE, which no single action expresses
 pub fn set<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
     let options = SetOptions::parse(lookup.args, &lookup.moment)?;
     let former = lookup.value();
@@ -152,7 +149,7 @@ pub fn getex<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a
     Ok(lookup.touched(expiry.end(None)))
 }
 
-/// DELIFEQ, by which locks are released
+/// DELIFEQ, used to release locks
 pub fn delete_if_equal<'a>(
     lookup: &Lookup<'a>,
     reply: &mut Vec<u8>,
@@ -193,7 +190,7 @@ pub fn setrange<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision
     Ok(Some(lookup.revised(value)))
 }
 
-/// EXPIRE and its kin with conditions
+/// The EXPIRE family with NX, XX, GT or LT
 pub fn expire<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
     let end = expiry(lookup.args, &lookup.moment)?;
     let former = lookup.expires_at();
@@ -202,7 +199,7 @@ pub fn expire<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'
         is_met &= match option.to_ascii_uppercase().as_slice() {
             b"NX" if lookup.args.len() == 4 => former.is_none(),
             b"XX" => former.is_some(),
-            // What has no end lives longer than anything else.
+            // No expiry counts as an infinite TTL.
             b"GT" => former.is_some_and(|former| end > former),
             b"LT" => former.is_none_or(|former| end < former),
             _ => {

@@ -22,90 +22,85 @@ use crate::hash::KeyHash;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 
-/// A request, and what it is answered with.
+/// A request and everything that its handler needs.
 pub struct Call<'a, 'c> {
-    /// Its arguments, the name of the command first.
+    /// The arguments, starting with the command name.
     pub args: Args<'a>,
-    /// What the client has told of itself.
     pub session: &'a mut Session,
-    /// The keys of this core.
+    /// This core's coordinator.
     pub cluster: &'a mut Coordinator,
     /// Where the reply goes.
     pub pipeline: &'a mut Pipeline<RedisFormat>,
-    /// What else there is to know.
     pub context: &'a Context<'c>,
-    /// What the connection may hold.
+    /// The connection's memory budget.
     pub budget: &'a ConnectionBudget,
     /// How long the node has been running.
     pub uptime: &'a dyn Fn() -> Duration,
-    /// What each core of the node counts.
+    /// The counters of every core on this node.
     pub counters: &'a [Arc<CoreCounters>],
 }
 
-/// What came of a call. `None`: the reply is written or has its place.
+/// A handler's result. `None` means that the reply is written or has a reserved slot.
 pub type Called = Result<Option<Job>, Error>;
 
-/// A command.
+/// An entry of the command table.
 pub struct Command {
-    /// How it is written, its name first and in small letters, with what may be left out in brackets.
+    /// The lowercase name, then the arguments, with optional ones in brackets.
     syntax: &'static str,
-    /// Its name.
     pub name: &'static str,
-    /// How many arguments it has, its name included; below zero for at least as many.
+    /// The number of arguments, including the name. As in Redis, -N means at least N.
     arity: i8,
-    /// What its caller must be allowed; nothing if all are.
+    /// The required scope, or `None` if the command needs no authentication.
     pub scope: Option<Scope>,
-    /// Whether it writes, and replies with what its key has held.
+    /// Whether this is a write that returns the stored value.
     tells: Tells,
-    /// Its keys.
     keys: Keys,
-    /// Whether it is carried out at once between MULTI and EXEC.
+    /// Whether the command runs immediately even between MULTI and EXEC.
     pub is_never_queued: bool,
-    /// Whether it may say who the caller is.
+    /// Whether the command can carry credentials.
     pub may_log_in: bool,
     run: Run,
 }
 
-/// How a command is carried out. What it does with one key can also be a part of a script, or of a transaction on a watched
+/// How a command runs. The single-key forms also work in scripts and in transactions on a watched
 /// key.
 enum Run {
-    /// It does this with its only key.
+    /// A single-key command, translated to an [`Effect`].
     OnKey(Translate),
-    /// The same, as this decides.
+    /// A single-key read-modify-write.
     ReadModifyWrite(Decide),
-    /// It does this if it is given one key, else that.
+    /// Translated if given one key. Several keys go to the handler.
     OnKeys(Translate, Respond),
-    /// In a way of its own.
+    /// A command with its own handler.
     Alone(Respond),
 }
 
 type Respond = fn(Call<'_, '_>) -> Called;
 
-/// Whether a command that writes replies with what its key has held.
+/// Whether a write returns the stored value.
 #[derive(Clone, Copy)]
 enum Tells {
     Nothing,
     Value,
-    /// If the option GET asks for it.
+    /// Only with the GET option.
     ValueIfAsked,
 }
 
-/// Which arguments of a command are keys. Those who have a right to some keys only may do what is about no others.
+/// Which arguments of a command are keys. Used to authorize callers restricted to some keys.
 #[derive(Clone, Copy)]
 enum Keys {
-    /// None.
     None,
-    /// The first.
+    /// The first argument.
     One,
-    /// All.
+    /// Every argument.
     All,
-    /// Every second.
+    /// The first of each key-value pair.
     Pairs,
-    /// The one behind a subcommand.
+    /// The argument after the subcommand.
     OfSubcommand,
-    /// The one behind a script and the number of its keys.
+    /// The argument after the script and its key count.
     OfScript,
-    /// None, but it is about all keys of the database.
+    /// No argument, but the command covers the whole database.
     Database,
 }
 
@@ -126,7 +121,7 @@ const fn command(syntax: &'static str, scope: Option<Scope>, keys: Keys, run: Ru
     }
 }
 
-/// The first word, and how many there are outside of brackets, below zero if there are any of these.
+/// Returns the first word and the number of words outside brackets, negated if there are brackets.
 const fn name_and_arity(syntax: &'static str) -> (&'static str, i8) {
     let bytes = syntax.as_bytes();
     let (mut name_bytes, mut words, mut depth, mut has_options) = (0, 0, 0, false);
@@ -183,7 +178,7 @@ const fn read_modify_write(syntax: &'static str, decide: Decide) -> Command {
 }
 
 impl Command {
-    /// A command on several keys does this if it is given one.
+    /// Adds a single-key form to a multi-key command.
     const fn or_one(mut self, translate: Translate) -> Self {
         if let Run::Alone(several) = self.run {
             self.run = Run::OnKeys(translate, several);
@@ -206,11 +201,11 @@ impl Command {
         self
     }
 
-    /// Checks how many arguments there are.
+    /// Checks the number of arguments.
     ///
     /// # Errors
     ///
-    /// As Redis words it.
+    /// Redis's "wrong number of arguments".
     #[inline]
     pub fn check(&self, arguments: usize) -> Result<(), Error> {
         let least = usize::from(self.arity.unsigned_abs());
@@ -223,11 +218,11 @@ impl Command {
         )))
     }
 
-    /// Responds to a request for it.
+    /// Runs the command.
     ///
     /// # Errors
     ///
-    /// For arguments that make no sense.
+    /// If the arguments are invalid.
     #[inline]
     pub fn answer(&self, call: Call<'_, '_>) -> Called {
         match self.run {
@@ -241,11 +236,11 @@ impl Command {
         }
     }
 
-    /// Checks that it can be a part of something larger.
+    /// Checks that the command can run in a script, or in a transaction on a watched key.
     ///
     /// # Errors
     ///
-    /// If it is no command on one key.
+    /// If it has no single-key form.
     pub fn check_part(&self) -> Result<(), Error> {
         match self.run {
             Run::Alone(_) => {
@@ -258,11 +253,11 @@ impl Command {
         }
     }
 
-    /// What it does with its key as a part of something larger.
+    /// Translates the command for atomic execution on one key.
     ///
     /// # Errors
     ///
-    /// For more keys than one, and for arguments that make no sense.
+    /// If the command is not on exactly one key, or its arguments are invalid.
     pub fn part<'a>(&self, args: Args<'a>, moment: &Moment) -> Translated<'a> {
         self.check(args.len())?;
         self.check_part()?;
@@ -278,7 +273,7 @@ impl Command {
         }
     }
 
-    /// Whether it is about the key numbered 1 alone.
+    /// Whether argument 1 is the request's only key.
     pub fn has_one_key(&self, args: Args<'_>) -> bool {
         match self.keys {
             One => true,
@@ -288,7 +283,8 @@ impl Command {
         }
     }
 
-    /// How all keys begin that a request for it is about: each of them, and nothing for a database.
+    /// The key prefixes to authorize: each of the request's keys, or the empty prefix for a
+    /// database-wide command.
     pub fn concerns<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
         let end = args.len();
         let places = match self.keys {
@@ -297,14 +293,14 @@ impl Command {
             All | Pairs => 1..end,
             OfSubcommand => 2..3,
             OfScript => 3..4,
-            // An argument that is not there is empty.
+            // An out-of-range index yields the empty prefix.
             Database => end..end + 1,
         };
         let step = if matches!(self.keys, Pairs) { 2 } else { 1 };
         places.step_by(step).map(move |place| args.get(place))
     }
 
-    /// Whether a request for it writes, and replies with what its key has held.
+    /// Whether the request is a write that returns the stored value, and so needs the read scope.
     #[inline]
     pub fn also_reads(&self, args: Args<'_>) -> bool {
         match self.tells {
@@ -316,13 +312,13 @@ impl Command {
         }
     }
 
-    /// Whether it changes something.
+    /// Whether the command modifies data.
     #[inline]
     pub fn writes(&self) -> bool {
         !matches!(self.scope, None | Some(Scope::Read))
     }
 
-    /// How its arguments are written, each by itself.
+    /// The syntax of each argument.
     pub fn arguments(&self) -> impl Iterator<Item = &'static str> {
         let mut depth = 0;
         let ends = move |letter| {
@@ -332,7 +328,7 @@ impl Command {
         self.syntax.split(ends).skip(1)
     }
 
-    /// Its place in the reply to COMMAND: the arity, and the first key, the last and the step between them.
+    /// The fields for COMMAND: the arity, and `[first key, last key, step]`.
     pub fn described(&self) -> (i64, [i64; 3]) {
         let keys = match self.keys {
             NoKeys | OfScript | Database => [0, 0, 0],
@@ -345,7 +341,7 @@ impl Command {
     }
 }
 
-/// Every command, in the order of the names.
+/// All commands, sorted by name.
 pub const COMMANDS: &[Command] = &[
     reads("acl subcommand [argument ...]", NoKeys, connected::acl),
     writes_key("append key value", one_key::append),
@@ -452,7 +448,7 @@ pub const COMMANDS: &[Command] = &[
     reads("watch key [key ...]", All, transactions::watch).never_queued(),
 ];
 
-/// The names as numbers, so that a command is found by a few comparisons.
+/// The names packed into integers, for a fast binary search.
 const WORDS: [u128; COMMANDS.len()] = {
     let mut words = [0; COMMANDS.len()];
     let mut index = 0;
@@ -464,10 +460,10 @@ const WORDS: [u128; COMMANDS.len()] = {
     words
 };
 
-/// The longest name that has a word of its own.
+/// The longest name that fits in a `u128`.
 const NAME_BYTES_MAX: usize = 16;
 
-/// The small letters of a name, in the order of names; 0 if it is too long.
+/// Packs a lowercased name into an integer, preserving sort order. Returns 0 if it is too long.
 #[inline]
 const fn word(name: &[u8]) -> u128 {
     let mut word = 0;
@@ -483,11 +479,11 @@ const fn word(name: &[u8]) -> u128 {
     word
 }
 
-/// Looks a command up.
+/// Looks up a command by name, ignoring case.
 ///
 /// # Errors
 ///
-/// If there is none of this name.
+/// If the command is unknown.
 #[inline]
 pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
     match WORDS.binary_search(&word(name)) {
@@ -505,17 +501,13 @@ fn unknown(name: &[u8]) -> Error {
 }
 
 impl Call<'_, '_> {
-    /// Replies that all is done.
-    ///
-    /// # Errors
-    ///
-    /// None.
+    /// Replies `OK`. Never fails.
     pub fn ok(self) -> Called {
         self.pipeline.responses.bytes.extend_from_slice(OK);
         Ok(None)
     }
 
-    /// How many owners must answer a read.
+    /// The consistency level for reads.
     #[inline]
     pub fn read_level(&self) -> Consistency {
         let settings = self.context.settings;
@@ -523,12 +515,12 @@ impl Call<'_, '_> {
             None => settings
                 .redis_consistency
                 .unwrap_or(settings.read_consistency),
-            // What a transaction is based on must not be older than what it is compared with.
+            // A read after WATCH must not be older than the version that EXEC checks.
             Some(_) => Consistency::Linearizable,
         }
     }
 
-    /// How many owners must acknowledge a write.
+    /// The consistency level for writes.
     #[inline]
     pub fn write_level(&self) -> Consistency {
         let settings = self.context.settings;
@@ -537,7 +529,7 @@ impl Call<'_, '_> {
             .unwrap_or(settings.write_consistency)
     }
 
-    /// Reads the key, and replies with something about it.
+    /// Reads the key. `reply` selects what to return.
     ///
     /// # Errors
     ///
@@ -547,7 +539,7 @@ impl Call<'_, '_> {
         self.run(Action::Get, reply)
     }
 
-    /// Carries out an action on the key.
+    /// Runs an action on the key.
     ///
     /// # Errors
     ///
@@ -571,7 +563,7 @@ impl Call<'_, '_> {
         Ok(None)
     }
 
-    /// Has this done with the key.
+    /// Executes an action directly, or returns a job for a read-modify-write.
     #[inline]
     fn have(self, effect: Effect<'_>) -> Called {
         match effect {
@@ -584,11 +576,11 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Checks that a request names no more keys than one may, and that there is room for the commands it takes.
+    /// Checks the key count of a multi-key request.
     ///
     /// # Errors
     ///
-    /// Which of the two is not so.
+    /// If it exceeds the batch limit, or the commands would exceed the memory budget.
     pub fn check_keys(&self, keys: usize) -> Result<(), Error> {
         let most = self.context.settings.batch_limit;
         if keys > most {
@@ -602,7 +594,7 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Work on the key that is stored so.
+    /// Creates the job that runs `work` atomically on `key`, given in stored form.
     pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
         let (moment, resp) = (Moment::of(self.context), self.session.resp);
         let cores = self.cluster.config().cores;

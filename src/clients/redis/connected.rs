@@ -1,4 +1,4 @@
-//! Connection and server commands: handshakes, transaction control and introspection.
+//! Connection and server commands: handshakes, database selection and introspection.
 
 use super::commands::{self, COMMANDS, Call, Called};
 use super::connection::Session;
@@ -13,16 +13,16 @@ use crate::clients::http::list;
 use crate::namespace::Namespace;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 
-/// Clients choose by it which commands they send: these are the ones of this release.
+/// The Redis version reported to clients, which use it to choose their commands.
 const REDIS_VERSION: &str = "7.2.4";
 
-/// Connections have no numbers here, since nothing can be asked about one.
+/// All connections report the same id, since no supported command takes one.
 const CONNECTION_ID: i64 = 1;
 
-/// How many databases there are. Nothing but their names limits them: Redis has as many.
+/// The number of databases. It matches Redis's default and is not a technical limit.
 const DATABASES: u32 = 16;
 
-/// HELLO, whose credentials are known by now
+/// HELLO. Any credentials have already been verified.
 pub fn hello(call: Call<'_, '_>) -> Called {
     let session = call.session;
     let hello = Hello::parse(call.args)?;
@@ -63,7 +63,7 @@ pub fn client(call: Call<'_, '_>) -> Called {
             session.name = client_name(args.get(2))?.into();
             out.extend_from_slice(OK);
         }
-        // The client's library and its version, which nobody asks for here.
+        // The client library's name and version are ignored.
         (b"SETINFO", 4) => out.extend_from_slice(OK),
         (b"INFO", 2) => {
             let caller = call.context.caller.map_or("default", |caller| &caller.id);
@@ -169,7 +169,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
     Ok(None)
 }
 
-/// What INFO tells of this node, by the names that monitors know.
+/// This node's INFO sections, with the field names that Redis monitors expect.
 fn sections(call: &Call<'_, '_>) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     let settings = call.context.settings;
     let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
@@ -233,7 +233,7 @@ fn sections(call: &Call<'_, '_>) -> Vec<(&'static str, Vec<(&'static str, String
             vec![("role", told("master")), ("connected_slaves", told("0"))],
         ),
         ("Cluster", vec![("cluster_enabled", told("0"))]),
-        // The items of all databases that this node has. 0 says that nobody knows how long they live.
+        // `db0` counts this node's items in all databases. An `avg_ttl` of 0 means unknown.
         (
             "Keyspace",
             vec![("db0", format!("keys={},avg_ttl=0", sum(|core| &core.items)))],
@@ -334,7 +334,7 @@ fn push_command(out: &mut Vec<u8>, command: &commands::Command) {
     }
 }
 
-/// What redis-cli shows as help, and while one types. It takes all of these for granted.
+/// Writes a COMMAND DOCS entry for redis-cli's help and hints. It requires all these fields.
 fn push_docs(out: &mut Vec<u8>, command: &commands::Command, resp: Resp) {
     push_bulk(out, command.name.as_bytes());
     push_map(out, 4, resp);

@@ -30,42 +30,41 @@ use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
 
-/// The longest request that anybody may send, and the longest that is received before its client is admitted.
+/// The size limit for commands that need no scope, and for buffering before authorization.
 const OPEN_BYTES_MAX: usize = 16 << 10;
 
-/// See the module's comment.
+/// The protocol state of one connection.
 pub struct Connection {
-    /// How long a request may be.
     request_bytes_max: usize,
     parser: Parser,
     session: Session,
 }
 
-/// What a client has told of itself, and what it has begun.
+/// A connection's client settings and transaction state.
 #[derive(Debug, Default)]
 pub struct Session {
-    /// The version of the protocol that it speaks.
+    /// The negotiated protocol version.
     pub resp: Resp,
-    /// What it has shown by AUTH, as HTTP has it.
+    /// The credentials from AUTH or HELLO, as an HTTP `Authorization` value.
     pub authorization: Option<Box<[u8]>>,
-    /// Its name: nobody but itself is told.
+    /// The connection's name, visible only to this client.
     pub name: Box<[u8]>,
-    /// Where its keys belong.
+    /// The selected database.
     pub database: Namespace,
-    /// Requests since MULTI.
+    /// The requests queued since MULTI.
     pub queue: Option<Box<Queue>>,
-    /// The same since EXEC.
+    /// The queue that EXEC is replaying.
     pub running: Option<Box<Queue>>,
-    /// The key that the next transaction is about.
+    /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
 }
 
 impl Session {
-    /// The form in which a key of its database is stored.
+    /// The stored form of a key in the selected database.
     ///
     /// # Errors
     ///
-    /// For no bytes, or too many.
+    /// If the key is empty or too long.
     #[inline]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
         Ok(key_requests::stored(&self.database, key)?)
@@ -79,7 +78,6 @@ impl Session {
 }
 
 impl Connection {
-    /// No requests yet.
     pub fn new(limits: &Limits) -> Self {
         let request = &limits.request;
         let bytes_max = request.head_bytes_max as u64 + request.body_bytes_max;
@@ -90,7 +88,7 @@ impl Connection {
         }
     }
 
-    /// Handles the request that `bytes` begin with, behind so many others.
+    /// Handles the first request in `bytes`. `others` counts those handled earlier in this pass.
     #[inline]
     fn handle_next<S: KeyService<Format = RedisFormat, Job = Job>>(
         &mut self,
@@ -111,7 +109,7 @@ impl Connection {
         };
         let session = &mut self.session;
         let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && length < bytes.len();
-        // In other databases keys are stored in another form.
+        // In other databases the stored key differs, so the raw key's hash would be wrong.
         if may_have_more && session.database == Namespace::DEFAULT {
             service.prefetch_keys(keys_to_prefetch(&bytes[length..]), pipeline);
         }
@@ -127,7 +125,7 @@ impl Connection {
         })
     }
 
-    /// Refuses a request of which a part has arrived, or waits for the rest.
+    /// Rejects a partially received request, or waits for the rest.
     #[cold]
     fn handle_part<S: KeyService<Format = RedisFormat, Job = Job>>(
         &mut self,
@@ -145,12 +143,12 @@ impl Connection {
         };
         let args = self.parser.args(received);
         if args.len() == 0 {
-            // Its name comes first, and is short.
+            // Wait for the command name, which comes first and is short.
             return Handled::Part(received.len() + 1);
         }
         let length = needed.unwrap_or(self.request_bytes_max);
         let shown = self.session.authorization.as_deref();
-        // Which keys it is about is seen when all is there.
+        // Per-key access is checked once the request is complete.
         let admitted = command_of(args.get(0), self.parser.announced(), length)
             .and_then(|command| Ok(service.admit(state, shown, command.scope, |_, _| true)?));
         let error = match (admitted, needed) {
@@ -167,7 +165,7 @@ impl Connection {
 }
 
 impl Session {
-    /// Replies with an error. Between MULTI and EXEC it is the end of the transaction.
+    /// Replies with an error. Inside MULTI, this also makes EXEC abort.
     #[cold]
     fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
         if let Some(queue) = &mut self.queue {
@@ -177,7 +175,7 @@ impl Session {
     }
 }
 
-/// The command that a request of so many arguments and bytes is for.
+/// Looks up a command, and checks the request's argument count and size.
 #[inline]
 fn command_of(name: &[u8], arguments: usize, bytes: usize) -> Result<&'static Command, Error> {
     let command = commands::find(name)?;
@@ -190,7 +188,7 @@ fn command_of(name: &[u8], arguments: usize, bytes: usize) -> Result<&'static Co
     Ok(command)
 }
 
-/// Carries one request out, or queues it.
+/// Authorizes a request, then runs or queues it.
 #[inline]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
@@ -218,7 +216,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     {
         return Ok(Handled::Not(next));
     }
-    // The policy may have changed since they were queued.
+    // EXEC authorizes the queued requests again, because the policy may have changed.
     for &scope in session.scopes_to_run(command) {
         match admit(Some(scope)) {
             Ok(None) => {}
@@ -280,7 +278,7 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
         };
         let bytes = queue.rest();
         let handled = self.handle_next(bytes, others, service, state, budget, pipeline);
-        // It has left the input already.
+        // A replayed request advances the queue and consumes no input.
         let (length, handled) = match handled {
             Handled::Done(length) => (length, Handled::Done(0)),
             Handled::Job(length, job) => (length, Handled::Job(0, job)),

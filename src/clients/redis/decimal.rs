@@ -4,17 +4,17 @@ use std::fmt;
 
 const PLACES: usize = 17;
 
-/// The longest text that is read as a number.
+/// The maximum length of a number's text.
 const TEXT_BYTES_MAX: usize = 64;
 
 const ONE: u128 = 10_u128.pow(PLACES as u32);
 
-/// A decimal number, counted in its last place.
+/// A decimal number in units of 10^-17.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decimal(i128);
 
 impl Decimal {
-    /// Reads digits, maybe with a sign, a point and an exponent; nothing for what is no number, or too large.
+    /// Parses digits with an optional sign, point and exponent. `None` if malformed or too large.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let text = (text.len() <= TEXT_BYTES_MAX).then_some(text)?;
         let text = std::str::from_utf8(text).ok()?;
@@ -45,7 +45,7 @@ impl Decimal {
         Some(Self(if is_negative { -number } else { number }))
     }
 
-    /// The sum, if it is not too large.
+    /// The sum, or `None` on overflow.
     pub fn plus(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }

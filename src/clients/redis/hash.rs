@@ -1,7 +1,7 @@
-//! Entries of .NET's distributed cache: hashes of three fields, and no others.
+//! The only supported hashes: the three-field entries of .NET's distributed cache.
 //!
-//! `absexp` and `sldexp` say when an entry expires, `data` is its value. It is kept as one value, which begins with the
-//! other two as text, so an entry is a value to all other commands:
+//! `absexp` and `sldexp` are the absolute and sliding expiry, and `data` is the payload. An entry
+//! is stored as one value with a text header, which string commands see as is:
 //!
 //! ```text
 //! absexp=638000000000000000 sldexp=-1\n data
@@ -14,7 +14,7 @@ use super::parser::Args;
 use super::render::Reply;
 use super::reply::{Error, OK, Resp, push_array, push_bulk, push_integer, push_null};
 
-/// The longest line of times, behind its first word: two numbers of 20 digits fit.
+/// The maximum header length after `absexp=`. Two 20-digit numbers fit.
 const TIMES_BYTES_MAX: usize = 64;
 
 /// The fields of an entry.
@@ -26,7 +26,7 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The entry that a value is, if it is one.
+    /// Parses a stored value. `None` if it is not an entry.
     pub fn of(value: &'a [u8]) -> Option<Self> {
         let times = value.strip_prefix(b"absexp=")?;
         let line = &times[..times.len().min(TIMES_BYTES_MAX)];
@@ -39,7 +39,7 @@ impl<'a> Entry<'a> {
         })
     }
 
-    /// The entry that HSET is given.
+    /// Parses the arguments of HSET.
     fn given(args: Args<'a>) -> Result<Self, Error> {
         let field = |name: &[u8]| {
             let place = (2..args.len())
@@ -85,7 +85,7 @@ pub fn set<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>,
         return Err(wrong_type());
     }
     match lookup.args.get(0).len() {
-        // HSET says how many fields are new.
+        // HSET (four letters) returns the number of new fields. HMSET returns OK.
         4 => push_integer(reply, if former.is_none() { 3 } else { 0 }),
         _ => reply.extend_from_slice(OK),
     }
@@ -100,14 +100,14 @@ pub fn set<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>,
     Ok(Some(lookup.revised(parts.concat())))
 }
 
-/// What is asked for of an entry.
+/// The fields that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fields {
-    /// When it expires.
+    /// `absexp` and `sldexp`.
     Times,
-    /// The same, and its value.
+    /// All three fields.
     All,
-    /// Its value alone, and not in a list.
+    /// Only `data`, not wrapped in an array.
     Data,
 }
 
@@ -124,7 +124,7 @@ pub fn get(call: Call<'_, '_>) -> Called {
     call.read(Reply::Entry(fields))
 }
 
-/// Tells an entry, or that there is none.
+/// Writes the requested fields, or nulls if the key is missing.
 pub fn push(value: Option<&[u8]>, asked: Fields, resp: Resp, out: &mut Vec<u8>) {
     let entry = value
         .map(|value| Entry::of(value).ok_or_else(wrong_type))

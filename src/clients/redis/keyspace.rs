@@ -17,41 +17,41 @@ use crate::hash::{PARTITION_COUNT, PartitionId, splitmix64};
 use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
 
-/// What SCAN replies with at least, if there is more: each of its requests asks every node.
+/// The lower bound for SCAN's COUNT, because every call queries all nodes.
 const SCANNED_MIN: usize = 100;
 
-/// How many keys are asked for at once by what needs them all.
+/// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
 const KEYS_AT_ONCE: usize = 10_000;
 
-/// How long the reply to KEYS may be.
+/// The maximum size of a KEYS reply.
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-/// What a key of usual length takes on its way.
+/// Estimated memory use per typical key in transit.
 const KEY_BYTES_GUESS: usize = 128;
 
-/// What is asked for.
+/// The command being served, and its state.
 #[derive(Debug)]
 enum Wanted {
-    /// Some keys, and where to go on.
+    /// SCAN: one page and the next cursor.
     Some,
-    /// All of them: the replies for those found so far, and how many these are.
+    /// KEYS: the encoded keys found so far, and their count.
     All(Vec<u8>, usize),
-    /// How many there are; so many were found. They are counted exactly up to [`KEYS_AT_ONCE`]. Beyond that the
-    /// partitions that have so many stand for all: hashing makes them alike.
+    /// DBSIZE: the count so far. It is exact up to [`KEYS_AT_ONCE`]. Beyond that it is extrapolated
+    /// from the scanned partitions, since hashing spreads keys evenly.
     Count(usize),
-    /// Any one, chosen by this number.
+    /// RANDOMKEY: the random number that picks the key.
     Any(u64),
 }
 
-/// A request that is being carried out.
+/// A key listing in progress.
 #[derive(Debug)]
 pub struct Work {
     wanted: Wanted,
     database: Namespace,
     pattern: Box<[u8]>,
-    /// The first partition to look at.
+    /// The next partition to scan.
     next: usize,
-    /// How many to look at together.
+    /// The number of partitions per round.
     partitions: usize,
     resp: Resp,
     weight: usize,
@@ -103,7 +103,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
     work(&call, Wanted::Some, pattern, next, count)
 }
 
-/// A page of SCAN.
+/// Writes a SCAN reply. The cursor wraps to 0 after the last partition.
 fn push_page(out: &mut Vec<u8>, next: usize, keys: &[Box<[u8]>]) {
     push_array(out, 2);
     push_bulk(out, (next % PARTITION_COUNT).to_string().as_bytes());
@@ -143,7 +143,7 @@ pub fn flushall(call: Call<'_, '_>) -> Called {
 /// FLUSHDB
 pub fn flushdb(call: Call<'_, '_>) -> Called {
     let database = call.session.database;
-    // It is what clients of HTTP and memcached have, too.
+    // Database 0 is shared with HTTP and memcached clients.
     let is_common = database == Namespace::DEFAULT;
     let caller = call.context.caller;
     if is_common && !caller.is_some_and(|caller| caller.scopes.contains(Scope::Admin)) {
@@ -155,13 +155,14 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
     flush(&call, 1, Some(database))
 }
 
-/// Has a namespace emptied, or all of them. What stands in the request from the argument numbered `options` on may say when.
+/// Returns a job that clears one namespace, or all. `options` is the index of the optional ASYNC or
+/// SYNC argument.
 ///
 /// # Errors
 ///
-/// If it says something else.
+/// For any other argument.
 pub fn flush(call: &Call<'_, '_>, options: usize, namespace: Option<Namespace>) -> Called {
-    // It takes no time either way.
+    // The option is ignored: clearing is immediate either way.
     let is_known = |option: &[u8]| {
         option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC")
     };
@@ -171,7 +172,7 @@ pub fn flush(call: &Call<'_, '_>, options: usize, namespace: Option<Namespace>) 
     Ok(Some(Job::Clear(namespace)))
 }
 
-/// Has a database emptied, or all of them, and replies to that.
+/// The step function of [`Job::Clear`]: requests the clear, then writes the reply.
 pub fn clear(
     database: Option<Namespace>,
     answer: Option<Answer>,
@@ -195,7 +196,7 @@ pub fn clear(
 }
 
 impl Work {
-    /// How much memory it takes.
+    /// Estimated memory use in bytes.
     pub fn weight(&self) -> usize {
         self.weight
     }
@@ -225,14 +226,14 @@ impl Work {
         }
     }
 
-    /// Takes what was found; whether there is more to look for.
+    /// Processes the keys of one round. Returns whether another round is needed.
     fn take(
         &mut self,
         found: Keys,
         pipeline: &mut Pipeline<RedisFormat>,
         context: &Context<'_>,
     ) -> Result<bool, Error> {
-        // Each key that was acknowledged at QUORUM is known to one of those that answered, if fewer are silent.
+        // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
         let owners = context.view.owners(PartitionId::FIRST).len();
         if found.silent >= Consistency::Quorum.needed(owners) {
             return Err(Error::coded(
@@ -244,6 +245,7 @@ impl Work {
             if self.partitions == 1 {
                 return Err(Error::new("there are too many keys to list them"));
             }
+            // Retry with half the range, so that no key is skipped.
             self.partitions /= 2;
             return Ok(true);
         }
@@ -273,7 +275,7 @@ impl Work {
             Wanted::Count(count) => {
                 *count += found.keys.len();
                 if *count < KEYS_AT_ONCE && !is_last {
-                    // The other databases have more than this one.
+                    // The range was sized from all databases, and this one has fewer keys.
                     self.partitions *= 2;
                     return Ok(true);
                 }
@@ -283,6 +285,7 @@ impl Work {
             Wanted::Any(random) => match found.keys.len() {
                 0 if first == 0 && is_last => push_null(&mut responses.bytes, self.resp),
                 0 => {
+                    // The random range was empty, so scan all partitions.
                     (self.next, self.partitions) = (0, PARTITION_COUNT);
                     return Ok(true);
                 }

@@ -8,15 +8,15 @@ use super::reply::{Error, Resp};
 use crate::auth::credentials::{CREDENTIALS_BYTES_MAX, field};
 use crate::server::ApiError;
 
-/// The name that clients send when they were given a password alone.
+/// The username that clients send when configured with only a password.
 const NO_NAME: &[u8] = b"default";
 
-/// The longest name that a connection can have: that of a host fits.
+/// The maximum length of a connection name. A hostname fits.
 const CLIENT_NAME_BYTES_MAX: usize = 256;
 
-/// What HELLO says.
+/// The arguments of HELLO.
 pub struct Hello<'a> {
-    /// The version of the protocol to speak from now on.
+    /// The protocol version to switch to.
     pub resp: Option<Resp>,
     /// A name for the connection.
     pub name: Option<&'a [u8]>,
@@ -25,11 +25,11 @@ pub struct Hello<'a> {
 }
 
 impl<'a> Hello<'a> {
-    /// Reads its arguments.
+    /// Parses the arguments.
     ///
     /// # Errors
     ///
-    /// If they make no sense.
+    /// For an unsupported protocol version or an invalid option.
     pub fn parse(args: Args<'a>) -> Result<Self, Error> {
         let mut hello = Self {
             resp: match args.get(1) {
@@ -54,7 +54,7 @@ impl<'a> Hello<'a> {
     }
 }
 
-/// Checks what a connection is to be called.
+/// Validates a connection name.
 ///
 /// # Errors
 ///
@@ -68,11 +68,11 @@ pub fn client_name(name: &[u8]) -> Result<&[u8], Error> {
     }
 }
 
-/// What a request shows, as HTTP's `Authorization` has it; nothing if it shows nothing.
+/// Extracts the credentials of AUTH or HELLO, if any, as an HTTP `Authorization` value.
 ///
 /// # Errors
 ///
-/// If the arguments make no sense, or are too long.
+/// If the arguments are invalid or too long.
 pub fn credentials(args: Args<'_>) -> Result<Option<Vec<u8>>, Error> {
     let shown = match args.len() {
         _ if !args.get(0).eq_ignore_ascii_case(b"AUTH") => Hello::parse(args)?.credentials,
@@ -92,11 +92,11 @@ pub fn credentials(args: Args<'_>) -> Result<Option<Vec<u8>>, Error> {
     Ok(Some(field(name, password)))
 }
 
-/// Whether credentials were refused, and not only what they allow.
+/// Interprets an access error during login. Valid credentials that only lack a scope succeed.
 ///
 /// # Errors
 ///
-/// Then, as Redis has it.
+/// WRONGPASS for invalid credentials. Other errors pass through.
 pub fn check(error: ApiError) -> Result<(), Error> {
     match error.code {
         "FORBIDDEN" => Ok(()),

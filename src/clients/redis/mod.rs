@@ -42,21 +42,21 @@ use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
 use crate::telemetry::latency::Operation;
 
-/// The response to connections beyond those that a node takes.
+/// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// Work for one request that takes more than one command.
+/// A request that takes more than one command.
 #[derive(Debug)]
 pub enum Job {
-    /// A key is looked at to change it.
+    /// A read-modify-write on one key.
     Change(Update<atomic::Plan>),
-    /// A script is looked up, and run.
+    /// EVAL, EVALSHA or SCRIPT LOAD.
     Script(scripts::Work),
-    /// Several keys are counted, or written.
+    /// A multi-key command with one combined reply.
     Several(several::Work),
-    /// All keys are asked for.
+    /// A key listing.
     Keys(keyspace::Work),
-    /// A database, or all of them, is emptied.
+    /// A flush of one database, or of all.
     Clear(Option<Namespace>),
 }
 

@@ -13,33 +13,33 @@ use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Addition, Beyond, Change, Condition};
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
-/// The longest value that is taken for a lock.
+/// The longest value that is treated as a lock.
 const LOCK_BYTES_MAX: usize = 256;
 
 /// What a request does with its key.
 pub enum Effect<'a> {
-    /// This action, and the reply tells of its outcome.
+    /// An action, and how to reply to its outcome.
     Action(Action<'a>, Reply),
-    /// What this decides when it sees what the key holds.
+    /// A read-modify-write function.
     Decided(Decide),
 }
 
-/// What a request does, by its arguments.
+/// Translates a request's arguments to an [`Effect`].
 pub type Translate = for<'a> fn(Args<'a>, &Moment) -> Translated<'a>;
 
 /// See [`Translate`].
 pub type Translated<'a> = Result<Effect<'a>, Error>;
 
-/// Reads the key, and tells this of it.
+/// A read of the key. `reply` selects what to return.
 pub fn read(reply: Reply) -> Effect<'static> {
     Effect::Action(Action::Get, reply)
 }
 
-/// Reads a whole number.
+/// Parses an integer.
 ///
 /// # Errors
 ///
-/// If it is none, or does not fit.
+/// If it is malformed or out of range.
 pub fn integer(text: &[u8]) -> Result<i64, Error> {
     let text = std::str::from_utf8(text).ok();
     let number = text.filter(|text| !text.starts_with('+'));
@@ -47,49 +47,46 @@ pub fn integer(text: &[u8]) -> Result<i64, Error> {
     number.ok_or_else(Error::not_an_integer)
 }
 
-/// What SET may be told besides key and value.
+/// The options of SET.
 #[derive(Clone, Copy, Debug)]
 pub struct SetOptions<'a> {
-    /// When it writes.
     pub when: When<'a>,
-    /// Whether it replies with the former value.
+    /// GET: reply with the old value.
     pub returns_former: bool,
-    /// How long the value lives.
     pub expiry: NewExpiry,
 }
 
-/// Of what a write depends.
+/// The condition of a SET.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When<'a> {
-    /// Nothing.
     Always,
-    /// That the key holds nothing.
+    /// NX
     Absent,
-    /// That it holds something.
+    /// XX
     Present,
-    /// That it holds this.
+    /// IFEQ
     Equals(&'a [u8]),
-    /// That it does not hold this.
+    /// IFNE
     Differs(&'a [u8]),
 }
 
-/// How long a value lives.
+/// The expiry that a write sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewExpiry {
-    /// As long as it did.
+    /// KEEPTTL: keep the current expiry.
     Kept,
-    /// Without end.
+    /// No expiry.
     Endless,
-    /// Until then, in cluster time.
+    /// A deadline in cluster time.
     Until(UnixMs),
 }
 
 impl NewExpiry {
-    /// Reads an option that says how long a value lives, and its number; nothing if it is none.
+    /// Parses EX, PX, EXAT or PXAT and its argument. Returns `None` for any other option.
     ///
     /// # Errors
     ///
-    /// If the number is none, or not positive.
+    /// If the argument is not a positive integer, or overflows.
     pub fn parse(option: &[u8], number: &[u8], moment: &Moment) -> Result<Option<Self>, Error> {
         let unit = |is_absolute, in_ms| ExpiryUnit { is_absolute, in_ms };
         let unit = match option.to_ascii_uppercase().as_slice() {
@@ -105,7 +102,7 @@ impl NewExpiry {
         Ok(Some(Self::Until(end)))
     }
 
-    /// When a value expires that would have expired at `former`.
+    /// The resulting expiry, given the `former` one.
     pub fn end(self, former: Option<UnixMs>) -> Option<UnixMs> {
         match self {
             Self::Kept => former,
@@ -119,7 +116,7 @@ fn invalid_expiry() -> Error {
     Error::new("invalid expire time")
 }
 
-/// When a life ends that is given so, in cluster time; nothing for what is beyond all times.
+/// Converts an expiry argument to cluster time. Returns `None` on overflow.
 pub fn end_of_life(number: i64, unit: ExpiryUnit, moment: &Moment) -> Option<UnixMs> {
     let ms = number.checked_mul(if unit.in_ms { 1 } else { 1000 })?;
     let time = |ms| UnixMs(u64::try_from(ms).unwrap_or(0));
@@ -130,11 +127,11 @@ pub fn end_of_life(number: i64, unit: ExpiryUnit, moment: &Moment) -> Option<Uni
 }
 
 impl<'a> SetOptions<'a> {
-    /// Reads what follows key and value.
+    /// Parses the arguments after the key and value.
     ///
     /// # Errors
     ///
-    /// For options that are none, or exclude each other.
+    /// For invalid or conflicting options.
     pub fn parse(args: Args<'a>, moment: &Moment) -> Result<Self, Error> {
         let (mut when, mut expiry, mut returns_former) = (None, None, false);
         let mut index = 3;
@@ -146,7 +143,7 @@ impl<'a> SetOptions<'a> {
                 b"KEEPTTL" => expiry.replace(NewExpiry::Kept).is_none(),
                 b"NX" => when.replace(When::Absent).is_none(),
                 b"XX" => when.replace(When::Present).is_none(),
-                // All others have an argument.
+                // All other options take an argument.
                 _ if index == args.len() => false,
                 name => {
                     index += 1;
@@ -222,8 +219,8 @@ fn put<'a>(
     Effect::Action(action, reply)
 }
 
-/// What a value carries that is put. Locks are short, expire, and are taken and renewed by requests that have looked at
-/// the key first. They are kept from eviction, or they could have two holders.
+/// Protects a value from eviction if it looks like a lock: it is short, expires, and is written by
+/// a request that read the key first. An evicted lock could end up with two holders.
 #[inline]
 pub fn put_attributes(
     value: &[u8],
@@ -243,7 +240,7 @@ pub fn setex<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     }
 }
 
-/// GETLEASE: the value, and the right to compute it if it is missing or stale
+/// GETLEASE: returns the value, and a lease to recompute it if it is missing or stale
 pub fn getlease(call: Call<'_, '_>) -> Called {
     let lease_ms = u32::try_from(integer(call.args.get(2))?).ok();
     let lease_ms = lease_ms.filter(|ms| (1..=LEASE_MS_MAX).contains(ms));
@@ -259,7 +256,7 @@ pub fn getlease(call: Call<'_, '_>) -> Called {
     call.run(Action::Lease(ask), Reply::Lease)
 }
 
-/// SETLEASE: stores a value that was computed under a lease, unless something has happened to the key since
+/// SETLEASE: stores a value computed under a lease, unless the key has changed since
 pub fn setlease(call: Call<'_, '_>) -> Called {
     let (args, moment) = (call.args, Moment::of(call.context));
     let token = u64::try_from(integer(args.get(2))?).ok();
@@ -326,18 +323,18 @@ pub fn getex<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
     })
 }
 
-/// Reads a place in a value; below 0 it is counted from the end.
+/// Parses a byte offset. Negative offsets count from the end.
 ///
 /// # Errors
 ///
-/// If it is no number.
+/// If it is not an integer.
 pub fn place(text: &[u8]) -> Result<i32, Error> {
-    // No value is so long that more could make a difference.
+    // No value is long enough for the clamping to matter.
     let place = integer(text)?.clamp(i32::MIN.into(), i32::MAX.into());
     Ok(place as i32)
 }
 
-/// The bytes from one [`place`] to another.
+/// The bytes between two offsets (see [`place`]), inclusive.
 pub fn part(bytes: &[u8], first: i32, last: i32) -> &[u8] {
     let (first, last, length) = (i64::from(first), i64::from(last), bytes.len() as i64);
     let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
@@ -362,7 +359,7 @@ pub fn append<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
     Ok(Effect::Action(append, Reply::Number))
 }
 
-/// What INCR and its kin add.
+/// The signed amount that INCR, INCRBY, DECR or DECRBY adds.
 fn addend(args: Args<'_>) -> Result<i64, Error> {
     let by = if args.len() > 2 {
         integer(args.get(2))?
@@ -405,11 +402,11 @@ pub fn expire<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     Ok(Effect::Action(touch, Reply::IsStored(0)))
 }
 
-/// The end that a request gives to a life; it may be past.
+/// Parses argument 2 as an expiry in the command's unit. The result may be in the past.
 ///
 /// # Errors
 ///
-/// If it is none.
+/// If it is not an integer, or overflows.
 pub fn expiry(args: Args<'_>, moment: &Moment) -> Result<UnixMs, Error> {
     let number = integer(args.get(2))?;
     end_of_life(number, ExpiryUnit::of(args.get(0)), moment).ok_or_else(invalid_expiry)
@@ -438,7 +435,7 @@ pub fn memory(call: Call<'_, '_>) -> Called {
     }
 }
 
-/// Tells about the key behind a subcommand.
+/// Reads the key that follows a subcommand.
 fn about(mut call: Call<'_, '_>, reply: Reply) -> Called {
     call.args = call.args.without(1);
     call.read(reply)

@@ -16,25 +16,25 @@ use std::fmt;
 /// How many arguments a request may have, its name included.
 pub const ARGUMENTS_MAX: usize = 1 << 16;
 
-/// How long a request may be that is typed by hand.
+/// The maximum length of an inline request.
 pub const INLINE_BYTES_MAX: usize = 4 << 10;
 
-/// How long the name of a command may be, whether there is one or not.
+/// The maximum length of a command name, known or not.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// The longest argument that is passed over; Redis takes none that is longer.
+/// The longest argument that can be skipped. Redis accepts none longer.
 const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 
 /// The shortest argument: `$0 CRLF CRLF`.
 const ARGUMENT_BYTES_MIN: usize = 6;
 
-/// The longest number in front of an array or an argument: more digits are refused.
+/// The maximum number of digits in a length prefix.
 const DIGITS_MAX: usize = 10;
 
-/// The places of this many arguments are kept for the next request.
+/// The span capacity that is retained between requests.
 const ARGUMENTS_KEPT: usize = 64;
 
-/// Where an argument stands, counted from the beginning of its request.
+/// An argument's byte range within its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     start: u32,
@@ -49,13 +49,12 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// How many there are.
     #[inline]
     pub fn len(self) -> usize {
         self.spans.len()
     }
 
-    /// The argument numbered `index`; empty if there is none.
+    /// The argument at `index`, or an empty slice if out of range.
     #[inline]
     pub fn get(self, index: usize) -> &'a [u8] {
         let span = self.spans.get(index);
@@ -63,25 +62,25 @@ impl<'a> Args<'a> {
         bytes.unwrap_or_default()
     }
 
-    /// Those from the one numbered `index` on.
+    /// The arguments from `index` on.
     pub fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> + Clone {
         (index..self.len()).map(move |index| self.get(index))
     }
 
-    /// The same without the first `count`.
+    /// Drops the first `count` arguments.
     pub fn without(self, count: usize) -> Self {
         let spans = self.spans.get(count..).unwrap_or_default();
         Self { spans, ..self }
     }
 
-    /// The first `count` of them.
+    /// Keeps the first `count` arguments.
     pub fn first(self, count: usize) -> Self {
         let spans = &self.spans[..count.min(self.len())];
         Self { spans, ..self }
     }
 }
 
-/// The arguments of a request that has left the input.
+/// A copy of a request's arguments that outlives the input buffer.
 #[derive(Debug)]
 pub struct OwnedArgs {
     bytes: Box<[u8]>,
@@ -89,7 +88,6 @@ pub struct OwnedArgs {
 }
 
 impl OwnedArgs {
-    /// Copies them.
     pub fn new(args: Args<'_>) -> Self {
         let end = args.spans.last().map_or(0, |span| span.end as usize);
         Self {
@@ -98,7 +96,7 @@ impl OwnedArgs {
         }
     }
 
-    /// Puts arguments together.
+    /// Builds the arguments from separate byte strings.
     pub fn of(parts: &[impl AsRef<[u8]>]) -> Self {
         let mut bytes = Vec::new();
         let spans = parts.iter().map(|part| {
@@ -114,7 +112,6 @@ impl OwnedArgs {
         }
     }
 
-    /// The arguments.
     pub fn get(&self) -> Args<'_> {
         Args {
             bytes: &self.bytes,
@@ -122,48 +119,48 @@ impl OwnedArgs {
         }
     }
 
-    /// How much memory they take.
+    /// Memory use in bytes.
     pub fn held(&self) -> usize {
         self.bytes.len() + size_of_val(&*self.spans)
     }
 }
 
-/// What has arrived of a request.
+/// The result of [`Parser::parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// All of it, which is so many bytes.
+    /// A complete request of this length.
     Whole(usize),
-    /// A part: it is not whole with fewer bytes than this.
+    /// An incomplete request that needs at least this many bytes in total.
     Part(usize),
-    /// More bytes than a node takes. It can be passed over.
+    /// The request exceeds the size limit. It can be skipped.
     TooLong,
-    /// So many bytes, also of those that have yet to arrive, of what is passed over.
+    /// Discard this many bytes of a skipped request. Some may not have arrived yet.
     PassedOver(usize),
 }
 
-/// What comes next of a request that is passed over.
+/// The next element expected while skipping a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rest {
     Argument,
     LineEnd,
 }
 
-/// These bytes are no request.
+/// A protocol error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// An array was announced that is too long, or with something that is no number.
+    /// An array length is invalid or too large.
     ArrayLength,
-    /// The same for an argument.
+    /// A bulk string length is invalid or too large.
     ArgumentLength,
-    /// An argument that is no bulk string.
+    /// An argument starts with this byte instead of `$`.
     NoBulkString(u8),
-    /// An argument that does not end where it should.
+    /// An argument is not followed by CRLF.
     NoLineEnd,
-    /// A typed request without an end.
+    /// An inline request exceeds [`INLINE_BYTES_MAX`].
     TooLong,
-    /// Quotes in a typed request that are not closed, or have a backslash.
+    /// A quoted inline argument is unclosed or contains a backslash.
     Quotes,
-    /// A request of HTTP.
+    /// The client sent HTTP.
     Http,
 }
 
@@ -185,25 +182,26 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Reads requests one after the other.
+/// Parses one request at a time.
 #[derive(Debug, Default)]
 pub struct Parser {
     /// The arguments of the request so far.
     spans: Vec<Span>,
-    /// How many are yet to come.
+    /// The number of arguments still expected.
     missing: usize,
-    /// Up to where its bytes were understood; 0 before it begins.
+    /// The offset at which parsing resumes; 0 between requests.
     at: usize,
-    /// Set while a request is passed over.
+    /// Set while skipping a request.
     rest: Option<Rest>,
 }
 
 impl Parser {
-    /// Reads the request that `bytes` begin with. While it is a part, the same bytes with more behind them are to come.
+    /// Parses the first request in `bytes`. After [`Parsed::Part`], call again with the same bytes
+    /// plus the new input.
     ///
     /// # Errors
     ///
-    /// [`Malformed`], after which nothing can be found any more.
+    /// [`Malformed`]. Framing is then lost, and parsing cannot continue.
     #[inline]
     pub fn parse(&mut self, bytes: &[u8], bytes_max: usize) -> Result<Parsed, Malformed> {
         if self.at == 0 {
@@ -218,13 +216,13 @@ impl Parser {
             let Some((count, at)) = count else {
                 return Ok(Parsed::Part(bytes.len() + 1));
             };
-            // As Redis does, it passes over arrays of no length, and of less.
+            // Like Redis, ignore arrays of zero or negative length.
             self.missing = usize::try_from(count).unwrap_or(0);
             if self.missing > ARGUMENTS_MAX {
                 return Err(Malformed::ArrayLength);
             }
             self.at = at;
-            // As many as can have arrived, not as many as are announced.
+            // Do not trust the declared count: reserve only for what can have arrived.
             self.spans
                 .reserve(self.missing.min(bytes.len() / ARGUMENT_BYTES_MIN));
         }
@@ -262,8 +260,8 @@ impl Parser {
         Ok(Parsed::Whole(std::mem::take(&mut self.at)))
     }
 
-    /// Gives up the request of which a part was found, and says how many bytes that part has. What follows of it is
-    /// [`Parsed::PassedOver`].
+    /// Abandons a partial request and returns the number of bytes parsed so far. The remainder is
+    /// reported as [`Parsed::PassedOver`].
     pub fn pass_over(&mut self) -> usize {
         self.rest = Some(Rest::Argument);
         std::mem::take(&mut self.at)
@@ -300,24 +298,24 @@ impl Parser {
         })
     }
 
-    /// How many arguments the request has that is being read, those included that have yet to arrive.
+    /// The declared argument count of the current request.
     pub fn announced(&self) -> usize {
         self.spans.len() + self.missing
     }
 
-    /// The arguments of the request that was found last, at the beginning of `bytes`.
+    /// The arguments of the last parsed request, which `bytes` must start with.
     #[inline]
     pub fn args<'a>(&'a self, bytes: &'a [u8]) -> Args<'a> {
         let spans = &self.spans;
         Args { bytes, spans }
     }
 
-    /// What it holds beside what is kept for small requests.
+    /// Bytes allocated beyond the capacity retained for small requests.
     pub fn held(&self) -> usize {
         self.spans.capacity().saturating_sub(ARGUMENTS_KEPT) * size_of::<Span>()
     }
 
-    /// Gives back what a large request took.
+    /// Frees the memory allocated for a large request.
     #[inline]
     pub fn shrink(&mut self) {
         if self.spans.capacity() > ARGUMENTS_KEPT && self.at == 0 {
@@ -361,7 +359,7 @@ impl Parser {
                 }
             }
         }
-        // A web page can have a browser send these, with commands behind them.
+        // Block cross-protocol attacks: a web page can send HTTP with commands in the body.
         let last = self.args(bytes).get(self.spans.len().saturating_sub(1));
         let field = self.args(bytes).get(0);
         if last.starts_with(b"HTTP/") || field.eq_ignore_ascii_case(b"host:") {
@@ -371,7 +369,7 @@ impl Parser {
     }
 }
 
-/// For speed only: what look like the first keys of the requests that `bytes` begin with.
+/// For speed only: guesses the first key of each request in `bytes`.
 pub fn keys_to_prefetch(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut at, mut unread) = (0, 0);
     std::iter::from_fn(move || {
@@ -396,14 +394,14 @@ pub fn keys_to_prefetch(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// What stands where a number should.
+/// A malformed length prefix.
 struct NoNumber;
 
-/// Reads the number and the line end that stand at `start`, and says where the next line begins; nothing while the line
-/// is not whole.
+/// Parses a number and CRLF at `start`. Returns the number and the offset of the next line, or
+/// `None` if the line is incomplete.
 #[inline(always)]
 fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
-    // Most numbers are the lengths of names and keys.
+    // Fast path: the lengths of most names and keys have one or two digits.
     match *bytes.get(start..).unwrap_or_default() {
         [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), start + 3))),
         [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((

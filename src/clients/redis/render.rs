@@ -17,61 +17,60 @@ use crate::telemetry::latency::Operation;
 /// How the outcome of a command is written.
 #[derive(Clone, Copy, Debug)]
 pub struct RedisFormat {
-    /// What was asked for.
     pub reply: Reply,
-    /// What the client understands.
+    /// The client's protocol version.
     pub resp: Resp,
 }
 
-/// What a reply tells of a key.
+/// What a reply reports about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// Its value.
+    /// The value.
     Value,
-    /// The same, and the token of a lease.
+    /// The value and a lease token.
     Lease,
-    /// A part of its value; places below 0 are counted from the end.
+    /// A range of the value. Negative offsets count from the end.
     Part {
         /// The first byte.
         first: i32,
-        /// The last one.
+        /// The last byte, inclusive.
         last: i32,
     },
-    /// How long its value is.
+    /// The value's length.
     Length,
-    /// Whether it holds a value.
+    /// Whether the key exists.
     IsThere,
-    /// What kind of value it holds.
+    /// The value's type, for TYPE.
     Type,
-    /// How its value is kept: an answer to OBJECT ENCODING.
+    /// The value's encoding, for OBJECT ENCODING.
     Encoding,
-    /// How much memory it takes, about.
+    /// The item's approximate memory use.
     Memory,
-    /// When it expires.
+    /// The TTL or expiry time.
     Expiry(ExpiryUnit),
     /// An entry of .NET's cache.
     Entry(hash::Fields),
-    /// That so many bytes were stored.
+    /// OK, or null if the condition failed. Holds the value's length.
     Stored(u32),
-    /// Whether something was stored.
+    /// 1 if written, otherwise 0. Holds the value's length.
     IsStored(u32),
-    /// Whether something was deleted.
+    /// 1 if deleted, otherwise 0.
     IsDeleted,
-    /// The number, or the length, that it has come to.
+    /// The counter's new value, or the length after APPEND.
     Number,
 }
 
-/// In which unit the end of a life is told.
+/// How an expiry is expressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpiryUnit {
-    /// As a point in time, not as what is left.
+    /// A Unix time instead of a TTL.
     pub is_absolute: bool,
     /// In milliseconds, not in seconds.
     pub in_ms: bool,
 }
 
 impl ExpiryUnit {
-    /// As a command has it, by its name: `P…` is in milliseconds, `…AT` and `…TIME` are points in time.
+    /// Derives the unit from a command name: `P…` is milliseconds, `…AT` and `…TIME` are absolute.
     pub fn of(command: &[u8]) -> Self {
         let ends = |end: &[u8]| {
             let start = command.len().saturating_sub(end.len());
@@ -83,7 +82,8 @@ impl ExpiryUnit {
         }
     }
 
-    /// As TTL and its kin tell it: -2 for a key that holds nothing, and -1 for a life without end.
+    /// The reply of the TTL family: the expiry in this unit, -2 for a missing key, -1 for no
+    /// expiry.
     pub fn told(self, expires_at: Option<Option<UnixMs>>, moment: &Moment) -> i64 {
         let ms = match expires_at {
             None => return -2,
@@ -95,7 +95,7 @@ impl ExpiryUnit {
     }
 }
 
-/// What a small item takes on average beyond its key and value (docs/memory.md).
+/// The average memory overhead of a small item (docs/memory.md).
 const ITEM_OVERHEAD: usize = 30;
 
 impl Format for RedisFormat {
@@ -120,7 +120,7 @@ impl Format for RedisFormat {
         }
     }
 
-    // Always inlined, or each outcome would be copied on its way here.
+    // Always inlined, to avoid copying the outcome.
     #[inline(always)]
     fn write(
         self,
@@ -138,7 +138,7 @@ impl Format for RedisFormat {
     }
 }
 
-/// The reply to most requests there are.
+/// Writes a value as a bulk string. This is the hot path.
 #[inline]
 fn value(responses: &mut Responses, value: ValueView<'_>) {
     if let ValueView::Bytes(bytes) = value
@@ -158,7 +158,7 @@ fn over_budget(responses: &mut Responses) {
 }
 
 impl RedisFormat {
-    /// Writes the reply to a request of this moment that is a part of another.
+    /// Appends the reply to a command inside a script or transaction.
     pub fn push(
         self,
         key: &[u8],
@@ -211,7 +211,7 @@ impl RedisFormat {
         }
     }
 
-    /// Tells a value, and the token by which it is to be computed anew.
+    /// Writes the GETLEASE reply: the value and the lease token, either of which may be null.
     fn leased(
         self,
         found: Option<ValueView<'_>>,
@@ -236,7 +236,7 @@ impl RedisFormat {
         }
     }
 
-    /// Tells about a key that holds nothing.
+    /// Writes the reply for a miss.
     fn missing(self, responses: &mut Responses, moment: &Moment) {
         let out = &mut responses.bytes;
         match self.reply {
@@ -249,7 +249,7 @@ impl RedisFormat {
         }
     }
 
-    /// Tells about a key that holds something.
+    /// Writes the reply for a hit.
     fn found(
         self,
         key: &[u8],

@@ -9,15 +9,14 @@ use crate::server::ApiError;
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Resp {
-    /// What clients get that ask for nothing.
+    /// The default until HELLO selects a version.
     #[default]
     V2,
-    /// It knows maps and null.
+    /// Adds map and null types.
     V3,
 }
 
 impl Resp {
-    /// Its number.
     pub fn number(self) -> i64 {
         match self {
             Self::V2 => 2,
@@ -26,10 +25,9 @@ impl Resp {
     }
 }
 
-/// The reply to what was done and has no result.
 pub const OK: &[u8] = b"+OK\r\n";
 
-/// An error: a word that programs compare, and a sentence for people.
+/// An error reply: a machine-readable code and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     code: &'static str,
@@ -37,33 +35,32 @@ pub struct Error {
 }
 
 impl Error {
-    /// An error without a word of its own.
+    /// An error with the generic code `ERR`.
     pub fn new(message: impl Into<Cow<'static, str>>) -> Self {
         Self::coded("ERR", message)
     }
 
-    /// An error with its word.
+    /// An error with a specific code.
     pub fn coded(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
         let message = message.into();
         Self { code, message }
     }
 
-    /// The arguments make no sense together.
     pub fn syntax() -> Self {
         Self::new("syntax error")
     }
 
-    /// An argument, or what a key holds, is no number, or too large a one.
+    /// An argument or stored value is not an integer, or is out of range.
     pub fn not_an_integer() -> Self {
         Self::new("value is not an integer or out of range")
     }
 
-    /// This node knows no other yet, nor whether what it holds is current.
+    /// This node has not joined the cluster yet, so its data may be out of date.
     pub fn joining() -> Self {
         Self::coded("LOADING", ApiError::joining().message)
     }
 
-    /// Why a command failed; nothing if it did not. `is_plain` says that it was a plain write.
+    /// The error for a failed outcome, or `None`. `is_plain` marks an unconditional write.
     pub fn of<V>(outcome: &Outcome<V>, is_plain: bool) -> Option<Self> {
         Some(match outcome {
             Outcome::Missing
@@ -88,7 +85,7 @@ impl Error {
         })
     }
 
-    /// The same for one of several keys that were to be changed.
+    /// Adds a warning that a multi-key write may have been partly applied.
     #[must_use]
     pub fn of_some_keys(mut self) -> Self {
         self.message = format!(
@@ -99,12 +96,11 @@ impl Error {
         self
     }
 
-    /// Writes it.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.push(b'-');
         out.extend_from_slice(self.code.as_bytes());
         out.push(b' ');
-        // A line end would end the reply.
+        // Replace control characters: a newline would end the reply early.
         let bytes = self.message.bytes();
         out.extend(bytes.map(|byte| if byte < b' ' { b' ' } else { byte }));
         out.extend_from_slice(b"\r\n");
@@ -116,7 +112,7 @@ impl From<ApiError> for Error {
         let code = match error.code {
             "UNAUTHORIZED" => "NOAUTH",
             "FORBIDDEN" => "NOPERM",
-            // Clients leave a server that says so, and try another.
+            // READONLY makes clients fail over to another server.
             "DRAINING" => "READONLY",
             _ if error.retry_after_s.is_some() => "TRYAGAIN",
             _ => "ERR",
@@ -125,13 +121,12 @@ impl From<ApiError> for Error {
     }
 }
 
-/// Writes the length of what follows it, behind the byte that says which.
+/// Writes a header: the type byte `kind`, then `length`.
 #[inline(always)]
 pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     push_line(out, &[kind], length as u64, b"\r\n");
 }
 
-/// Writes a whole number.
 #[inline]
 pub fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.push(b':');
@@ -142,7 +137,7 @@ pub fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes a string.
+/// Writes a bulk string.
 #[inline]
 pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     push_length(out, b'$', bytes.len());
@@ -150,7 +145,7 @@ pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes that there is nothing.
+/// Writes null, which in RESP2 is the null bulk string.
 #[inline]
 pub fn push_null(out: &mut Vec<u8>, resp: Resp) {
     out.extend_from_slice(match resp {
@@ -159,7 +154,7 @@ pub fn push_null(out: &mut Vec<u8>, resp: Resp) {
     });
 }
 
-/// Writes that there is no array.
+/// Writes null, which in RESP2 is the null array.
 pub fn push_no_array(out: &mut Vec<u8>, resp: Resp) {
     match resp {
         Resp::V2 => out.extend_from_slice(b"*-1\r\n"),
@@ -181,7 +176,7 @@ pub fn push_map(out: &mut Vec<u8>, length: usize, resp: Resp) {
     }
 }
 
-/// Writes one word.
+/// Writes a simple string.
 pub fn push_word(out: &mut Vec<u8>, word: &str) {
     out.push(b'+');
     out.extend_from_slice(word.as_bytes());

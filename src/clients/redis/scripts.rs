@@ -7,8 +7,8 @@
 //! unused script is evicted, and clients then load it again.
 //!
 //! ```text
-//!  EVAL:    run it, and look it up beside ─► keep its text, unless it is known
-//!  EVALSHA: look it up ─► run it
+//!  EVAL:    run the script and look it up in parallel ─► store it if missing
+//!  EVALSHA: look the script up ─► run it
 //! ```
 
 use std::rc::Rc;
@@ -34,10 +34,10 @@ use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
 use crate::store::ValueView;
 
-/// How many hexadecimal digits name a script.
+/// The length of a SHA-1 in hexadecimal.
 const HASH_DIGITS: usize = 40;
 
-/// The key of the script that is named so.
+/// The stored key of the script with this SHA-1.
 fn script_key(hash: &[u8]) -> Vec<u8> {
     let hash = hash.to_ascii_lowercase();
     Namespace::SCRIPTS.stored(&hash).into_owned()
@@ -49,11 +49,11 @@ fn hash_of(text: &[u8]) -> Vec<u8> {
     digits.collect::<String>().into_bytes()
 }
 
-/// Runs a script; the arguments are the number of its keys, these, and what it is given besides.
+/// Runs a script. `args` holds the key count, the keys, and then the other arguments.
 ///
 /// # Errors
 ///
-/// Why it could not be run to its end.
+/// If the script fails or exceeds a limit.
 pub fn run(
     script: &Script,
     args: Args<'_>,
@@ -90,7 +90,7 @@ fn number_of_keys(text: &[u8]) -> Result<usize, Error> {
     }
 }
 
-/// What a script sees of a reply.
+/// Converts a RESP2 reply to a Lua value.
 fn value_of(reply: &[u8]) -> Value {
     let end = memchr::memchr(b'\r', reply).unwrap_or(reply.len());
     let line = reply.get(1..end).unwrap_or_default();
@@ -105,15 +105,15 @@ fn value_of(reply: &[u8]) -> Value {
     }
 }
 
-/// Writes what a script returns.
+/// Writes a script's return value as a reply.
 fn push(value: &Value, resp: Resp, out: &mut Vec<u8>) {
     match value {
         Value::Nil | Value::Boolean(false) => push_null(out, resp),
         Value::Boolean(true) => push_integer(out, 1),
-        // What is behind the point is lost, as in Redis.
+        // Truncate the fraction, as Redis does.
         Value::Number(number) => push_integer(out, *number as i64),
         Value::Text(text) => push_bulk(out, text),
-        // A line end would end the reply.
+        // Escape the status: a newline would end the reply early.
         Value::Status(word) => push_word(out, &word.escape_ascii().to_string()),
         Value::List(items) => {
             let length = items.iter().position(|item| *item == Value::Nil);
@@ -126,25 +126,25 @@ fn push(value: &Value, resp: Resp, out: &mut Vec<u8>) {
     }
 }
 
-/// A request for a script.
+/// An EVAL, EVALSHA or SCRIPT LOAD in progress.
 #[derive(Debug)]
 pub struct Work {
-    /// By which the script is named.
+    /// The script's SHA-1 in hexadecimal.
     hash: Vec<u8>,
     cores: CoreCount,
     stage: Stage,
-    /// What was asked for the script itself.
+    /// The pending command that reads or stores the script's source.
     asked: Option<CommandId>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// EVALSHA: its text is looked up at this level. What has the right name is the right text, so one node that
-    /// knows it will do.
+    /// EVALSHA: fetching the source at this level. Scripts are content-addressed, so any one
+    /// replica will do. A miss is retried at QUORUM.
     LooksUp(Consistency, ToRun),
-    /// It is run. Where its text came with the request, it is looked up besides.
+    /// Running the script. EVAL also holds the source here, and checks whether it is stored.
     Runs(Update<Plan>, Option<Box<[u8]>>),
-    /// Its text is kept. That is all that LOAD asks for.
+    /// Storing the source. This is the only stage of SCRIPT LOAD.
     Keeps {
         text: Box<[u8]>,
         loads: bool,
@@ -152,12 +152,12 @@ enum Stage {
     Done,
 }
 
-/// What a script is run with.
+/// The inputs of a script.
 #[derive(Debug)]
 struct ToRun {
-    /// The stored form of its key.
+    /// The first key, in stored form.
     key: Box<[u8]>,
-    /// From the number of its keys on.
+    /// The arguments, starting at the key count.
     args: OwnedArgs,
     resp: Resp,
 }
@@ -215,7 +215,7 @@ pub fn script(call: Call<'_, '_>) -> Called {
     match args.get(1).to_ascii_uppercase().as_slice() {
         b"LOAD" if args.len() == 3 => {
             let text = args.get(2);
-            // Nothing is kept that could not be run.
+            // Store only scripts that parse.
             Script::parse(text)?;
             let stage = Stage::Keeps {
                 text: text.into(),
@@ -250,7 +250,7 @@ pub fn script(call: Call<'_, '_>) -> Called {
 }
 
 impl Work {
-    /// How much memory it takes.
+    /// Estimated memory use in bytes.
     pub fn weight(&self) -> usize {
         match &self.stage {
             Stage::LooksUp(_, to_run) => 2 * to_run.args.held(),
@@ -300,6 +300,7 @@ impl Work {
             Stage::Runs(mut update, text) => {
                 let step = update.step(pipeline, None, context);
                 if !matches!(step, Step::Done) {
+                    // Add the lookup only now, because `update.step` resets the fanout.
                     if text.is_some() {
                         self.ask(Action::Get, Consistency::One, pipeline);
                     }
@@ -327,7 +328,7 @@ impl Work {
                     self.stage = Stage::Keeps { text, loads };
                     return Ok(Step::Commands);
                 };
-                // What was run has its reply, whether its text is kept or not.
+                // EVAL has already replied, and ignores a failure to store the source.
                 if loads {
                     if let Some(error) = Error::of(&outcome(pipeline, asked), true) {
                         return Err(error);
@@ -340,7 +341,7 @@ impl Work {
         }
     }
 
-    /// Asks for something of the item that is the script.
+    /// Adds a command on the item that stores the script's source.
     fn ask(
         &mut self,
         action: Action<'_>,
@@ -362,6 +363,6 @@ impl Work {
 
 fn outcome(pipeline: &Pipeline<RedisFormat>, asked: CommandId) -> Outcome<ValueView<'_>> {
     let outcome = pipeline.fanout.outcome(asked);
-    // Every batch comes back with all its outcomes.
+    // A batch always returns with all its outcomes.
     outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome)
 }

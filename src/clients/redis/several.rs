@@ -22,19 +22,19 @@ use crate::server::Pipeline;
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::latency::Operation;
 
-/// What is counted.
+/// What the reply counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Count {
-    /// Keys that hold a value.
+    /// Keys that exist.
     Existing,
-    /// Keys that held one until now.
+    /// Keys that were deleted.
     Deleted,
-    /// Nothing: all values are stored, or it has failed.
+    /// Nothing: the reply is OK or an error.
     Stored,
 }
 
 impl Count {
-    /// As durations are recorded.
+    /// The label for latency metrics.
     pub fn operation(self) -> Operation {
         match self {
             Self::Existing => Operation::BatchGet,
@@ -43,7 +43,7 @@ impl Count {
         }
     }
 
-    /// From one key to the next among the arguments.
+    /// The number of arguments per key.
     fn step(self) -> usize {
         match self {
             Self::Stored => 2,
@@ -56,7 +56,7 @@ impl Count {
 pub fn mget(call: Call<'_, '_>) -> Called {
     call.check_keys(call.args.len() - 1)?;
     let database = &call.session.database;
-    // Before anything is replied.
+    // Validate all keys before starting the array reply.
     for key in call.args.from(1) {
         key_requests::check(database, key)?;
     }
@@ -137,11 +137,10 @@ fn work(call: Call<'_, '_>, counts: Count) -> Called {
     Ok(Some(Job::Several(work)))
 }
 
-/// A request that is being carried out.
+/// A multi-key request in progress.
 #[derive(Debug)]
 pub struct Work {
     args: OwnedArgs,
-    /// What its reply counts.
     pub counts: Count,
     database: Namespace,
     consistency: Consistency,
@@ -150,7 +149,7 @@ pub struct Work {
 }
 
 impl Work {
-    /// How much memory it takes: the request, and the same for those who carry it out.
+    /// Estimated memory use: the request, its copy in the fanout, and the overhead per key.
     pub fn weight(&self) -> usize {
         let keys = self.args.get().len() / self.counts.step();
         2 * self.args.held() + keys * ITEM_BYTES

@@ -17,45 +17,45 @@ use crate::budget::ConnectionBudget;
 use crate::clients::http::key_requests::check_right;
 use crate::server::ApiError;
 
-/// Requests that wait for EXEC, or are carried out since.
+/// Requests that are waiting for EXEC, or being replayed by it.
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// As they came.
+    /// The raw requests, concatenated.
     requests: Vec<u8>,
     count: usize,
-    /// What they need, each once.
+    /// The distinct scopes that the requests need.
     scopes: Vec<Scope>,
-    /// Where the next to be carried out begins.
+    /// The offset of the next request to replay.
     at: usize,
-    /// Whether one was refused: then none is carried out.
+    /// Whether a request was rejected, which aborts the transaction.
     pub is_refused: bool,
 }
 
-/// The key that a transaction is about.
+/// A watched key and the version that WATCH saw.
 #[derive(Debug)]
 pub struct Watched {
-    /// As it is stored.
+    /// The key in stored form.
     key: Box<[u8]>,
     seen: Seen,
 }
 
 impl Queue {
-    /// What is yet to be carried out.
+    /// The requests left to replay.
     pub fn rest(&self) -> &[u8] {
         &self.requests[self.at..]
     }
 
-    /// The next request, of so many bytes, is carried out.
+    /// Advances past a replayed request of length `bytes`.
     pub fn advance(&mut self, bytes: usize) {
         self.at += bytes;
     }
 
-    /// What it holds.
+    /// Memory use in bytes.
     pub fn held(&self) -> usize {
         self.requests.capacity()
     }
 
-    /// The requests, each for itself.
+    /// Parses the queue into separate requests.
     fn split(&self) -> Vec<OwnedArgs> {
         let mut parser = Parser::default();
         let mut rest = self.rest();
@@ -69,7 +69,7 @@ impl Queue {
 }
 
 impl Session {
-    /// What a command needs besides its own scope: EXEC does what was queued.
+    /// For EXEC, the scopes of the queued requests. Empty for other commands.
     #[inline]
     pub fn scopes_to_run(&self, command: &Command) -> &[Scope] {
         match &self.queue {
@@ -78,17 +78,17 @@ impl Session {
         }
     }
 
-    /// Forgets what was queued and watched; whether MULTI came before.
+    /// Drops the queue and the watch. Returns whether a transaction was open.
     pub fn discard(&mut self) -> bool {
         self.watched = None;
         self.queue.take().is_some()
     }
 
-    /// Queues a request if MULTI came before it; whether it did.
+    /// Queues a request if a transaction is open. Returns whether it was queued.
     ///
     /// # Errors
     ///
-    /// If there is no room, or the request is not about the key that is watched.
+    /// If the memory budget is exceeded, or a key is watched and the request is not on that key.
     #[inline]
     pub fn queues(
         &mut self,
@@ -154,11 +154,11 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     };
     let seen = *watched.seen.get();
     let Some(seen) = seen else {
-        // WATCH has failed, and has said so.
+        // WATCH failed and already replied with an error.
         push_no_array(out, session.resp);
         return Ok(None);
     };
-    // The policy may have changed since they were queued.
+    // The policy may have changed since the requests were queued.
     let key = session.database.key(&watched.key).unwrap_or_default();
     for &scope in &queue.scopes {
         check_right(call.context.caller, scope, &session.database, key)?;
@@ -188,7 +188,7 @@ pub fn watch(call: Call<'_, '_>) -> Called {
         ));
     }
     if watched.is_some() {
-        // What counts is what it held at first.
+        // Watching the key again keeps the version seen first.
         return call.ok();
     }
     let seen = Seen::default();

@@ -1,34 +1,32 @@
-//! Text to tokens.
+//! The Lua tokenizer.
 
 use memchr::memmem;
 
 use super::unserved;
 use crate::clients::redis::reply::Error;
 
-/// What a script is made of.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Token<'t> {
-    /// A name, or a word of the language.
+    /// An identifier or keyword.
     Name(&'t [u8]),
-    /// A text, without its quotes.
+    /// A string literal, unquoted and unescaped.
     Text(Vec<u8>),
-    /// A number.
     Number(f64),
-    /// Anything else.
+    /// An operator or punctuation.
     Symbol(&'static str),
 }
 
-/// The longer ones come first.
+/// Longer symbols come first, so that the longest match wins.
 const SYMBOLS: &[&str] = &[
     "==", "~=", "<=", ">=", "..", "(", ")", "{", "}", "[", "]", "<", ">", "=", "+", "-", "*", "/",
     "%", "#", ",", ";", ".",
 ];
 
-/// Takes a script apart.
+/// Splits a script into tokens.
 ///
 /// # Errors
 ///
-/// For what is no token.
+/// For a malformed or unsupported token.
 pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -77,19 +75,19 @@ pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
     Ok(tokens)
 }
 
-/// The bytes that `text` begins with and that are such, and what follows.
+/// Splits `text` at the first byte that fails `is_such`.
 fn split_while(text: &[u8], is_such: fn(u8) -> bool) -> (&[u8], &[u8]) {
     let length = text.iter().position(|&byte| !is_such(byte));
     text.split_at(length.unwrap_or(text.len()))
 }
 
-/// A long text or comment, and what follows.
+/// Splits a long string or comment at its `]]`, into the content and the remaining input.
 fn until_brackets(text: &[u8]) -> Result<(&[u8], &[u8]), Error> {
     let end = memmem::find(text, b"]]").ok_or_else(|| unserved("'[[' is not closed"))?;
     Ok((&text[..end], &text[end + 2..]))
 }
 
-/// A text in quotes, and what follows.
+/// Reads a string up to its closing quote. Returns the token and the remaining input.
 fn until_quote(text: &[u8], quote: u8) -> Result<(Token<'_>, &[u8]), Error> {
     let mut content = Vec::new();
     let mut rest = text;

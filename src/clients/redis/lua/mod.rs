@@ -1,4 +1,4 @@
-//! The part of Lua that scripts on one key are written in.
+//! An interpreter for the subset of Lua that single-key scripts need.
 //!
 //! | file | |
 //! |---|---|
@@ -6,9 +6,9 @@
 //! | [`parser`] | tokens to a [`Script`] |
 //! | [`run`] | runs it |
 //!
-//! There are numbers, texts and lists of these, variables, functions, conditions, and loops over lists and numbers. What a
-//! script has beyond that is refused before it begins. Every script ends: how deep it may be nested and how much it may
-//! do is limited, and a caller hands over what `redis.call` does.
+//! The subset has numbers, strings, flat lists, variables, functions, conditionals, and loops over
+//! lists and ranges. Other syntax is rejected before the script runs. Limits on nesting and work
+//! make every script terminate. The caller supplies the implementation of `redis.call`.
 
 mod lexer;
 mod parser;
@@ -19,7 +19,7 @@ pub use run::{Run, Value};
 
 use super::reply::Error;
 
-/// A script that is not served, and why.
+/// The error for a script that is unsupported or fails.
 #[cold]
 fn unserved(why: impl std::fmt::Display) -> Error {
     Error::new(format!("this script is not served here: {why}"))
@@ -29,7 +29,7 @@ fn unserved(why: impl std::fmt::Display) -> Error {
 mod tests {
     use super::*;
 
-    /// What a script returns, given these arguments; `redis.call` returns its own.
+    /// Runs a script with a `redis.call` that echoes its arguments.
     fn run(text: &str, arguments: &[&str]) -> Result<String, Error> {
         let script = Script::parse(text.as_bytes())?;
         let texts =

@@ -1,87 +1,76 @@
-//! Tokens to a [`Script`].
+//! Parses tokens into a [`Script`].
 
 use super::lexer::{Token, tokens};
 use super::unserved;
 use crate::clients::redis::commands;
 use crate::clients::redis::reply::Error;
 
-/// The longest script.
 const SCRIPT_BYTES_MAX: usize = 16 << 10;
 
-/// How deep statements and expressions may be nested.
+/// The nesting limit for statements and expressions.
 const DEPTH_MAX: usize = 32;
 
-/// How many operators a script may have: each may make it deeper by one.
+/// The limit on operators per script, since each can deepen the syntax tree by one level.
 const OPERATORS_MAX: usize = 256;
 
-/// A name.
+/// An identifier.
 pub type Name = Box<[u8]>;
 
-/// Statements, one after the other.
 pub type Block = Vec<Statement>;
 
-/// A script that can be run.
+/// A parsed script.
 #[derive(Debug)]
 pub struct Script(pub(super) Block);
 
-/// One step of a script.
 #[derive(Debug)]
 pub enum Statement {
-    /// Makes variables.
+    /// Declares local variables.
     Local(Vec<Name>, Vec<Expression>),
-    /// Changes a variable.
     Assign(Name, Expression),
-    /// Makes a function, of these parameters.
+    /// Defines a local function: name, parameters, body.
     Function(Name, Vec<Name>, Block),
-    /// Runs the first block whose condition holds, or the last.
+    /// The `if` and `elseif` branches, and the `else` block.
     If(Vec<(Expression, Block)>, Block),
     /// Runs a block for each item of a list, or each number.
     For(Vec<Name>, Items, Block),
-    /// Calls a function for what it does.
+    /// Calls a function and discards the result.
     Call(Expression),
     /// Ends the function, or the script.
     Return(Option<Expression>),
 }
 
-/// What a loop goes through.
+/// What a `for` loop iterates over.
 #[derive(Debug)]
 pub enum Items {
-    /// A list.
+    /// `ipairs(list)`
     Of(Expression),
-    /// The numbers from one to another.
+    /// An inclusive range.
     Numbers(Expression, Expression),
 }
 
-/// What has a value.
 #[derive(Debug)]
 pub enum Expression {
-    /// Nothing.
     Nil,
-    /// Yes or no.
     Boolean(bool),
-    /// A number.
     Number(f64),
-    /// A text.
     Text(Box<[u8]>),
-    /// What a variable holds.
     Variable(Name),
-    /// A list.
+    /// `{a, b}`
     List(Vec<Expression>),
-    /// An item of a list.
+    /// `list[index]`
     Item(Box<Expression>, Box<Expression>),
-    /// What a function returns.
+    /// `name(arguments)`
     Call(Name, Vec<Expression>),
-    /// `not`
+    /// `not x`
     Not(Box<Expression>),
-    /// What is less than 0 by as much as the other is more.
+    /// `-x`
     Minus(Box<Expression>),
-    /// How long a text or a list is.
+    /// `#x`
     Length(Box<Expression>),
-    /// Two of them with an operator between.
     Binary(Operator, Box<Expression>, Box<Expression>),
 }
 
-/// What stands between two expressions.
+/// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Operator {
@@ -101,11 +90,11 @@ pub enum Operator {
     Modulo,
 }
 
-/// How strongly `not` and its like hold on to what follows.
+/// The precedence of unary operators.
 const UNARY: u8 = 7;
 
 impl Operator {
-    /// The operator, and how strongly it holds on to what stands beside it.
+    /// The binary operator for a token, and its precedence.
     fn of(token: &Token<'_>) -> Option<(Self, u8)> {
         Some(match token {
             Token::Name(b"or") => (Self::Or, 1),
@@ -127,8 +116,8 @@ impl Operator {
     }
 }
 
-/// The functions that every script has. `table.insert` and `unpack` are used as they are most: the one on a variable,
-/// the other within a list of arguments.
+/// The built-in functions. `table.insert` works only on a variable, and `unpack` only within an
+/// expression list.
 const FUNCTIONS: &[&[u8]] = &[
     b"redis.call",
     b"redis.pcall",
@@ -149,16 +138,16 @@ struct Parser<'t> {
     at: usize,
     depth: usize,
     operators: usize,
-    /// The script's own functions.
+    /// The functions that the script has defined so far.
     functions: Vec<&'t [u8]>,
 }
 
 impl Script {
-    /// Reads a script.
+    /// Parses a script.
     ///
     /// # Errors
     ///
-    /// If there is anything in it that is not served.
+    /// If it is malformed, exceeds a limit, or uses an unsupported feature.
     pub fn parse(text: &[u8]) -> Result<Self, Error> {
         if text.len() > SCRIPT_BYTES_MAX {
             return Err(unserved(format!(
@@ -206,7 +195,7 @@ impl<'t> Parser<'t> {
         token
     }
 
-    /// Passes over the next token if it is this one.
+    /// Consumes the next token if it matches.
     fn takes(&mut self, symbol_or_word: &str) -> bool {
         let is_it = match self.peek() {
             Some(Token::Symbol(symbol)) => *symbol == symbol_or_word,
@@ -239,7 +228,7 @@ impl<'t> Parser<'t> {
         Ok(names)
     }
 
-    /// One level deeper.
+    /// Runs `parse` one nesting level deeper, enforcing [`DEPTH_MAX`].
     fn within<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth == DEPTH_MAX {
             return Err(unserved("it is nested too deep"));
@@ -376,7 +365,7 @@ impl<'t> Parser<'t> {
         Ok(expressions)
     }
 
-    /// An expression up to the next operator that holds on less strongly than this.
+    /// Parses an expression, stopping at an operator with a precedence below `least`.
     fn expression(&mut self, least: u8) -> Result<Expression, Error> {
         self.within(|parser| {
             let unary: Option<fn(Box<Expression>) -> Expression> = match parser.peek() {
@@ -439,7 +428,7 @@ impl<'t> Parser<'t> {
         Ok(operand)
     }
 
-    /// Expressions up to this symbol.
+    /// Parses comma-separated expressions and the closing symbol `end`.
     fn list(&mut self, end: &str) -> Result<Vec<Expression>, Error> {
         if self.takes(end) {
             return Ok(Vec::new());

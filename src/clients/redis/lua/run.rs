@@ -7,7 +7,7 @@ use super::parser::{Block, Expression, Items, Name, Operator, Script, Statement}
 use super::unserved;
 use crate::clients::redis::reply::Error;
 
-/// How much a script may do: each step counts, and what it copies in pieces of [`PIECE_BYTES`].
+/// A script's work budget. Each step costs 1, plus 1 per [`PIECE_BYTES`] copied.
 const WORK_MAX: usize = 20_000;
 
 /// See [`WORK_MAX`].
@@ -16,36 +16,30 @@ const PIECE_BYTES: usize = 256;
 /// How many variables and how many functions a script may have at a time. Lua has the same limit.
 const NAMES_MAX: usize = 200;
 
-/// The longest text that is read as a number.
+/// The longest string that converts to a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// How deep functions may call each other.
+/// The maximum call depth.
 const CALLS_MAX: usize = 4;
 
-/// What a variable can hold.
+/// A Lua value.
 #[derive(Clone)]
 pub enum Value {
-    /// Nothing.
     Nil,
-    /// Yes or no.
     Boolean(bool),
-    /// A number.
     Number(f64),
-    /// A text.
     Text(Rc<[u8]>),
-    /// A reply such as `OK`.
+    /// A status reply such as `OK`.
     Status(Rc<[u8]>),
-    /// A list, of anything but lists.
+    /// A list. Lists cannot be nested.
     List(Rc<Vec<Value>>),
 }
 
 impl Value {
-    /// A text.
     pub fn text(text: &[u8]) -> Self {
         Self::Text(text.into())
     }
 
-    /// A list.
     pub fn list(items: impl Iterator<Item = Self>) -> Self {
         Self::List(Rc::new(items.collect()))
     }
@@ -54,7 +48,7 @@ impl Value {
         !matches!(self, Self::Nil | Self::Boolean(false))
     }
 
-    /// How many bytes its texts have.
+    /// The total length of the strings in the value.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Text(text) | Self::Status(text) => text.len(),
@@ -63,13 +57,13 @@ impl Value {
         }
     }
 
-    /// The number that it is, or that its text tells.
+    /// Coerces the value to a number.
     fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
             Self::Text(text) if text.len() <= NUMBER_BYTES_MAX => {
                 let text = std::str::from_utf8(text).ok()?.trim_ascii();
-                // Rust knows names for numbers that are none.
+                // Reject `inf` and `nan`, which Rust would parse.
                 let is_number =
                     !text.contains(|letter: char| letter.is_ascii_alphabetic() && letter != 'e');
                 text.parse().ok().filter(|_| is_number)
@@ -78,11 +72,11 @@ impl Value {
         }
     }
 
-    /// The text that it is, or that tells its number.
+    /// Coerces a string or number to a string.
     fn to_text(&self) -> Option<Rc<[u8]>> {
         match self {
             Self::Text(text) => Some(Rc::clone(text)),
-            // As whole numbers, those that are.
+            // Format integral values as integers.
             Self::Number(number) if number.fract() == 0.0 && number.abs() < i64::MAX as f64 => {
                 Some((*number as i64).to_string().into_bytes().into())
             }
@@ -92,7 +86,7 @@ impl Value {
     }
 }
 
-/// A list is equal to itself alone.
+/// Lists and status replies compare by identity, like Lua tables.
 impl PartialEq for Value {
     fn eq(&self, other: &Self) -> bool {
         match (self, other) {
@@ -107,7 +101,7 @@ impl PartialEq for Value {
     }
 }
 
-/// As Lua writes it.
+/// `tostring` relies on this to print nil and booleans as Lua does.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -121,13 +115,13 @@ impl fmt::Debug for Value {
     }
 }
 
-/// What `redis.call` does. How much it copies, its caller limits.
+/// The implementation of `redis.call`. It must enforce its own limit on copied bytes.
 type Call<'c> = &'c mut dyn FnMut(&[Rc<[u8]>]) -> Result<Value, Error>;
 
-/// A script while it runs.
+/// The state of a running script.
 pub struct Run<'s, 'c> {
     call: Call<'c>,
-    /// The variables that are seen, the newest last.
+    /// The variables in scope, newest last.
     variables: Vec<(&'s [u8], Value)>,
     functions: Vec<Function<'s>>,
     calls: usize,
@@ -139,12 +133,11 @@ struct Function<'s> {
     name: &'s [u8],
     parameters: &'s [Name],
     body: &'s Block,
-    /// How many variables it sees besides its own.
+    /// The number of variables in scope where the function was defined.
     sees: usize,
 }
 
 impl<'s, 'c> Run<'s, 'c> {
-    /// Nothing is done yet.
     pub fn new(call: Call<'c>) -> Self {
         Self {
             call,
@@ -155,12 +148,12 @@ impl<'s, 'c> Run<'s, 'c> {
         }
     }
 
-    /// Makes a variable.
+    /// Predefines a variable, such as `KEYS`.
     pub fn define(&mut self, name: &'s str, value: Value) {
         self.variables.push((name.as_bytes(), value));
     }
 
-    /// The same for a script, which may make too many.
+    /// Declares a script's own variable, enforcing [`NAMES_MAX`].
     fn declare(&mut self, name: &'s [u8], value: Value) -> Result<(), Error> {
         if self.variables.len() >= NAMES_MAX {
             return Err(unserved("it has too many variables"));
@@ -169,23 +162,23 @@ impl<'s, 'c> Run<'s, 'c> {
         Ok(())
     }
 
-    /// Runs a script; what it returns.
+    /// Runs a script and returns its result.
     ///
     /// # Errors
     ///
-    /// If it does what cannot be done, or too much.
+    /// On a runtime error, or if the script exceeds a limit.
     pub fn script(&mut self, script: &'s Script) -> Result<Value, Error> {
         Ok(self.block(&script.0)?.unwrap_or(Value::Nil))
     }
 
-    /// Does a step that copies so many bytes.
+    /// Charges the work budget for one step that copies `bytes`.
     fn work(&mut self, bytes: usize) -> Result<(), Error> {
         let left = self.work_left.checked_sub(1 + bytes / PIECE_BYTES);
         self.work_left = left.ok_or_else(|| unserved("it does too much"))?;
         Ok(())
     }
 
-    /// What was returned, if anything was.
+    /// Runs a block in its own scope. Returns `Some` if it executed a `return`.
     fn block(&mut self, block: &'s Block) -> Result<Option<Value>, Error> {
         let (variables, functions) = (self.variables.len(), self.functions.len());
         let mut returned = None;
@@ -301,7 +294,7 @@ impl<'s, 'c> Run<'s, 'c> {
         })
     }
 
-    /// The values of expressions; those of a list that is unpacked each for itself.
+    /// Evaluates an expression list, expanding calls to `unpack`.
     fn values(&mut self, expressions: &'s [Expression]) -> Result<Vec<Value>, Error> {
         let mut values = Vec::new();
         for expression in expressions {
@@ -346,7 +339,7 @@ impl<'s, 'c> Run<'s, 'c> {
                 let (list, place) = (self.value(list)?, self.value(place)?);
                 match (list, place) {
                     (Value::List(items), Value::Number(place)) => {
-                        // Numbers below 1 become 0, before which there is nothing.
+                        // Indexes start at 1. Anything lower casts to 0 and yields nil.
                         let item = (place as usize)
                             .checked_sub(1)
                             .and_then(|place| items.get(place));
@@ -427,7 +420,7 @@ impl<'s, 'c> Run<'s, 'c> {
             let Value::List(items) = self.variable(list)? else {
                 return Err(unserved("table.insert was given no list"));
             };
-            // It may be another variable's, too.
+            // A shared list is copied on write, so charge for the copy.
             let copied = if Rc::strong_count(items) > 1 {
                 items.len()
             } else {
@@ -472,7 +465,7 @@ impl<'s, 'c> Run<'s, 'c> {
                         .get(index)
                         .map_or(Some(or), Value::number)
                         .unwrap_or(or);
-                    // Below 0 it is counted from the end.
+                    // Negative positions count from the end.
                     (if place < 0.0 {
                         text.len() as f64 + place + 1.0
                     } else {
@@ -491,7 +484,7 @@ impl<'s, 'c> Run<'s, 'c> {
         })
     }
 
-    /// Calls a function of the script.
+    /// Calls a function that the script defined.
     fn call_own(&mut self, name: &[u8], arguments: Vec<Value>) -> Result<Value, Error> {
         let function = self
             .functions
@@ -504,6 +497,7 @@ impl<'s, 'c> Run<'s, 'c> {
             return Err(unserved("its functions call each other too deep"));
         }
         self.calls += 1;
+        // Lexical scoping: hide the variables declared after the function.
         let hidden = self.variables.split_off(function.sees);
         let mut arguments = arguments.into_iter();
         for parameter in function.parameters {
@@ -517,7 +511,7 @@ impl<'s, 'c> Run<'s, 'c> {
     }
 }
 
-/// Checks what is to be an item of a list.
+/// Rejects nested lists.
 fn in_list(item: &Value) -> Result<(), Error> {
     match item {
         Value::List(_) => Err(unserved("it has a list in a list")),
