@@ -27,6 +27,9 @@ fn unserved(why: impl std::fmt::Display) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
     use super::*;
 
     /// Runs a script with a `redis.call` that echoes its arguments.
@@ -67,6 +70,8 @@ mod tests {
             ("return #ARGV + #'abc'", "5"),
             ("return ARGV[2] .. ARGV[1]", "\"b7\""),
             ("return ARGV[3]", "nil"),
+            ("return ARGV[1.5]", "nil"),
+            ("return {unpack({1, 2}), unpack({3, 4})}", "[1, 3, 4]"),
             ("return {1, 'a', nil}", "[1, \"a\", nil]"),
             ("return tonumber(' 12 ') + tonumber('0.5')", "12.5"),
             ("return tonumber('x')", "nil"),
@@ -116,6 +121,15 @@ mod tests {
                 "\"GET a 2\"",
             ),
             ("return redis.status_reply('OK')", "OK"),
+            (
+                "local function g() return 1 end local function f() return g() end \
+                 local a = 2 local function g() return a end return {f(), g()}",
+                "[1, 2]",
+            ),
+            (
+                "local n = 0 for i in ipairs({1, nil, 3}) do n = i end return n",
+                "1",
+            ),
         ] {
             returns(text, expected);
         }
@@ -138,6 +152,38 @@ mod tests {
             &format!("return 1{}", "+1".repeat(1000)),
         ] {
             assert!(Script::parse(text.as_bytes()).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_script_fails_rather_than_return_something_else_than_lua_would() {
+        for text in [
+            "local a = {} local b = a table.insert(b, 1) return #a",
+            "return tonumber('10', 16)",
+        ] {
+            assert!(run(text, &[]).is_err(), "{text}");
+        }
+    }
+
+    /// Nested scopes that declare, shadow and use the same few names.
+    fn scopes() -> impl Strategy<Value = String> {
+        let statement =
+            "local [ab] = \\{\\}|[ab] = [ab]|[fg]\\([ab]\\)|table\\.insert\\([ab], 1\\)";
+        let opening = "local function [fg]\\([ab]?\\)|for a = 1, 2 do|if b then";
+        let nested = statement.prop_recursive(2, 20, 2, move |inner| {
+            (opening, vec(inner, 0..3))
+                .prop_map(|(opening, body)| format!("{opening} {} end", body.join(" ")))
+        });
+        vec(nested, 0..12).prop_map(|statements| statements.join(" "))
+    }
+
+    proptest! {
+        #[test]
+        fn no_nesting_of_scopes_panics(body in scopes()) {
+            let names = "local a, b = {}, {} local function g() end local function f() g() end";
+            let text = format!("{names} {body} f() g()");
+            prop_assert!(Script::parse(text.as_bytes()).is_ok());
+            let _ = run(&text, &[]);
         }
     }
 

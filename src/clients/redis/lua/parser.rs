@@ -72,7 +72,6 @@ pub enum Expression {
 
 /// A binary operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Operator {
     Or,
     And,

@@ -269,6 +269,10 @@ impl<'s, 'c> Run<'s, 'c> {
         for (index, place) in places.enumerate() {
             self.work(0)?;
             let item = items.as_ref().and_then(|items| items.get(index).cloned());
+            if item == Some(Value::Nil) {
+                // `ipairs` stops at the first nil.
+                break;
+            }
             let mut values = [Value::Number(place), item.unwrap_or(Value::Nil)].into_iter();
             for name in names {
                 self.declare(name, values.next().unwrap_or(Value::Nil))?;
@@ -297,11 +301,15 @@ impl<'s, 'c> Run<'s, 'c> {
     /// Evaluates an expression list, expanding calls to `unpack`.
     fn values(&mut self, expressions: &'s [Expression]) -> Result<Vec<Value>, Error> {
         let mut values = Vec::new();
-        for expression in expressions {
+        for (index, expression) in expressions.iter().enumerate() {
             match expression {
                 Expression::Call(name, arguments) if **name == *b"unpack" => {
-                    match self.values(arguments)?.pop() {
-                        Some(Value::List(items)) => {
+                    match self.values(arguments)?.as_slice() {
+                        // Lua expands only the last expression.
+                        [Value::List(items)] if index + 1 < expressions.len() => {
+                            values.push(items.first().cloned().unwrap_or(Value::Nil));
+                        }
+                        [Value::List(items)] => {
                             self.work(items.len() * PIECE_BYTES)?;
                             values.extend(items.iter().cloned());
                         }
@@ -338,6 +346,7 @@ impl<'s, 'c> Run<'s, 'c> {
             Expression::Item(list, place) => {
                 let (list, place) = (self.value(list)?, self.value(place)?);
                 match (list, place) {
+                    (Value::List(_), Value::Number(place)) if place.fract() != 0.0 => Value::Nil,
                     (Value::List(items), Value::Number(place)) => {
                         // Indexes start at 1. Anything lower casts to 0 and yields nil.
                         let item = (place as usize)
@@ -420,14 +429,10 @@ impl<'s, 'c> Run<'s, 'c> {
             let Value::List(items) = self.variable(list)? else {
                 return Err(unserved("table.insert was given no list"));
             };
-            // A shared list is copied on write, so charge for the copy.
-            let copied = if Rc::strong_count(items) > 1 {
-                items.len()
-            } else {
-                0
-            };
-            Rc::make_mut(items).push(item);
-            self.work(copied * PIECE_BYTES)?;
+            // Lua would change the list for all who refer to it. Changing a copy would be wrong.
+            Rc::get_mut(items)
+                .ok_or_else(|| unserved("table.insert needs the only reference to its list"))?
+                .push(item);
             return Ok(Value::Nil);
         }
         let arguments = self.values(expressions)?;
@@ -450,6 +455,13 @@ impl<'s, 'c> Run<'s, 'c> {
                 Value::Text(word) => Value::Status(word),
                 _ => return Err(unserved("redis.status_reply was given no text")),
             },
+            b"tonumber"
+                if arguments
+                    .get(1)
+                    .is_some_and(|base| base.number() != Some(10.0)) =>
+            {
+                return Err(unserved("tonumber supports only base 10"));
+            }
             b"tonumber" => first.number().map_or(Value::Nil, Value::Number),
             b"tostring" => match (first.to_text(), &first) {
                 (Some(text), _) => Value::Text(text),
@@ -486,18 +498,19 @@ impl<'s, 'c> Run<'s, 'c> {
 
     /// Calls a function that the script defined.
     fn call_own(&mut self, name: &[u8], arguments: Vec<Value>) -> Result<Value, Error> {
-        let function = self
+        let index = self
             .functions
             .iter()
-            .rev()
-            .find(|function| function.name == name);
-        let function =
-            *function.ok_or_else(|| unserved(format!("it calls '{}' so", name.escape_ascii())))?;
+            .rposition(|function| function.name == name);
+        let index =
+            index.ok_or_else(|| unserved(format!("it calls '{}' so", name.escape_ascii())))?;
+        let function = self.functions[index];
         if self.calls == CALLS_MAX {
             return Err(unserved("its functions call each other too deep"));
         }
         self.calls += 1;
-        // Lexical scoping: hide the variables declared after the function.
+        // Lexical scoping: hide the variables and functions declared after this function.
+        let hidden_functions = self.functions.split_off(index + 1);
         let hidden = self.variables.split_off(function.sees);
         let mut arguments = arguments.into_iter();
         for parameter in function.parameters {
@@ -506,6 +519,7 @@ impl<'s, 'c> Run<'s, 'c> {
         let returned = self.block(function.body)?;
         self.variables.truncate(function.sees);
         self.variables.extend(hidden);
+        self.functions.extend(hidden_functions);
         self.calls -= 1;
         Ok(returned.unwrap_or(Value::Nil))
     }
