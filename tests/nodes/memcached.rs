@@ -262,6 +262,112 @@ fn meta_commands_do_what_they_do_in_memcached() {
 }
 
 #[test]
+fn a_get_that_sets_a_ttl_returns_the_value() {
+    talk(
+        "
+        > ms {a} 1
+        > 5
+        HD
+        > mg {a} v T30
+        VA 1
+        5
+    ",
+    );
+}
+
+#[test]
+fn a_get_that_sets_a_ttl_reports_a_stale_item() {
+    talk(
+        "
+        > ms {a} 1
+        > 5
+        HD
+        > md {a} I
+        HD
+        > mg {a} T30
+        HD X
+    ",
+    );
+}
+
+#[test]
+fn arithmetic_does_not_report_a_stale_item() {
+    talk(
+        "
+        > ms {a} 1
+        > 5
+        HD
+        > md {a} I
+        HD
+        > ma {a} t
+        HD t-1
+    ",
+    );
+}
+
+#[test]
+fn a_ttl_asked_for_before_it_is_set_is_the_old_one() {
+    talk(
+        "
+        > ms {a} 1
+        > 5
+        HD
+        > mg {a} t T60
+        HD t-1
+        > mg {a} T0 t
+        HD t-1
+        > ma {a} t T60
+        HD t-1
+    ",
+    );
+}
+
+#[test]
+fn a_lease_on_a_missing_key_returns_every_flag_asked_for() {
+    talk(
+        "
+        > mg {a} N30 s t f
+        HD s0 t0 f0 W
+    ",
+    );
+}
+
+#[test]
+fn a_flush_with_too_many_arguments_flushes_nothing() {
+    talk(
+        "
+        > ms {a} 1
+        > 5
+        HD
+        > flush_all 1 2 3 4 5 6 7 8
+        CLIENT_ERROR flush_all takes no delay: send it when it is time
+        > mg {a}
+        HD
+    ",
+    );
+}
+
+#[test]
+fn noreply_silences_only_commands_that_take_it() {
+    talk(
+        "
+        > verbosity noreply
+        > mn noreply
+        MN
+    ",
+    );
+}
+
+#[test]
+fn only_named_fields_follow_the_key_in_a_debug_reply() {
+    let node = start(&[]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("ms AP8= 1 b\r\nx"), "HD");
+    let reply = client.ask("me AP8= b");
+    assert!(reply.starts_with("ME AP8= exp=-1 "), "{reply}");
+}
+
+#[test]
 fn a_cas_is_the_version_that_every_client_sees() {
     let node = start(&[]);
     let (mut client, mut http) = (Client::of(&node), node.connect());

@@ -56,7 +56,10 @@ impl MetaFlags {
                 meta.opaque = Opaque::new(argument).ok_or("CLIENT_ERROR opaque token too long")?;
                 meta.add_returned(flag);
             }
-            b'T' => request.exptime = Some(signed(argument).ok_or(BAD_NUMBER)?),
+            b'T' => {
+                request.exptime = Some(signed(argument).ok_or(BAD_NUMBER)?);
+                meta.with_old_ttl = meta.returns(b"t");
+            }
             b'C' => request.cas = Some(unsigned(argument).ok_or(BAD_NUMBER)?),
             b'F' => {
                 let flags = unsigned(argument).and_then(|flags| u32::try_from(flags).ok());

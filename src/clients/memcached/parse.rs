@@ -263,9 +263,7 @@ impl<'a> Line<'a> {
             if word.is_empty() {
                 break;
             }
-            if let Some(place) = words.words.get_mut(words.count) {
-                *place = word;
-            }
+            words.words[words.count.min(WORDS_MAX - 1)] = word;
             words.count += 1;
         }
         if words.count > needed && words.as_slice().last() == Some(&&b"noreply"[..]) {
@@ -391,6 +389,7 @@ impl<'a> Line<'a> {
             (b"mn", _) => Other::Noop,
             (b"version", _) => Other::Version,
             (b"verbosity", [_, ..]) => Other::Verbosity,
+            (b"verbosity", []) if words.noreply => Other::Verbosity,
             (b"quit", _) => Other::Quit,
             (b"stats", []) => Other::Stats(b""),
             (b"stats", [of, ..]) => Other::Stats(of),
@@ -406,7 +405,9 @@ impl<'a> Line<'a> {
             _ if command.first() == Some(&BINARY) => return Err(self.lost()),
             _ => return Err(Unparsed::Refused(NO_COMMAND, self.at)),
         };
-        let noreply = words.noreply;
+        // These commands exist only for their reply.
+        let always_replies = matches!(other, Other::Noop | Other::Version | Other::Stats(_));
+        let noreply = words.noreply && !always_replies;
         Ok(Request::Other { other, noreply })
     }
 
@@ -421,7 +422,7 @@ impl<'a> Line<'a> {
     }
 }
 
-/// The words after the command name. No command needs more than [`WORDS_MAX`].
+/// The words after the command name. Every command needs fewer than [`WORDS_MAX`].
 struct Words<'a> {
     words: [&'a [u8]; WORDS_MAX],
     /// The number of words, including any that did not fit.
@@ -432,9 +433,9 @@ struct Words<'a> {
 const WORDS_MAX: usize = 7;
 
 impl<'a> Words<'a> {
-    /// The words, or an empty slice if there were too many.
+    /// The words. If there were too many, the first few and the last.
     fn as_slice(&self) -> &[&'a [u8]] {
-        self.words.get(..self.count).unwrap_or_default()
+        &self.words[..self.count.min(WORDS_MAX)]
     }
 }
 

@@ -189,7 +189,7 @@ impl MemcachedFormat {
                     _ => Some(seconds_left(found.expires_at, now)),
                 });
                 let fresh_until = found.attributes().fresh_until();
-                let is_stale = fresh_until.is_some_and(|at| at <= now);
+                let is_stale = self.verb == Verb::Get && fresh_until.is_some_and(|at| at <= now);
                 responses.stale += u64::from(is_stale);
                 recache.push(is_stale, out);
                 out.extend_from_slice(b"\r\n");
@@ -210,8 +210,7 @@ impl MemcachedFormat {
         out.extend_from_slice(if meta.with_value { b"VA 0" } else { b"HD" });
         meta.push_returned(out, key, |flag| match (flag, recache) {
             (b'c', Recache::Won(lease)) => Some(lease.number() as i64),
-            (b'c' | b'f' | b's', _) => Some(0),
-            _ => None,
+            _ => Some(0),
         });
         recache.push(false, out);
         out.extend_from_slice(match meta.with_value {
@@ -250,15 +249,10 @@ impl MemcachedFormat {
                 }),
             Style::Meta(meta) => {
                 let code = match ending {
-                    // A quiet `mg` suppresses only misses, even when it sets a TTL.
-                    Ending::Done if meta.is_quiet && self.verb != Verb::Touch => return,
+                    Ending::Done if meta.is_quiet => return,
                     Ending::Done => b"HD",
                     Ending::NotStored => b"NS",
                     Ending::Exists => b"EX",
-                    // `mg` with a new TTL reports `EN`, not `NF`.
-                    Ending::NotFound if self.verb == Verb::Touch => {
-                        return self.missing(key, responses);
-                    }
                     Ending::NotFound => b"NF",
                 };
                 let bytes = Some(self.bytes);

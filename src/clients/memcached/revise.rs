@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::render::MemcachedFormat;
+use super::style::Style;
 use crate::clients::update::{self, Shared};
 use crate::clock::{Origin, UnixMs};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
@@ -37,6 +38,7 @@ enum Decided {
         value: Arc<[u8]>,
         attributes: Box<[u8]>,
         expires_at: Option<UnixMs>,
+        old_expires_at: Option<UnixMs>,
     },
     /// The item is unchanged.
     Not(Unchanged),
@@ -87,11 +89,11 @@ impl Revise {
                 }
             }
         };
-        let expires_at = self.expires_at.unwrap_or(expires_at);
         Decided::Made {
             value,
             attributes,
-            expires_at,
+            expires_at: self.expires_at.unwrap_or(expires_at),
+            old_expires_at: expires_at,
         }
     }
 }
@@ -104,6 +106,7 @@ impl Decide for Revise {
                 value,
                 attributes,
                 expires_at,
+                ..
             } => Ok(Made {
                 value: Some(Cow::Owned(value.to_vec())),
                 attributes: Cow::Owned(attributes.to_vec()),
@@ -133,6 +136,7 @@ impl update::Decide for Revise {
                     value,
                     attributes,
                     expires_at,
+                    old_expires_at,
                 },
                 Outcome::Stored(version),
             ) => Outcome::Found(Found {
@@ -144,7 +148,10 @@ impl update::Decide for Revise {
                 version,
                 // A placeholder: no reply includes the origin.
                 origin: Origin(0),
-                expires_at: *expires_at,
+                expires_at: match self.format.style {
+                    Style::Meta(meta) if meta.with_old_ttl => *old_expires_at,
+                    _ => *expires_at,
+                },
             }),
             // Touching an absent key is an ordinary miss.
             (_, Outcome::Unmet { .. }) if self.addition.is_none() => Outcome::Missing,

@@ -49,6 +49,8 @@ pub struct Meta {
     pub is_quiet: bool,
     /// `b`: the key is in base64.
     pub is_base64: bool,
+    /// `t` before `T`: return the TTL from before the change, as flags apply in order.
+    pub with_old_ttl: bool,
 }
 
 /// Each of `O`, `k`, `c`, `f`, `s` and `t` once.
@@ -132,6 +134,9 @@ impl Meta {
                 b'k' => {
                     out.extend_from_slice(b" k");
                     push_key(out, key, self.is_base64);
+                    if self.is_base64 {
+                        out.extend_from_slice(b" b");
+                    }
                 }
                 b'O' => {
                     out.extend_from_slice(b" O");
@@ -148,13 +153,10 @@ impl Meta {
     }
 }
 
-/// Appends a key, or its base64 form followed by the `b` flag.
+/// Appends a key, or its base64 form.
 pub fn push_key(out: &mut Vec<u8>, key: &[u8], is_base64: bool) {
     match is_base64 {
-        true => {
-            out.extend_from_slice(STANDARD.encode(key).as_bytes());
-            out.extend_from_slice(b" b");
-        }
+        true => out.extend_from_slice(STANDARD.encode(key).as_bytes()),
         false => out.extend_from_slice(key),
     }
 }

@@ -74,13 +74,9 @@ pub fn work<'a>(
         Verb::Delete if request.style == Style::text(true) => {
             return Work::Command(Action::Delete, format);
         }
-        Verb::Get if matches!(request.style, Style::Text(_)) || returns(b"vfst") => {
-            return Work::Revise(Revise::touch(expires_at, format));
-        }
-        Verb::Get | Verb::Touch => {
-            format.verb = Verb::Touch;
-            (Condition::Present, Change::Touch { expires_at })
-        }
+        // Even an `mg` that asks for no data needs the item, to report whether it is stale.
+        Verb::Get => return Work::Revise(Revise::touch(expires_at, format)),
+        Verb::Touch => (Condition::Present, Change::Touch { expires_at }),
         Verb::Add => (Condition::Absent, put()),
         Verb::Replace if request.cas.is_none() => (Condition::Present, put()),
         Verb::Set | Verb::Replace => {
