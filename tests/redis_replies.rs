@@ -150,6 +150,13 @@ fn of_those_who_want_a_value_one_gets_the_lease_and_stores_it() {
         assert_eq!(ask(&format!("GETLEASE {key} 10000")), "*2 $1 v $-1");
         assert_eq!(ask(&format!("GET {key}")), "$1 v");
     }
+    // The longest life and the longest stale period do not add up to a negative number.
+    let (won, most) = (ask("GETLEASE long 10000"), i64::MAX);
+    let token = won.strip_prefix("*2 $-1 $19 ").expect(&won);
+    let set = format!("SETLEASE long {token} v PXAT {most} STALE {most}");
+    assert_eq!(ask(&set), "+OK");
+    assert_eq!(ask("PTTL long"), format!(":{most}"));
+    assert_eq!(ask("EXPIRETIME long"), ":9223372036854776");
     for (request, error) in [
         (
             "GETLEASE k 0",
@@ -427,6 +434,28 @@ fn what_is_not_served_is_named() {
 }
 
 #[test]
+fn no_part_of_a_request_is_ignored() {
+    converse(&[
+        (
+            "EXPIREAT\0 k 500",
+            "-ERR unknown command 'EXPIREAT\\x00': this is a cache of strings, and COMMAND LIST tells what it can do",
+        ),
+        (
+            "EXPIRE k 500 GT LT",
+            "-ERR Unsupported option, or options that exclude each other",
+        ),
+        (
+            "SCAN 0 TYPE hash",
+            "-ERR SCAN cannot tell hashes from strings here",
+        ),
+        (
+            "COMMAND LIST FILTERBY PATTERN getd*",
+            "-ERR COMMAND LIST takes no filter here",
+        ),
+    ]);
+}
+
+#[test]
 fn who_shows_bad_credentials_is_told_so_and_may_try_again() {
     converse_in_memory(&[
         ("AUTH no", "-WRONGPASS credentials are missing or wrong"),
@@ -505,6 +534,7 @@ fn a_transaction_on_a_watched_key_is_one_change_of_it() {
     converse(&[
         ("SET k 1", "+OK"),
         ("WATCH k", "+OK"),
+        ("GETEX k PERSIST", "$1 1"),
         ("GET k", "$1 1"),
         ("MULTI", "+OK"),
         ("INCR k", "+QUEUED"),

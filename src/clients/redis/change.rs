@@ -146,7 +146,10 @@ pub fn getex<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a
         _ => return Err(Error::syntax()),
     };
     lookup.push_value(reply);
-    Ok(lookup.touched(expiry.end(None)))
+    let end = expiry.end(None);
+    // PERSIST on a key without expiry is no write, and must not abort a transaction on it.
+    let is_write = end.is_some() || lookup.expires_at().is_some();
+    Ok(lookup.touched(end).filter(|_| is_write))
 }
 
 /// DELIFEQ, used to release locks
@@ -195,12 +198,14 @@ pub fn expire<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'
     let end = expiry(lookup.args, &lookup.moment)?;
     let former = lookup.expires_at();
     let mut is_met = lookup.present.is_some();
-    for option in lookup.args.from(3) {
+    let options = lookup.args.from(3);
+    let has_lt = options.clone().any(|name| name.eq_ignore_ascii_case(b"LT"));
+    for option in options {
         is_met &= match option.to_ascii_uppercase().as_slice() {
             b"NX" if lookup.args.len() == 4 => former.is_none(),
             b"XX" => former.is_some(),
             // No expiry counts as an infinite TTL.
-            b"GT" => former.is_some_and(|former| end > former),
+            b"GT" if !has_lt => former.is_some_and(|former| end > former),
             b"LT" => former.is_none_or(|former| end < former),
             _ => {
                 return Err(Error::new(

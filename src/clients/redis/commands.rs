@@ -487,8 +487,9 @@ const fn word(name: &[u8]) -> u128 {
 #[inline]
 pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
     match WORDS.binary_search(&word(name)) {
-        Ok(index) => Ok(&COMMANDS[index]),
-        Err(_) => Err(unknown(name)),
+        // Trailing zero bytes do not change the packed name, so compare the length too.
+        Ok(index) if COMMANDS[index].name.len() == name.len() => Ok(&COMMANDS[index]),
+        _ => Err(unknown(name)),
     }
 }
 

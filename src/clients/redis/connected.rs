@@ -294,6 +294,7 @@ pub fn command(call: Call<'_, '_>) -> Called {
             }
         }
         b"COUNT" => push_integer(out, COMMANDS.len() as i64),
+        b"LIST" if args.len() > 2 => return Err(Error::new("COMMAND LIST takes no filter here")),
         b"LIST" => {
             push_array(out, COMMANDS.len());
             for command in COMMANDS {

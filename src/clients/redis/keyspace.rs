@@ -90,6 +90,9 @@ pub fn scan(call: Call<'_, '_>) -> Called {
                 let number = integer(argument)?;
                 count = usize::try_from(number).map_err(|_| Error::syntax())?;
             }
+            b"TYPE" if argument.eq_ignore_ascii_case(b"hash") => {
+                return Err(Error::new("SCAN cannot tell hashes from strings here"));
+            }
             b"TYPE" => has_strings = argument.eq_ignore_ascii_case(b"string"),
             _ => return Err(Error::syntax()),
         }

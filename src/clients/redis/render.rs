@@ -91,6 +91,8 @@ impl ExpiryUnit {
             Some(Some(end)) if self.is_absolute => moment.calendar.shown(end).0.0,
             Some(Some(end)) => end.0.saturating_sub(moment.now.0),
         };
+        // A stale period can take the expiry beyond the largest integer of the protocol.
+        let ms = ms.min(i64::MAX as u64);
         (if self.in_ms { ms } else { (ms + 500) / 1000 }) as i64
     }
 }
