@@ -22,7 +22,7 @@
 use std::num::NonZeroU64;
 
 use super::Outcome;
-use crate::clock::{UnixMs, Version};
+use crate::clock::{UnixMs, VERSION_AHEAD_MS_MAX, Version};
 use crate::hash::splitmix64;
 use crate::store::{Attributes, Resident, ValueView};
 
@@ -207,7 +207,9 @@ impl LeaseToken {
             Known::Marked => version.stamped_at().0.saturating_sub(APART_MS_MAX),
         };
         let newer = newest.filter(|item| item.version > version);
-        if self.is_void(newest, unmarked_from) {
+        // No node granted a token from the far future, and no write would be newer than it.
+        let is_made_up = given_at.saturating_sub(now.0) > VERSION_AHEAD_MS_MAX + APART_MS_MAX;
+        if is_made_up || self.is_void(newest, unmarked_from) {
             return false;
         }
         if let Some(item) = newer {
@@ -342,6 +344,12 @@ mod tests {
             let deleted = written(NOW.0 + 10, true, None);
             assert!(!token.holds(deleted, marked(0), after(200), REMEMBERED_MS));
         }
+    }
+
+    #[test]
+    fn the_largest_number_is_not_a_token_that_always_holds() {
+        let token = LeaseToken::from_number(i64::MAX as u64).unwrap();
+        assert!(!token.holds(None, Version::ZERO, NOW, REMEMBERED_MS));
     }
 
     #[test]
