@@ -151,7 +151,7 @@ struct Session {
     wanted: VecDeque<KeyHash>,
     offers_open: usize,
     started: SteadyMs,
-    /// When the last batch of partition digests was sent.
+    /// When the last batch of partition digests was answered.
     compared: SteadyMs,
     /// When the next session starts.
     due: SteadyMs,

@@ -296,7 +296,10 @@ impl Coordinator {
                     let outcome = this.lease_here(&batch.command(index), ask, now);
                     batch.finish(index, outcome);
                 }
-                Grantor::Nobody if !has_read => batch.finish(index, NOBODY),
+                Grantor::Nobody if !has_read => {
+                    this.counters.read_quorum_failures += 1;
+                    batch.finish(index, NOBODY);
+                }
                 _ => {}
             }
             Some(grantor)

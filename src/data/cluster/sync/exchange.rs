@@ -89,6 +89,7 @@ impl Coordinator {
         match *op {
             PeerOp::CompareMany { digests } => {
                 session.comparing = false;
+                session.compared = self.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
                         self.compared(node, partition, verdict);
@@ -333,7 +334,6 @@ impl Coordinator {
         if self.sync.is_throttled() {
             return None;
         }
-        let steady = self.steady.now();
         let session = self.sync.session(node);
         let call = Call::Sync {
             session: session.number,
@@ -355,7 +355,6 @@ impl Coordinator {
         let session = self.sync.session(node);
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
-            session.compared = steady;
             return Some(self.compare_next(node, call));
         }
         None
