@@ -106,7 +106,7 @@ fn a_value_is_set_and_read_in_every_way() {
         ("MSETNX c 1", ":1"),
         (
             "MSETNX c 1 d 2",
-            "-ERR MSETNX takes one key here: several cannot be written together or not at all",
+            "-ERR MSETNX supports only one key: multi-key writes are not atomic",
         ),
         ("EXISTS a b a none", ":3"),
         ("EXISTS a", ":1"),
@@ -160,11 +160,11 @@ fn of_those_who_want_a_value_one_gets_the_lease_and_stores_it() {
     for (request, error) in [
         (
             "GETLEASE k 0",
-            "-ERR a lease lasts for 1 to 60000 milliseconds",
+            "-ERR the lease duration must be 1 to 60000 milliseconds",
         ),
         (
             "SETLEASE k 7 v",
-            "-ERR this is no token that GETLEASE replied with",
+            "-ERR invalid lease token; use the one returned by GETLEASE",
         ),
     ] {
         assert_eq!(ask(request), error);
@@ -289,7 +289,7 @@ fn all_keys_can_be_told() {
         ("SCAN 0 MATCH", "-ERR syntax error"),
         (
             &format!("KEYS {}", "*".repeat(1025)),
-            "-ERR a pattern has at most 1024 bytes",
+            "-ERR the pattern is longer than 1024 bytes",
         ),
         ("DEL user:1 user:2", ":2"),
         ("RANDOMKEY", "$9 session/1"),
@@ -357,7 +357,7 @@ fn locks_are_kept_by_the_scripts_of_their_libraries() {
         ),
         (
             "EVAL 'return 1' 0",
-            "-ERR a script needs a key here: it is run where the key is",
+            "-ERR a script needs at least one key, which determines where it runs",
         ),
     ]);
 }
@@ -375,8 +375,8 @@ fn clients_are_greeted_as_they_expect() {
         ("CLIENT GETNAME", "$2 me"),
         (
             "CLIENT TRACKING on",
-            "-ERR unknown subcommand: CLIENT knows ID, INFO, GETNAME, SETNAME and SETINFO; \
-             INFO clients tells how many there are",
+            "-ERR unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME and SETINFO; \
+             use INFO clients for the connection count",
         ),
         ("CLIENT INFO", "$38 id=1 name=me db=0 user=default resp=2\n"),
         ("CONFIG GET save", "*2 $4 save $0 "),
@@ -411,7 +411,7 @@ fn clients_are_greeted_as_they_expect() {
         ("CLIENT GETNAME", "$4 auth"),
         (
             &format!("CLIENT SETNAME {}", "x".repeat(257)),
-            "-ERR the name of a connection has at most 256 bytes",
+            "-ERR the client name is longer than 256 bytes",
         ),
     ]);
 }
@@ -421,7 +421,7 @@ fn what_is_not_served_is_named() {
     converse(&[
         (
             "LPUSH l 1",
-            "-ERR unknown command 'LPUSH': this is a cache of strings, and COMMAND LIST tells what it can do",
+            "-ERR unknown command 'LPUSH': this cache stores only strings; see COMMAND LIST",
         ),
         ("GET", "-ERR wrong number of arguments for 'get' command"),
         (
@@ -438,11 +438,11 @@ fn no_part_of_a_request_is_ignored() {
     converse(&[
         (
             "EXPIREAT\0 k 500",
-            "-ERR unknown command 'EXPIREAT\\x00': this is a cache of strings, and COMMAND LIST tells what it can do",
+            "-ERR unknown command 'EXPIREAT\\x00': this cache stores only strings; see COMMAND LIST",
         ),
         (
             "EXPIRE k 500 GT LT",
-            "-ERR Unsupported option, or options that exclude each other",
+            "-ERR Unsupported option or conflicting options",
         ),
         (
             "SCAN 0 TYPE hash",
@@ -505,22 +505,22 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
         (&format!("EVAL {count} 1 n 7"), "*3 :7 $1 7 :1"),
         (
             &format!("EVAL {count} 1 n 7"),
-            "-ERR a script can use the first key that it is given, and no other",
+            "-ERR a script may access only KEYS[1]",
         ),
         ("GET n", "$1 7"),
         (&format!("EVALSHA {hash} 1 n 1"), "*3 :8 $1 1 :1"),
         (&format!("SCRIPT EXISTS {hash} x"), "*2 :1 :0"),
         (
             "EVAL 'return redis.call(\"lpush\", KEYS[1], 1)' 1 l",
-            "-ERR unknown command 'lpush': this is a cache of strings, and COMMAND LIST tells what it can do",
+            "-ERR unknown command 'lpush': this cache stores only strings; see COMMAND LIST",
         ),
         (
             "EVAL 'return redis.call(\"del\", KEYS[1], \"other\")' 1 n",
-            "-ERR 'del' takes one key here",
+            "-ERR 'del' accepts only one key in a script or in a transaction after WATCH",
         ),
         (
             "SCRIPT LOAD 'while true do end'",
-            "-ERR this script is not served here: it has 'while'",
+            "-ERR cannot run script: 'while' is not supported",
         ),
         (
             "SCRIPT LOAD 'return redis.call(\"get\", KEYS[1])'",
@@ -561,12 +561,12 @@ fn a_transaction_on_a_watched_key_is_one_change_of_it() {
         ("WATCH k", "+OK"),
         (
             "WATCH new",
-            "-ERR WATCH keeps one key here: several cannot be changed together or not at all",
+            "-ERR WATCH supports only one key: multi-key transactions are not atomic",
         ),
         ("MULTI", "+OK"),
         (
             "SET new 2",
-            "-ERR a transaction is about the key that is watched, and no other",
+            "-ERR after WATCH, a transaction may access only the watched key",
         ),
         (
             "EXEC",
@@ -625,7 +625,7 @@ fn entries_of_the_cache_of_net_are_hashes_of_three_fields() {
         ("TTL e", ":200"),
         (
             "HSET e field value",
-            "-ERR hashes are served only as .NET's cache uses them: with the fields absexp, sldexp and data",
+            "-ERR hashes are supported only for .NET's distributed cache (fields absexp, sldexp and data)",
         ),
         ("SET s v", "+OK"),
         (
@@ -758,7 +758,7 @@ fn a_request_that_is_too_large_is_passed_over() {
     );
     redis::law(requests.as_bytes());
     let (replies, is_closed) = redis::talk(requests.as_bytes(), std::iter::repeat(1000));
-    let refused = "-ERR the request is longer than the 3600 bytes that this node takes\r\n";
+    let refused = "-ERR the request exceeds the limit of 3600 bytes\r\n";
     assert_eq!(
         String::from_utf8(replies).unwrap(),
         format!("+OK\r\n{refused}{refused}$3\r\nold\r\n")
@@ -767,7 +767,7 @@ fn a_request_that_is_too_large_is_passed_over() {
     // A length that is wrong could have a value taken for requests.
     let requests = format!("*2\r\n$3\r\nGET\r\n$4998\r\n{large}\r\nGET k\r\n");
     let (replies, is_closed) = redis::talk(requests.as_bytes(), std::iter::repeat(1000));
-    let lost = "-ERR Protocol error: an argument does not end as its length says\r\n";
+    let lost = "-ERR Protocol error: expected CRLF after bulk string\r\n";
     assert_eq!(
         String::from_utf8(replies).unwrap(),
         format!("{refused}{lost}")
@@ -777,7 +777,7 @@ fn a_request_that_is_too_large_is_passed_over() {
 
 #[test]
 fn what_is_done_to_a_key_in_one_step_is_limited() {
-    let too_much = "-ERR this is too much for one step; nothing of it was done";
+    let too_much = "-ERR the script or transaction runs too many commands or copies too much data; nothing was changed";
     let value = "x".repeat(1_500);
     let script = "local v = {} for i = 1, 800 do table.insert(v, ARGV[1]) end return v";
     let script = format!("EVAL '{script}' 1 k {value}");
@@ -898,7 +898,7 @@ fn who_may_not_write_is_told_so_before_the_value_is_received() {
     ask(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1000000\r\nx", no_one);
     let rest = [&[b'x'; 999_999][..], b"\r\nPING\r\n"].concat();
     ask(&rest, "+PONG\r\n");
-    let open = "-ERR a request that anybody may send has at most 16384 bytes\r\n";
+    let open = "-ERR this command is limited to 16384 bytes\r\n";
     ask(b"*2\r\n$4\r\nECHO\r\n$1000000\r\nx", open);
     ask(&rest, "+PONG\r\n");
     ask(b"AUTH read\r\n", "+OK\r\n");
@@ -935,7 +935,7 @@ fn who_may_do_what_is_what_the_policy_says() {
             ("FLUSHALL", "-NOPERM this identity lacks the scope admin"),
             (
                 "FLUSHDB",
-                "-NOPERM database 0 is emptied by those who have the scope admin",
+                "-NOPERM flushing database 0 requires the admin scope",
             ),
             ("SELECT 1", "+OK"),
             ("FLUSHDB", "+OK"),

@@ -340,7 +340,7 @@ fn a_flush_with_too_many_arguments_flushes_nothing() {
         > 5
         HD
         > flush_all 1 2 3 4 5 6 7 8
-        CLIENT_ERROR flush_all takes no delay: send it when it is time
+        CLIENT_ERROR flush_all with a delay is not supported
         > mg {a}
         HD
     ",
@@ -453,7 +453,7 @@ fn what_is_flushed_is_gone_for_every_client_and_what_comes_later_is_not() {
         > 1
         STORED
         > flush_all 10
-        CLIENT_ERROR flush_all takes no delay: send it when it is time
+        CLIENT_ERROR flush_all with a delay is not supported
         > mg a
         HD
         > flush_all
@@ -576,7 +576,7 @@ fn who_sends_no_requests_is_cut_off() {
         ),
         (
             "\u{80}".into(),
-            "ERROR the binary protocol is not served, use the text protocol",
+            "ERROR the binary protocol is not supported, use the text protocol",
         ),
     ] {
         let mut client = Client::of(&node);

@@ -84,7 +84,7 @@ fn names_and_keys_that_are_too_long_are_refused() {
     for name in ["a%20b", "-a", &"a".repeat(64)] {
         let refused = client.get(&format!("/v1/ns/{name}/cache/k"));
         assert_eq!(refused.status, 400, "{name}");
-        assert!(refused.text().contains("is no namespace"), "{refused:?}");
+        assert!(refused.text().contains("invalid namespace"), "{refused:?}");
     }
     let longest = format!("/v1/ns/abc/cache/{}", "k".repeat(1024 - 5));
     assert_eq!(client.put(&longest, b"v").status, 200);

@@ -140,12 +140,12 @@ impl PutItem<'_> {
             (None, Some(true)) => Ok(Condition::Absent),
             (Some(Whole(version)), None | Some(false)) => {
                 let version = u64::try_from(version).ok().and_then(Version::new);
-                version.map(Condition::Version).ok_or_else(|| {
-                    ApiError::bad_request("if_version is no version that a node gives")
-                })
+                version
+                    .map(Condition::Version)
+                    .ok_or_else(|| ApiError::bad_request("if_version is not a valid version"))
             }
             (Some(_), Some(true)) => Err(ApiError::bad_request(
-                "if_version and if_absent exclude each other",
+                "if_version and if_absent are mutually exclusive",
             )),
         }
     }
@@ -227,7 +227,7 @@ impl Visitor<'_> for WholeVisitor {
     type Value = Whole;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a whole number of 64 bits")
+        f.write_str("a 64-bit integer")
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<Whole, E> {
@@ -522,7 +522,7 @@ impl Asking<'_> {
 fn bound(items: usize, items_max: usize) -> Result<(), ApiError> {
     if items > items_max {
         return Err(ApiError::too_large(format!(
-            "a batch of {items} items, more than {items_max}; send it in parts"
+            "the batch has {items} items, but the limit is {items_max}; split it"
         )));
     }
     Ok(())

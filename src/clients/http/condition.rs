@@ -38,10 +38,10 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
         return match lease {
             Some(lease) if is_alone => Ok(Condition::Lease(lease)),
             Some(_) => Err(ApiError::bad_request(
-                "X-Cache-Lease goes with no other condition; nothing was changed",
+                "X-Cache-Lease cannot be combined with another precondition; nothing was changed",
             )),
             None => Err(ApiError::bad_request(
-                "X-Cache-Lease is no token that a GET was answered with; nothing was changed",
+                "X-Cache-Lease is not a valid lease token; nothing was changed",
             )),
         };
     }
@@ -50,7 +50,7 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
         Some(b"*") => Some(Condition::Present),
         Some(tag) => {
             let version = version(tag).ok_or_else(|| {
-                ApiError::bad_request("If-Match is neither * nor one version; nothing was changed")
+                ApiError::bad_request("If-Match must be * or a single version; nothing was changed")
             })?;
             Some(Condition::Version(version))
         }
@@ -62,7 +62,7 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
         (Some(_), Some(b"*")) => Err(ApiError::new(
             Status::PreconditionFailed,
             "PRECONDITION_FAILED",
-            "no key meets both If-Match and If-None-Match; nothing was changed",
+            "If-Match and If-None-Match cannot both be satisfied; nothing was changed",
         )),
         (_, Some(_)) => Err(ApiError::bad_request(
             "If-None-Match takes only * on a write; nothing was changed",

@@ -42,13 +42,15 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
     key_requests::check_right(caller, Scope::Write, &namespace, beginning.as_bytes())?;
     let too_long = || {
         ApiError::bad_request(format!(
-            "the prefix is too long: with its namespace it has at most {PREFIX_BYTES_MAX} bytes"
+            "the prefix is too long: the limit is {PREFIX_BYTES_MAX} bytes, including the namespace"
         ))
     };
     let names: Result<Vec<_>, _> = match (body.tags, body.prefix) {
         (None, None) if body.namespace.is_some() => Ok(vec![Name::namespace(&namespace)]),
         // An empty list must not mean "everything".
-        (Some(tags), None) if tags.is_empty() => Err(ApiError::bad_request("no tag is named")),
+        (Some(tags), None) if tags.is_empty() => {
+            Err(ApiError::bad_request("tags must not be empty"))
+        }
         (Some(tags), None) if tags.len() > TAGS_NAMED_MAX => Err(ApiError::too_large(format!(
             "more than {TAGS_NAMED_MAX} tags; send them in parts"
         ))),
@@ -61,7 +63,7 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
             Ok(vec![name.ok_or_else(too_long)?])
         }
         (None, Some(_)) => Err(ApiError::bad_request(
-            "the prefix is empty; name the namespace alone to invalidate all of it",
+            "the prefix is empty; to invalidate a whole namespace, send only the namespace",
         )),
         _ => Err(ApiError::bad_request(format!("expected one of {EXPECTED}"))),
     };

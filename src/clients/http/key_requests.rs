@@ -48,7 +48,7 @@ pub fn life(operation: Operation, request: &Request<'_>) -> Result<Life, ApiErro
     let stale_ms = stale.map_or(Ok(0), |value| duration_ms("stale", &value))?;
     match (ttl_ms, stale_ms) {
         (0, 1..) => Err(ApiError::bad_request(
-            "stale needs a ttl: a value without an end stays fresh",
+            "stale needs a ttl: a value that never expires cannot become stale",
         )),
         _ => Ok(Life { ttl_ms, stale_ms }),
     }
@@ -118,7 +118,7 @@ pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
     match fields(raw_head, [TAGS_FIELD]).map_err(given_twice)? {
         [None] => Ok(()),
         [Some(_)] => Err(ApiError::bad_request(
-            "X-Cache-Tags is for PUT; what is changed in place keeps its tags, and items of a batch have their own",
+            "X-Cache-Tags is allowed only on PUT; in-place updates keep their tags, and batch items have a tags field",
         )),
     }
 }
@@ -218,7 +218,7 @@ fn change<'r>(
         }
         Operation::TouchKey => {
             let ttl_ms = ttl_of(request)?
-                .ok_or_else(|| ApiError::bad_request("missing ttl; ttl=0 is for no end"))?;
+                .ok_or_else(|| ApiError::bad_request("missing ttl; use ttl=0 for no expiry"))?;
             let expires_at = expiry(ttl_ms, now);
             (Change::Touch { expires_at }, Body::Touched { ttl_ms })
         }
@@ -253,7 +253,7 @@ fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
         number
             .map(|number| Some(i128::from(number)))
             .ok_or_else(|| {
-                ApiError::bad_request(format!("{name} {text:?} is not a whole number of 64 bits"))
+                ApiError::bad_request(format!("{name} {text:?} is not a 64-bit integer"))
             })
     };
     let by = number("by")?.unwrap_or(1);
@@ -292,7 +292,7 @@ pub fn consistency(
         None => Ok(context.settings.read_consistency),
         Some(text) => Consistency::parse(text).ok_or_else(|| {
             ApiError::bad_request(format!(
-                "X-Cache-Consistency {:?} is none of ONE, QUORUM, ALL and LINEARIZABLE",
+                "invalid X-Cache-Consistency {:?}: expected ONE, QUORUM, ALL or LINEARIZABLE",
                 as_text(text)
             ))
         }),
@@ -313,7 +313,9 @@ pub fn with_tags<'t>(
     let tags = texts.take(TAGS_MAX + 1).map(|text| tag(namespace, text));
     let tags = tags.collect::<Result<Vec<_>, _>>()?;
     let tagged = attributes.with_tags(&tags);
-    tagged.map_err(|_| ApiError::bad_request(format!("an item has at most {TAGS_MAX} tags")))
+    tagged.map_err(|_| {
+        ApiError::bad_request(format!("too many tags: the limit is {TAGS_MAX} per item"))
+    })
 }
 
 /// Validates and hashes a tag.
@@ -327,7 +329,7 @@ pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
         && text.trim_ascii().len() == text.len();
     is_tag.then(|| Tag::of(namespace, text)).ok_or_else(|| {
         ApiError::bad_request(format!(
-            "{:?} is no tag: 1 to {TAG_BYTES_MAX} bytes, without commas, and without spaces at its ends",
+            "invalid tag {:?}: expected 1 to {TAG_BYTES_MAX} bytes, with no commas and no leading or trailing spaces",
             as_text(text)
         ))
     })
@@ -341,7 +343,7 @@ pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
 pub fn namespace(name: &[u8]) -> Result<Namespace, ApiError> {
     Namespace::parse(name).ok_or_else(|| {
         ApiError::bad_request(format!(
-            "{:?} is no namespace: 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-', the first a letter or a digit",
+            "invalid namespace {:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-', starting with a letter or digit",
             as_text(name)
         ))
     })
@@ -453,7 +455,7 @@ pub fn duration_ms(name: &str, value: &[u8]) -> Result<u64, ApiError> {
     let refuse = || {
         let value = as_text(value);
         ApiError::bad_request(format!(
-            "{name} {value:?} is not a duration such as 300ms, 90s or 1h30m, zero or more"
+            "invalid {name} {value:?}: expected a non-negative duration such as 300ms, 90s or 1h30m"
         ))
     };
     let text = std::str::from_utf8(value).map_err(|_| refuse())?;

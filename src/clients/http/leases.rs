@@ -51,7 +51,7 @@ fn read(query: &[u8]) -> Result<Option<Asked>, ApiError> {
         match duration_ms(name, &value)? {
             ms if (1..=most_ms).contains(&ms) => Ok(Some(ms)),
             _ => Err(ApiError::bad_request(format!(
-                "{name} is more than 0 and at most {}s",
+                "{name} must be greater than 0 and at most {}s",
                 most_ms / 1000
             ))),
         }
@@ -63,7 +63,7 @@ fn read(query: &[u8]) -> Result<Option<Asked>, ApiError> {
         return match alone {
             None => Ok(None),
             Some(name) => Err(ApiError::bad_request(format!(
-                "{name} goes with lease only"
+                "{name} requires the lease parameter"
             ))),
         };
     };
@@ -76,7 +76,9 @@ fn read(query: &[u8]) -> Result<Option<Asked>, ApiError> {
                 .ok()
                 .filter(|share| *share > 0.0 && *share < 1.0);
             let share: f64 = share.ok_or_else(|| {
-                ApiError::bad_request(format!("refresh {text:?} is no share such as 0.8"))
+                ApiError::bad_request(format!(
+                    "invalid refresh {text:?}: expected a fraction between 0 and 1, such as 0.8"
+                ))
             })?;
             Refresh::After((share * 1000.0) as u16)
         }

@@ -93,7 +93,7 @@ pub fn check_pattern(pattern: &[u8]) -> Result<&[u8], ApiError> {
     match pattern.len() {
         ..=PATTERN_BYTES_MAX => Ok(pattern),
         _ => Err(ApiError::bad_request(format!(
-            "a pattern has at most {PATTERN_BYTES_MAX} bytes"
+            "the pattern is longer than {PATTERN_BYTES_MAX} bytes"
         ))),
     }
 }

@@ -113,10 +113,10 @@ impl MetaFlags {
             request.initial = None;
         }
         match request.verb {
-            Verb::Add if has(b'C') => Err("CLIENT_ERROR flag C does not go with this mode"),
-            _ if has(b'x') && has(b'I') => Err("CLIENT_ERROR flag x does not go with I"),
+            Verb::Add if has(b'C') => Err("CLIENT_ERROR flag C cannot be combined with mode E"),
+            _ if has(b'x') && has(b'I') => Err("CLIENT_ERROR flag x cannot be combined with I"),
             _ if request.lease.is_some() && has(b'T') => {
-                Err("CLIENT_ERROR flag T does not go with N and R")
+                Err("CLIENT_ERROR flag T cannot be combined with N or R")
             }
             _ => Ok(()),
         }
@@ -181,11 +181,11 @@ const fn bit(flag: u8) -> u64 {
 #[cold]
 fn not_served(flag: u8) -> &'static str {
     match flag {
-        b'I' => "CLIENT_ERROR flag I is served for md only",
-        b'E' => "CLIENT_ERROR flag E is not served: the cluster gives versions itself",
-        b'h' => "CLIENT_ERROR flag h is not served: nobody keeps who has read an item",
-        b'l' => "CLIENT_ERROR flag l is not served: nobody keeps when an item was read",
-        b'u' => "CLIENT_ERROR flag u is not served: every read counts for eviction",
+        b'I' => "CLIENT_ERROR flag I is supported only for md",
+        b'E' => "CLIENT_ERROR flag E is not supported: the cluster assigns CAS values",
+        b'h' => "CLIENT_ERROR flag h is not supported: per-item hit status is not available",
+        b'l' => "CLIENT_ERROR flag l is not supported: access times are not tracked",
+        b'u' => "CLIENT_ERROR flag u is not supported: every read affects eviction order",
         _ => "CLIENT_ERROR invalid flag",
     }
 }

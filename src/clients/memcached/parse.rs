@@ -397,7 +397,7 @@ impl<'a> Line<'a> {
             (b"flush_all", _) => {
                 let error = match words.noreply {
                     true => "",
-                    false => "CLIENT_ERROR flush_all takes no delay: send it when it is time",
+                    false => "CLIENT_ERROR flush_all with a delay is not supported",
                 };
                 return Err(Unparsed::Refused(error, self.at));
             }
@@ -415,7 +415,7 @@ impl<'a> Line<'a> {
     #[cold]
     fn lost(&self) -> Unparsed {
         Unparsed::Lost(match self.bytes.first() {
-            Some(&BINARY) => "ERROR the binary protocol is not served, use the text protocol",
+            Some(&BINARY) => "ERROR the binary protocol is not supported, use the text protocol",
             Some(b'A'..=b'Z') => "ERROR this port speaks memcached's protocol, not HTTP",
             _ => "CLIENT_ERROR control character in a line",
         })

@@ -61,7 +61,7 @@ impl Counted<'_> {
             }
             // There are no memcached slab classes or per-class item lists to report.
             b"items" | b"slabs" => {}
-            _ => return push_line(out, "CLIENT_ERROR these stats are not served"),
+            _ => return push_line(out, "CLIENT_ERROR unsupported stats argument"),
         }
         push_line(out, "END");
     }

@@ -171,7 +171,7 @@ impl Draft<'_> {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left = left.unwrap_or(0);
         left.map(drop)
-            .ok_or_else(|| Error::new("this is too much for one step; nothing of it was done"))
+            .ok_or_else(|| Error::new("the script or transaction runs too many commands or copies too much data; nothing was changed"))
     }
 
     /// Applies a command to the draft and appends its reply.

@@ -208,9 +208,7 @@ pub fn expire<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'
             b"GT" if !has_lt => former.is_some_and(|former| end > former),
             b"LT" => former.is_none_or(|former| end < former),
             _ => {
-                return Err(Error::new(
-                    "Unsupported option, or options that exclude each other",
-                ));
+                return Err(Error::new("Unsupported option or conflicting options"));
             }
         };
     }

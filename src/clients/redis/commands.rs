@@ -246,7 +246,7 @@ impl Command {
             Run::Alone(_) => {
                 let name = self.name;
                 Err(Error::new(format!(
-                    "'{name}' cannot be a part of a script, or of a transaction on a watched key"
+                    "'{name}' is not allowed in a script or in a transaction after WATCH"
                 )))
             }
             _ => Ok(()),
@@ -268,7 +268,9 @@ impl Command {
             Run::ReadModifyWrite(decide) => Ok(Effect::Decided(decide)),
             _ => {
                 let name = self.name;
-                Err(Error::new(format!("'{name}' takes one key here")))
+                Err(Error::new(format!(
+                    "'{name}' accepts only one key in a script or in a transaction after WATCH"
+                )))
             }
         }
     }
@@ -497,7 +499,7 @@ pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
 fn unknown(name: &[u8]) -> Error {
     let name = name[..name.len().min(64)].escape_ascii();
     Error::new(format!(
-        "unknown command '{name}': this is a cache of strings, and COMMAND LIST tells what it can do"
+        "unknown command '{name}': this cache stores only strings; see COMMAND LIST"
     ))
 }
 

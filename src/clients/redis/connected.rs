@@ -75,7 +75,7 @@ pub fn client(call: Call<'_, '_>) -> Called {
         }
         _ => {
             return Err(Error::new(
-                "unknown subcommand: CLIENT knows ID, INFO, GETNAME, SETNAME and SETINFO; INFO clients tells how many there are",
+                "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME and SETINFO; use INFO clients for the connection count",
             ));
         }
     }
@@ -135,7 +135,7 @@ pub fn time(call: Call<'_, '_>) -> Called {
 pub fn acl(call: Call<'_, '_>) -> Called {
     if !call.args.get(1).eq_ignore_ascii_case(b"WHOAMI") || call.args.len() > 2 {
         return Err(Error::new(
-            "ACL knows WHOAMI: who may do what stands in the policy of the cluster",
+            "only ACL WHOAMI is supported; permissions are set in the cluster's auth policy",
         ));
     }
     let caller = call.context.caller.map_or("default", |caller| &caller.id);
@@ -245,7 +245,7 @@ fn sections(call: &Call<'_, '_>) -> Vec<(&'static str, Vec<(&'static str, String
 pub fn config(call: Call<'_, '_>) -> Called {
     if !call.args.get(1).eq_ignore_ascii_case(b"GET") || call.args.len() < 3 {
         return Err(Error::new(
-            "CONFIG knows GET pattern: a node is set up by its flags and environment",
+            "only CONFIG GET pattern is supported; configure nodes with flags or environment variables",
         ));
     }
     let filters = call.args.from(2).map(|text| {
@@ -311,7 +311,11 @@ pub fn command(call: Call<'_, '_>) -> Called {
             push_map(out, told.clone().count(), resp);
             told.for_each(|command| push_docs(out, command, resp));
         }
-        _ => return Err(Error::new("COMMAND knows INFO, DOCS, LIST and COUNT")),
+        _ => {
+            return Err(Error::new(
+                "COMMAND supports only INFO, DOCS, LIST and COUNT",
+            ));
+        }
     }
     Ok(None)
 }

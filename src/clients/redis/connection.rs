@@ -154,9 +154,9 @@ impl Connection {
         let error = match (admitted, needed) {
             (Ok(Some(next)), _) => return Handled::Not(next),
             (Ok(None), Some(needed)) => return Handled::Part(needed),
-            (Ok(None), None) => Error::new(format!(
-                "the request is longer than the {length} bytes that this node takes"
-            )),
+            (Ok(None), None) => {
+                Error::new(format!("the request exceeds the limit of {length} bytes"))
+            }
             (Err(error), _) => error,
         };
         self.session.refuse(&error, pipeline);
@@ -182,7 +182,7 @@ fn command_of(name: &[u8], arguments: usize, bytes: usize) -> Result<&'static Co
     command.check(arguments)?;
     if command.scope.is_none() && bytes > OPEN_BYTES_MAX {
         return Err(Error::new(format!(
-            "a request that anybody may send has at most {OPEN_BYTES_MAX} bytes"
+            "this command is limited to {OPEN_BYTES_MAX} bytes"
         )));
     }
     Ok(command)

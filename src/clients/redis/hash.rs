@@ -65,7 +65,7 @@ impl<'a> Entry<'a> {
 #[cold]
 fn unserved() -> Error {
     Error::new(
-        "hashes are served only as .NET's cache uses them: with the fields absexp, sldexp and data",
+        "hashes are supported only for .NET's distributed cache (fields absexp, sldexp and data)",
     )
 }
 

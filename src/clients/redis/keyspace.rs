@@ -152,7 +152,7 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
     if is_common && !caller.is_some_and(|caller| caller.scopes.contains(Scope::Admin)) {
         return Err(Error::coded(
             "NOPERM",
-            "database 0 is emptied by those who have the scope admin",
+            "flushing database 0 requires the admin scope",
         ));
     }
     flush(&call, 1, Some(database))
@@ -241,7 +241,7 @@ impl Work {
         if found.silent >= Consistency::Quorum.needed(owners) {
             return Err(Error::coded(
                 "NOREPLICAS",
-                format!("{} nodes did not tell their keys", found.silent),
+                format!("cannot list keys: {} nodes did not respond", found.silent),
             ));
         }
         if found.truncated && !matches!(self.wanted, Wanted::Any(_)) {
@@ -265,9 +265,7 @@ impl Work {
                 }
                 let room = 2 * replies.len();
                 if replies.len() > KEYS_BYTES_MAX || !responses.has_room_for(room) {
-                    return Err(Error::new(
-                        "too many keys match to tell them at once; use SCAN",
-                    ));
+                    return Err(Error::new("too many matching keys for one reply; use SCAN"));
                 }
                 if !is_last {
                     return Ok(true);

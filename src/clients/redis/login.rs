@@ -63,7 +63,7 @@ pub fn client_name(name: &[u8]) -> Result<&[u8], Error> {
     match name.len() {
         ..=CLIENT_NAME_BYTES_MAX => Ok(name),
         _ => Err(Error::new(format!(
-            "the name of a connection has at most {CLIENT_NAME_BYTES_MAX} bytes"
+            "the client name is longer than {CLIENT_NAME_BYTES_MAX} bytes"
         ))),
     }
 }
@@ -85,7 +85,7 @@ pub fn credentials(args: Args<'_>) -> Result<Option<Vec<u8>>, Error> {
     };
     if user.len() + password.len() > CREDENTIALS_BYTES_MAX {
         return Err(Error::new(format!(
-            "user and password have at most {CREDENTIALS_BYTES_MAX} bytes together"
+            "username and password together exceed {CREDENTIALS_BYTES_MAX} bytes"
         )));
     }
     let name = (user != NO_NAME).then_some(user);

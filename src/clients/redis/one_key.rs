@@ -247,7 +247,7 @@ pub fn getlease(call: Call<'_, '_>) -> Called {
     let ask = LeaseAsk {
         lease_ms: lease_ms.ok_or_else(|| {
             Error::new(format!(
-                "a lease lasts for 1 to {LEASE_MS_MAX} milliseconds"
+                "the lease duration must be 1 to {LEASE_MS_MAX} milliseconds"
             ))
         })?,
         of_missing: true,
@@ -261,7 +261,8 @@ pub fn setlease(call: Call<'_, '_>) -> Called {
     let (args, moment) = (call.args, Moment::of(call.context));
     let token = u64::try_from(integer(args.get(2))?).ok();
     let token = token.and_then(LeaseToken::from_number);
-    let token = token.ok_or_else(|| Error::new("this is no token that GETLEASE replied with"))?;
+    let token =
+        token.ok_or_else(|| Error::new("invalid lease token; use the one returned by GETLEASE"))?;
     let fresh_until = match args.len() {
         4 => None,
         6 | 8 => match NewExpiry::parse(args.get(4), args.get(5), &moment)? {
@@ -419,10 +420,10 @@ pub fn object(call: Call<'_, '_>) -> Called {
         b"ENCODING" => Reply::Encoding,
         b"FREQ" | b"IDLETIME" | b"REFCOUNT" => {
             return Err(Error::new(
-                "this cache tells no use of single keys: its management API lists the most used",
+                "per-key usage statistics are not available; the management API lists hot keys",
             ));
         }
-        _ => return Err(Error::new("OBJECT knows ENCODING key")),
+        _ => return Err(Error::new("only OBJECT ENCODING key is supported")),
     };
     about(call, reply)
 }
@@ -431,7 +432,7 @@ pub fn object(call: Call<'_, '_>) -> Called {
 pub fn memory(call: Call<'_, '_>) -> Called {
     match call.args.get(1).eq_ignore_ascii_case(b"USAGE") {
         true => about(call, Reply::Memory),
-        false => Err(Error::new("MEMORY knows USAGE key")),
+        false => Err(Error::new("only MEMORY USAGE key is supported")),
     }
 }
 

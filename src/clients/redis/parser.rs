@@ -174,8 +174,8 @@ impl fmt::Display for Malformed {
             Self::NoBulkString(byte) => {
                 write!(f, "expected '$', got '{}'", byte.escape_ascii())
             }
-            Self::NoLineEnd => f.write_str("an argument does not end as its length says"),
-            Self::TooLong => f.write_str("the line is longer than this node takes"),
+            Self::NoLineEnd => f.write_str("expected CRLF after bulk string"),
+            Self::TooLong => f.write_str("inline request is too long"),
             Self::Quotes => f.write_str("unbalanced quotes in request, or a backslash in them"),
             Self::Http => f.write_str("this port speaks the protocol of Redis, not HTTP"),
         }

@@ -74,7 +74,7 @@ impl Error {
             Outcome::NotANumber => Self::not_an_integer(),
             Outcome::Unknown => Self::coded("UNKNOWN", ApiError::unknown().message),
             Outcome::OverRequestLimit => {
-                Self::new("the values asked for at once are too large together; ask for fewer keys")
+                Self::new("the requested values exceed the total size limit; request fewer keys")
             }
             Outcome::OverBudget => ApiError::over_budget().into(),
             Outcome::TooFewOwners { reached, needed } => {
@@ -89,7 +89,7 @@ impl Error {
     #[must_use]
     pub fn of_some_keys(mut self) -> Self {
         self.message = format!(
-            "{}; other keys of this request may be changed",
+            "{}; other keys in this request may have been changed",
             self.message
         )
         .into();

@@ -65,9 +65,7 @@ pub fn run(
     let texts = |args: Args<'_>| Value::list(args.from(0).map(Value::text));
     let mut call = |parts: &[Rc<[u8]>]| {
         if parts.get(1).is_none_or(|key| **key != *args.get(0)) {
-            return Err(Error::new(
-                "a script can use the first key that it is given, and no other",
-            ));
+            return Err(Error::new("a script may access only KEYS[1]"));
         }
         let reply = draft.request_of_script(OwnedArgs::of(parts).get())?;
         Ok(value_of(&reply))
@@ -85,7 +83,7 @@ fn number_of_keys(text: &[u8]) -> Result<usize, Error> {
     match usize::try_from(integer(text)?) {
         Ok(keys @ 1..) => Ok(keys),
         _ => Err(Error::new(
-            "a script needs a key here: it is run where the key is",
+            "a script needs at least one key, which determines where it runs",
         )),
     }
 }
@@ -244,7 +242,7 @@ pub fn script(call: Call<'_, '_>) -> Called {
         }
         b"FLUSH" => keyspace::flush(&call, 2, Some(Namespace::SCRIPTS)),
         _ => Err(Error::new(
-            "SCRIPT knows LOAD script, EXISTS sha1 and FLUSH; scripts that nobody uses are forgotten",
+            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH; unused scripts may be evicted",
         )),
     }
 }

@@ -103,7 +103,7 @@ pub fn mset(call: Call<'_, '_>) -> Called {
 /// MSETNX of several keys
 pub fn msetnx(_: Call<'_, '_>) -> Called {
     Err(Error::new(
-        "MSETNX takes one key here: several cannot be written together or not at all",
+        "MSETNX supports only one key: multi-key writes are not atomic",
     ))
 }
 

@@ -104,7 +104,7 @@ impl Session {
             command.check_part()?;
             if !command.has_one_key(args) || *self.database.stored(args.get(1)) != *watched.key {
                 return Err(Error::new(
-                    "a transaction is about the key that is watched, and no other",
+                    "after WATCH, a transaction may access only the watched key",
                 ));
             }
         }
@@ -184,7 +184,7 @@ pub fn watch(call: Call<'_, '_>) -> Called {
     let watched = call.session.watched.as_ref();
     if call.args.len() > 2 || watched.is_some_and(|watched| *watched.key != *key) {
         return Err(Error::new(
-            "WATCH keeps one key here: several cannot be changed together or not at all",
+            "WATCH supports only one key: multi-key transactions are not atomic",
         ));
     }
     if watched.is_some() {

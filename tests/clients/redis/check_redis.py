@@ -147,7 +147,7 @@ class RedisPy(unittest.TestCase):
     def test_what_is_not_served_is_an_error(self):
         with self.assertRaisesRegex(ResponseError, "unknown command 'LPUSH'"):
             self.redis.lpush("list", 1)
-        with self.assertRaisesRegex(ResponseError, "WATCH keeps one key"):
+        with self.assertRaisesRegex(ResponseError, "WATCH supports only one key"):
             self.redis.pipeline().watch("a", "b")
 
     def test_what_is_watched_is_changed_by_one_at_a_time(self):

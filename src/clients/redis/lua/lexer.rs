@@ -54,7 +54,7 @@ pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
                     split_while(rest, |byte| byte.is_ascii_digit() || byte == b'.');
                 let number = std::str::from_utf8(digits).ok();
                 let number = number.and_then(|digits| digits.parse().ok());
-                let number = number.ok_or_else(|| unserved("a number has more than one point"))?;
+                let number = number.ok_or_else(|| unserved("malformed number"))?;
                 (Token::Number(number), rest)
             }
             b'"' | b'\'' => until_quote(&rest[1..], first)?,
@@ -65,8 +65,9 @@ pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
             _ => {
                 let mut symbols = SYMBOLS.iter();
                 let symbol = symbols.find(|symbol| rest.starts_with(symbol.as_bytes()));
-                let symbol =
-                    symbol.ok_or_else(|| unserved(format!("it has '{}'", first.escape_ascii())))?;
+                let symbol = symbol.ok_or_else(|| {
+                    unserved(format!("'{}' is not supported", first.escape_ascii()))
+                })?;
                 (Token::Symbol(symbol), &rest[symbol.len()..])
             }
         };
@@ -115,9 +116,7 @@ fn until_quote(text: &[u8], quote: u8) -> Result<(Token<'_>, &[u8]), Error> {
                     (_, Some(&byte @ (b'\\' | b'"' | b'\'' | b'\n'))) => (Some(byte), 1),
                     _ => (None, 0),
                 };
-                content.push(byte.ok_or_else(|| {
-                    unserved("a backslash stands before what is none of its meanings")
-                })?);
+                content.push(byte.ok_or_else(|| unserved("invalid escape sequence"))?);
                 rest = &rest[length..];
             }
             byte => content.push(byte),

@@ -22,7 +22,7 @@ use super::reply::Error;
 /// The error for a script that is unsupported or fails.
 #[cold]
 fn unserved(why: impl std::fmt::Display) -> Error {
-    Error::new(format!("this script is not served here: {why}"))
+    Error::new(format!("cannot run script: {why}"))
 }
 
 #[cfg(test)]

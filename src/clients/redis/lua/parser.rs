@@ -171,15 +171,10 @@ impl Script {
 #[cold]
 fn unexpected(token: Option<&Token<'_>>) -> Error {
     match token {
-        None => unserved("it ends too early"),
-        Some(Token::Name(name)) => unserved(format!(
-            "'{}' stands where nothing like it can",
-            name.escape_ascii()
-        )),
-        Some(Token::Symbol(symbol)) => {
-            unserved(format!("'{symbol}' stands where nothing like it can"))
-        }
-        Some(Token::Text(_) | Token::Number(_)) => unserved("a value stands where none can"),
+        None => unserved("unexpected end of script"),
+        Some(Token::Name(name)) => unserved(format!("unexpected '{}'", name.escape_ascii())),
+        Some(Token::Symbol(symbol)) => unserved(format!("unexpected '{symbol}'")),
+        Some(Token::Text(_) | Token::Number(_)) => unserved("unexpected string or number"),
     }
 }
 
@@ -254,7 +249,9 @@ impl<'t> Parser<'t> {
                 let is_over = matches!(block.last(), Some(Statement::Return(_)));
                 match (parser.ends(), is_over) {
                     (true, _) => return Ok(block),
-                    (false, true) => return Err(unserved("something follows a return")),
+                    (false, true) => {
+                        return Err(unserved("return must be the last statement in its block"));
+                    }
                     (false, false) => block.push(parser.statement()?),
                 }
             }
@@ -289,7 +286,10 @@ impl<'t> Parser<'t> {
         if let Some(Token::Name(word @ (b"while" | b"repeat" | b"do" | b"function" | b"break"))) =
             self.peek()
         {
-            return Err(unserved(format!("it has '{}'", word.escape_ascii())));
+            return Err(unserved(format!(
+                "'{}' is not supported",
+                word.escape_ascii()
+            )));
         }
         match self.operand()? {
             call @ Expression::Call(..) => Ok(Statement::Call(call)),
@@ -445,7 +445,10 @@ impl<'t> Parser<'t> {
         }
         if self.takes("(") {
             if !FUNCTIONS.contains(&&*path) && !self.functions.contains(&&*path) {
-                return Err(unserved(format!("it calls '{}'", path.escape_ascii())));
+                return Err(unserved(format!(
+                    "unsupported function '{}'",
+                    path.escape_ascii()
+                )));
             }
             let arguments = self.list(")")?;
             if let (b"redis.call" | b"redis.pcall", Some(Expression::Text(command))) =
@@ -457,7 +460,10 @@ impl<'t> Parser<'t> {
         }
         match path.len() == name.len() {
             true => Ok(Expression::Variable(name.into())),
-            false => Err(unserved(format!("it has '{}'", path.escape_ascii()))),
+            false => Err(unserved(format!(
+                "'{}' is not supported",
+                path.escape_ascii()
+            ))),
         }
     }
 }

@@ -174,7 +174,7 @@ impl<'s, 'c> Run<'s, 'c> {
     /// Charges the work budget for one step that copies `bytes`.
     fn work(&mut self, bytes: usize) -> Result<(), Error> {
         let left = self.work_left.checked_sub(1 + bytes / PIECE_BYTES);
-        self.work_left = left.ok_or_else(|| unserved("it does too much"))?;
+        self.work_left = left.ok_or_else(|| unserved("execution limit exceeded"))?;
         Ok(())
     }
 
@@ -255,12 +255,12 @@ impl<'s, 'c> Run<'s, 'c> {
         let (items, places) = match items {
             Items::Of(list) => match self.value(list)? {
                 Value::List(items) => (Some(Rc::clone(&items)), numbers(1.0, items.len() as f64)),
-                _ => return Err(unserved("ipairs was given no list")),
+                _ => return Err(unserved("ipairs expects a list")),
             },
             Items::Numbers(first, last) => {
                 let bounds = (self.value(first)?.number(), self.value(last)?.number());
                 let (Some(first), Some(last)) = bounds else {
-                    return Err(unserved("a loop goes from or to what is no number"));
+                    return Err(unserved("'for' bounds must be numbers"));
                 };
                 (None, numbers(first, last))
             }
@@ -313,7 +313,7 @@ impl<'s, 'c> Run<'s, 'c> {
                             self.work(items.len() * PIECE_BYTES)?;
                             values.extend(items.iter().cloned());
                         }
-                        _ => return Err(unserved("unpack was given no list")),
+                        _ => return Err(unserved("unpack expects a list")),
                     }
                 }
                 _ => values.push(self.value(expression)?),
@@ -327,7 +327,7 @@ impl<'s, 'c> Run<'s, 'c> {
         let number = |value: Value| {
             value
                 .number()
-                .ok_or_else(|| unserved("it computes with what is no number"))
+                .ok_or_else(|| unserved("arithmetic on a non-numeric value"))
         };
         Ok(match expression {
             Expression::Nil => Value::Nil,
@@ -357,7 +357,7 @@ impl<'s, 'c> Run<'s, 'c> {
                     (Value::Status(word), Value::Text(field)) if *field == *b"ok" => {
                         Value::Text(word)
                     }
-                    _ => return Err(unserved("it looks into what is no list")),
+                    _ => return Err(unserved("indexing requires a list and a numeric index")),
                 }
             }
             Expression::Call(name, arguments) => self.call(name, arguments)?,
@@ -366,7 +366,7 @@ impl<'s, 'c> Run<'s, 'c> {
             Expression::Length(value) => match self.value(value)? {
                 Value::Text(text) => Value::Number(text.len() as f64),
                 Value::List(items) => Value::Number(items.len() as f64),
-                _ => return Err(unserved("it asks for the length of what has none")),
+                _ => return Err(unserved("'#' expects a string or list")),
             },
             Expression::Binary(Operator::And, left, right) => match self.value(left)? {
                 left if left.holds() => self.value(right)?,
@@ -391,7 +391,7 @@ impl<'s, 'c> Run<'s, 'c> {
                         (Value::Text(left), Value::Text(right)) => {
                             Ok(Value::Boolean(operator(left, right)))
                         }
-                        _ => Err(unserved("it compares what has no order")),
+                        _ => Err(unserved("comparison requires two numbers or two strings")),
                     };
                 match operator {
                     Operator::Equal => Value::Boolean(left == right),
@@ -402,7 +402,7 @@ impl<'s, 'c> Run<'s, 'c> {
                     Operator::GreaterOrEqual => is_ordered(|a, b| a >= b, |a, b| a >= b)?,
                     Operator::Join => {
                         let (Some(left), Some(right)) = (left.to_text(), right.to_text()) else {
-                            return Err(unserved("it joins what is no text"));
+                            return Err(unserved("'..' expects strings or numbers"));
                         };
                         self.work(left.len() + right.len())?;
                         Value::text(&[&*left, &*right].concat())
@@ -427,7 +427,7 @@ impl<'s, 'c> Run<'s, 'c> {
             let item = self.value(item)?;
             in_list(&item)?;
             let Value::List(items) = self.variable(list)? else {
-                return Err(unserved("table.insert was given no list"));
+                return Err(unserved("table.insert expects a list"));
             };
             // Lua would change the list for all who refer to it. Changing a copy would be wrong.
             Rc::get_mut(items)
@@ -440,20 +440,19 @@ impl<'s, 'c> Run<'s, 'c> {
         let numbers = || {
             let numbers: Option<Vec<f64>> = arguments.iter().map(Value::number).collect();
             let numbers = numbers.filter(|numbers| !numbers.is_empty());
-            numbers.ok_or_else(|| unserved("a function of numbers was given something else"))
+            numbers.ok_or_else(|| unserved("math functions expect numbers"))
         };
         Ok(match name {
             b"redis.call" | b"redis.pcall" => {
                 let texts: Option<Vec<_>> = arguments.iter().map(Value::to_text).collect();
-                let texts = texts.ok_or_else(|| {
-                    unserved("a command was given what is neither text nor number")
-                })?;
+                let texts = texts
+                    .ok_or_else(|| unserved("command arguments must be strings or numbers"))?;
                 self.work(texts.iter().map(|text| text.len()).sum())?;
                 (self.call)(&texts)?
             }
             b"redis.status_reply" => match first {
                 Value::Text(word) => Value::Status(word),
-                _ => return Err(unserved("redis.status_reply was given no text")),
+                _ => return Err(unserved("redis.status_reply expects a string")),
             },
             b"tonumber"
                 if arguments
@@ -471,7 +470,7 @@ impl<'s, 'c> Run<'s, 'c> {
             b"string.sub" => {
                 let text = first
                     .to_text()
-                    .ok_or_else(|| unserved("string.sub was given no text"))?;
+                    .ok_or_else(|| unserved("string.sub expects a string"))?;
                 let place = |index: usize, or: f64| {
                     let place = arguments
                         .get(index)
@@ -502,11 +501,15 @@ impl<'s, 'c> Run<'s, 'c> {
             .functions
             .iter()
             .rposition(|function| function.name == name);
-        let index =
-            index.ok_or_else(|| unserved(format!("it calls '{}' so", name.escape_ascii())))?;
+        let index = index.ok_or_else(|| {
+            unserved(format!(
+                "unsupported use of function '{}'",
+                name.escape_ascii()
+            ))
+        })?;
         let function = self.functions[index];
         if self.calls == CALLS_MAX {
-            return Err(unserved("its functions call each other too deep"));
+            return Err(unserved("call depth limit exceeded"));
         }
         self.calls += 1;
         // Lexical scoping: hide the variables and functions declared after this function.
@@ -528,7 +531,7 @@ impl<'s, 'c> Run<'s, 'c> {
 /// Rejects nested lists.
 fn in_list(item: &Value) -> Result<(), Error> {
     match item {
-        Value::List(_) => Err(unserved("it has a list in a list")),
+        Value::List(_) => Err(unserved("nested lists are not supported")),
         _ => Ok(()),
     }
 }
