@@ -3,26 +3,25 @@ info:
   title: hypercache client API
   version: "1"
   description: >-
-    An in-memory cache over HTTP/1.1. Values are opaque bytes. Every error but those of HEAD
-    carries a JSON body. An undocumented path is 404, an undocumented method 405 with Allow, except
-    that HEAD is answered wherever GET is. What is not HTTP as the node speaks it (another version,
-    transfer coding or expectation) is 505, 501 or 417, and closes the connection. Query parameters that
-    are not documented are refused with 400, except by /healthz and this document. All operations on a
-    key and the batches take the header X-Cache-Consistency as PUT does, and all writes of a key If-Match and
-    If-None-Match. A GET with If-None-Match and the version that the client has is 304 while that is the
-    present one. Entity tags are versions; they stand for the bare value, not for its envelope.
+    An in-memory cache over HTTP/1.1. Values are opaque bytes. Errors have a JSON body, except for HEAD.
+    Undocumented paths return 404 and undocumented methods 405 with Allow, but HEAD works wherever GET does. An
+    unsupported HTTP version (505), transfer coding (501) or expectation (417) closes the connection. Undocumented
+    query parameters return 400, except on /healthz and this document. Like PUT, all single-key and batch operations
+    accept the X-Cache-Consistency header, and all single-key writes accept If-Match and If-None-Match. A GET
+    returns 304 if If-None-Match matches the current version. Entity tags are versions; they identify the raw value,
+    not its JSON envelope.
 servers:
   - { url: "http://localhost:8080", description: a node on this machine }
   - url: https://{host}:{port}
-    description: a node, or a load balancer, with TLS
+    description: a node or load balancer with TLS
     variables:
       host: { default: localhost }
       port: { default: "443" }
 tags:
   - { name: cache, description: One key. }
   - { name: batch, description: Many keys at once. }
-  - { name: namespace, description: "The same for keys of a namespace, which are kept apart from all others." }
-  - { name: cluster, description: "Which keys there are, and who has them." }
+  - { name: namespace, description: "The same operations within a namespace, an isolated set of keys." }
+  - { name: cluster, description: "Key listing and ownership." }
   - { name: meta, description: "The node, the caller and this document." }
 # Callers that were generated from this document compile against its names: operations, tags, schemas,
 # parameters. None of them changes, and no operation gets its first query or header parameter, which
@@ -38,7 +37,7 @@ paths:
       tags: [ meta ]
       x-scope: none
       security: []
-      summary: Whether the process lives; needs no credentials.
+      summary: Liveness check; needs no credentials.
       responses:
         "200": { description: alive, content: { text/plain: { schema: { type: string, const: ok } } } }
   /v1/openapi.yaml:
@@ -55,7 +54,7 @@ paths:
       operationId: getCacheItem
       tags: [ cache ]
       x-scope: read
-      summary: A value, bare and of the type it was put with, or in its envelope when Accept names application/json.
+      summary: Returns the raw value with its stored type, or an envelope if Accept includes application/json.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       x-parameters: &leaseParameters
         - { $ref: "#/components/parameters/QueryLease" }
@@ -68,7 +67,7 @@ paths:
           content:
             application/octet-stream: { schema: { type: string, format: binary } }
             application/json: { schema: { $ref: "#/components/schemas/ItemEnvelope" } }
-        "304": { description: the client has this value already }
+        "304": { description: the value has not changed }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
@@ -92,14 +91,14 @@ paths:
         - { $ref: "#/components/parameters/QueryStale" }
         - { $ref: "#/components/parameters/QueryKeep" }
       requestBody: &putCacheItemBody
-        description: The value, whatever its type; it is kept as it is. Content-Type and Content-Encoding come back with it.
+        description: The value, of any type, stored as is. Reads return its Content-Type and Content-Encoding.
         content:
           application/octet-stream: { schema: { type: string, format: binary } }
           application/json: { schema: {} }
           text/plain: { schema: { type: string } }
       responses:
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/PutResponse" } } }
           links:
@@ -121,7 +120,7 @@ paths:
       operationId: headCacheItem
       tags: [ cache ]
       x-scope: read
-      summary: What is known about the item, in headers.
+      summary: Returns the item's metadata in headers.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       responses: &headCacheItem
         "200":
@@ -129,7 +128,7 @@ paths:
           headers:
             ETag: { $ref: "#/components/headers/Tag" }
             X-Cache-Version: { $ref: "#/components/headers/Version" }
-            X-Cache-Origin: { required: true, schema: { type: string }, description: "The node that wrote it; a hash of its id once it has left." }
+            X-Cache-Origin: { required: true, schema: { type: string }, description: "ID of the writing node; hashed if that node has left." }
             X-Cache-Last-Updated: { required: true, schema: { type: string, format: date-time } }
             X-Cache-Ttl-Ms: { schema: { type: integer } }
             X-Cache-Expires-At: { schema: { type: string, format: date-time } }
@@ -146,11 +145,11 @@ paths:
       operationId: deleteCacheItem
       tags: [ cache ]
       x-scope: write
-      summary: Deletes the key; a missing key is deleted too, unless If-Match is given.
+      summary: Deletes the key. Succeeds on a missing key unless If-Match is set.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       responses: &deleteCacheItem
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/DeleteResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -164,7 +163,7 @@ paths:
       operationId: touchCacheItem
       tags: [ cache ]
       x-scope: write
-      summary: Gives the value another life; ttl=0 is for no end.
+      summary: Sets a new TTL; ttl=0 removes the expiry.
       parameters:
         - { $ref: "#/components/parameters/PathKey" }
         - name: ttl
@@ -177,7 +176,7 @@ paths:
             examples: [ 10m ]
       responses: &touchCacheItem
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/TouchResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -194,17 +193,17 @@ paths:
       operationId: addToCacheItem
       tags: [ cache ]
       x-scope: write
-      summary: Adds to the whole number that the key holds, in one step.
+      summary: Atomically adds to the integer stored under the key.
       parameters:
         - { $ref: "#/components/parameters/PathKey" }
-        - { name: by, in: query, description: What to add; less than 0 to subtract., schema: { type: integer, format: int64, default: 1 } }
-        - { name: initial, in: query, description: What a key becomes that holds nothing; what is added if absent., schema: { type: integer, format: int64 } }
-        - { name: min, in: query, description: A lesser result is refused., schema: { type: integer, format: int64 } }
-        - { name: max, in: query, description: A greater result is refused., schema: { type: integer, format: int64 } }
+        - { name: by, in: query, description: Amount to add; negative to subtract., schema: { type: integer, format: int64, default: 1 } }
+        - { name: initial, in: query, description: Value to store if the key is missing; defaults to `by`., schema: { type: integer, format: int64 } }
+        - { name: min, in: query, description: Rejects results below this., schema: { type: integer, format: int64 } }
+        - { name: max, in: query, description: Rejects results above this., schema: { type: integer, format: int64 } }
         - { $ref: "#/components/parameters/QueryTTL" }
       responses: &addToCacheItem
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/NumberResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -221,7 +220,7 @@ paths:
       operationId: appendToCacheItem
       tags: [ cache ]
       x-scope: write
-      summary: Puts the body behind the value that is there, or stores it alone.
+      summary: Appends the body to the value, creating the key if it is missing.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       requestBody: &appendToCacheItemBody
         description: The bytes to add.
@@ -229,7 +228,7 @@ paths:
           application/octet-stream: { schema: { type: string, format: binary } }
       responses: &appendToCacheItem
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/LengthResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -247,7 +246,7 @@ paths:
       operationId: prependToCacheItem
       tags: [ cache ]
       x-scope: write
-      summary: Puts the body before the value that is there, or stores it alone.
+      summary: Prepends the body to the value, creating the key if missing.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       requestBody: &prependToCacheItemBody
         description: The bytes to add.
@@ -255,7 +254,7 @@ paths:
           application/octet-stream: { schema: { type: string, format: binary } }
       responses: &prependToCacheItem
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/LengthResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -273,11 +272,11 @@ paths:
       operationId: listCacheKeys
       tags: [ cluster ]
       x-scope: read
-      summary: Keys by prefix or pattern, sorted, a page at a time.
+      summary: Lists keys by prefix or pattern, sorted and paged.
       parameters:
         - name: q
           in: query
-          description: A prefix, or with one of *?[ a pattern as Go's path.Match has it; at most 1024 bytes.
+          description: A prefix, or a Go path.Match pattern if it contains *, ? or [. At most 1024 bytes.
           schema:
             type: string
             pattern: '^([^*?\[]*|([^\[\\]|\\[\s\S]|\[(\^((\\[\s\S]|[^\\\]-])(-(\\[\s\S]|[^\\\]-]))?)+|(\\[\s\S]|[^\\\]^-])(-(\\[\s\S]|[^\\\]-]))?((\\[\s\S]|[^\\\]-])(-(\\[\s\S]|[^\\\]-]))?)*)\])*)$'
@@ -286,7 +285,7 @@ paths:
         - { name: max, in: query, schema: { type: integer, minimum: 1, default: 10000 }, description: Clamped to 50000. }
       responses: &listCacheKeys
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/ListKeysResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -299,13 +298,13 @@ paths:
       operationId: batchGet
       tags: [ batch ]
       x-scope: read
-      summary: Many values at once.
+      summary: Reads multiple keys.
       requestBody: &batchGetBody
         required: true
         content: { application/json: { schema: { $ref: "#/components/schemas/BatchGetRequest" } } }
       responses: &batchGet
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/BatchGetResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -319,13 +318,13 @@ paths:
       operationId: batchPut
       tags: [ batch ]
       x-scope: write
-      summary: Stores many values at once.
+      summary: Stores multiple values.
       requestBody: &batchPutBody
         required: true
         content: { application/json: { schema: { $ref: "#/components/schemas/BatchPutRequest" } } }
       responses: &batchPut
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/BatchPutResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -340,13 +339,13 @@ paths:
       operationId: batchDelete
       tags: [ batch ]
       x-scope: write
-      summary: Deletes many keys at once.
+      summary: Deletes multiple keys.
       requestBody: &batchDeleteBody
         required: true
         content: { application/json: { schema: { $ref: "#/components/schemas/BatchDeleteRequest" } } }
       responses: &batchDelete
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/BatchDeleteResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -361,20 +360,20 @@ paths:
       operationId: invalidate
       tags: [ batch ]
       x-scope: write
-      summary: Forgets at once all that was written with a tag, below a prefix, or to a namespace; or makes it stale.
+      summary: Immediately removes all values matching a tag, prefix or namespace, or marks them stale.
       requestBody:
         required: true
         content: { application/json: { schema: { $ref: "#/components/schemas/InvalidateRequest" } } }
       responses:
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/InvalidateResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
         "409":
-          description: The cluster remembers as many names as it can; nothing was invalidated.
+          description: The cluster cannot track any more names; nothing was invalidated.
           content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
         "413": { $ref: "#/components/responses/TooLarge" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
@@ -385,7 +384,7 @@ paths:
       operationId: getNamespaceItem
       tags: [ namespace ]
       x-scope: read
-      summary: As getCacheItem, in a namespace.
+      summary: getCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
       x-parameters: *leaseParameters
       responses: *getCacheItem
@@ -393,7 +392,7 @@ paths:
       operationId: putNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As putCacheItem, in a namespace.
+      summary: putCacheItem within a namespace.
       parameters:
         - { $ref: "#/components/parameters/PathNamespace" }
         - { $ref: "#/components/parameters/PathKey" }
@@ -408,7 +407,7 @@ paths:
       requestBody: *putCacheItemBody
       responses:
         "200":
-          description: done
+          description: OK
           headers: { ETag: { $ref: "#/components/headers/Tag" }, X-Cache-Version: { $ref: "#/components/headers/Version" } }
           content: { application/json: { schema: { $ref: "#/components/schemas/PutResponse" } } }
           links:
@@ -429,21 +428,21 @@ paths:
       operationId: headNamespaceItem
       tags: [ namespace ]
       x-scope: read
-      summary: As headCacheItem, in a namespace.
+      summary: headCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
       responses: *headCacheItem
     delete:
       operationId: deleteNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As deleteCacheItem, in a namespace.
+      summary: deleteCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
       responses: *deleteCacheItem
     patch:
       operationId: touchNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As touchCacheItem, in a namespace.
+      summary: touchCacheItem within a namespace.
       parameters:
         - { $ref: "#/components/parameters/PathNamespace" }
         - { $ref: "#/components/parameters/PathKey" }
@@ -461,14 +460,14 @@ paths:
       operationId: addToNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As addToCacheItem, in a namespace.
+      summary: addToCacheItem within a namespace.
       parameters:
         - { $ref: "#/components/parameters/PathNamespace" }
         - { $ref: "#/components/parameters/PathKey" }
-        - { name: by, in: query, description: What to add; less than 0 to subtract., schema: { type: integer, format: int64, default: 1 } }
-        - { name: initial, in: query, description: What a key becomes that holds nothing; what is added if absent., schema: { type: integer, format: int64 } }
-        - { name: min, in: query, description: A lesser result is refused., schema: { type: integer, format: int64 } }
-        - { name: max, in: query, description: A greater result is refused., schema: { type: integer, format: int64 } }
+        - { name: by, in: query, description: Amount to add; negative to subtract., schema: { type: integer, format: int64, default: 1 } }
+        - { name: initial, in: query, description: Value to store if the key is missing; defaults to `by`., schema: { type: integer, format: int64 } }
+        - { name: min, in: query, description: Rejects results below this., schema: { type: integer, format: int64 } }
+        - { name: max, in: query, description: Rejects results above this., schema: { type: integer, format: int64 } }
         - { $ref: "#/components/parameters/QueryTTL" }
       responses: *addToCacheItem
   /v1/ns/{namespace}/cache/{key}/append:
@@ -476,7 +475,7 @@ paths:
       operationId: appendToNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As appendToCacheItem, in a namespace.
+      summary: appendToCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
       requestBody: *appendToCacheItemBody
       responses: *appendToCacheItem
@@ -485,7 +484,7 @@ paths:
       operationId: prependToNamespaceItem
       tags: [ namespace ]
       x-scope: write
-      summary: As prependToCacheItem, in a namespace.
+      summary: prependToCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
       requestBody: *prependToCacheItemBody
       responses: *prependToCacheItem
@@ -494,12 +493,12 @@ paths:
       operationId: listNamespaceKeys
       tags: [ namespace ]
       x-scope: read
-      summary: As listCacheKeys, in a namespace.
+      summary: listCacheKeys within a namespace.
       parameters:
         - { $ref: "#/components/parameters/PathNamespace" }
         - name: q
           in: query
-          description: A prefix, or with one of *?[ a pattern as Go's path.Match has it; at most 1024 bytes.
+          description: A prefix, or a Go path.Match pattern if it contains *, ? or [. At most 1024 bytes.
           schema:
             type: string
             pattern: '^([^*?\[]*|([^\[\\]|\\[\s\S]|\[(\^((\\[\s\S]|[^\\\]-])(-(\\[\s\S]|[^\\\]-]))?)+|(\\[\s\S]|[^\\\]^-])(-(\\[\s\S]|[^\\\]-]))?((\\[\s\S]|[^\\\]-])(-(\\[\s\S]|[^\\\]-]))?)*)\])*)$'
@@ -512,7 +511,7 @@ paths:
       operationId: batchGetInNamespace
       tags: [ namespace ]
       x-scope: read
-      summary: As batchGet, in a namespace.
+      summary: batchGet within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" } ]
       requestBody: *batchGetBody
       responses: *batchGet
@@ -521,7 +520,7 @@ paths:
       operationId: batchPutInNamespace
       tags: [ namespace ]
       x-scope: write
-      summary: As batchPut, in a namespace.
+      summary: batchPut within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" } ]
       requestBody: *batchPutBody
       responses: *batchPut
@@ -530,7 +529,7 @@ paths:
       operationId: batchDeleteInNamespace
       tags: [ namespace ]
       x-scope: write
-      summary: As batchDelete, in a namespace.
+      summary: batchDelete within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" } ]
       requestBody: *batchDeleteBody
       responses: *batchDelete
@@ -539,11 +538,11 @@ paths:
       operationId: getKeyOwners
       tags: [ cluster ]
       x-scope: read
-      summary: The nodes that own a key, primary first.
+      summary: Lists a key's owners, primary first.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       responses:
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/OwnersResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -556,10 +555,10 @@ paths:
       operationId: getIdentity
       tags: [ meta ]
       x-scope: read
-      summary: Who the caller is.
+      summary: Caller identity.
       responses:
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/IdentityResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -571,12 +570,12 @@ paths:
       operationId: canPerform
       tags: [ meta ]
       x-scope: read
-      summary: Whether the caller holds a capability.
+      summary: Checks if the caller has a capability.
       parameters:
         - { name: capability, in: query, required: true, schema: { type: string, enum: [ cache.read, cache.write, cache.admin ] } }
       responses:
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/CanResponse" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -589,10 +588,10 @@ paths:
       operationId: getClusterMembers
       tags: [ cluster ]
       x-scope: read
-      summary: The members of the cluster and where clients reach them.
+      summary: Lists cluster members and their client addresses.
       responses:
         "200":
-          description: done
+          description: OK
           content: { application/json: { schema: { $ref: "#/components/schemas/Members" } } }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
@@ -601,23 +600,23 @@ paths:
         "503": { $ref: "#/components/responses/Unavailable" }
 components:
   securitySchemes:
-    bearerAuth: { type: http, scheme: bearer, description: A token of the node's policy. }
-    identityToken: { type: http, scheme: bearer, bearerFormat: JWT, description: A token of the OpenID Connect issuer the node trusts. }
-    password: { type: http, scheme: basic, description: "A user of the node's policy; over TLS, unless the policy says otherwise." }
-    certificate: { type: mutualTLS, description: A client certificate whose common name the node's policy knows. }
+    bearerAuth: { type: http, scheme: bearer, description: A token in the node's policy. }
+    identityToken: { type: http, scheme: bearer, bearerFormat: JWT, description: A token from the node's trusted OIDC issuer. }
+    password: { type: http, scheme: basic, description: "A user in the node's policy. Requires TLS unless the policy waives it." }
+    certificate: { type: mutualTLS, description: A client certificate whose common name is in the node's policy. }
   headers:
-    Tag: { schema: { type: string }, description: The version in quotes; not with an envelope. }
-    Version: { schema: { type: integer, format: int64, minimum: 1 }, description: "Not with an envelope, which has it in it. When the value was written, in an order of the cluster's own. Of a conditional write it is a fencing token." }
-    Challenge: { required: true, schema: { type: string }, description: How to identify oneself. }
-    RetryAfter: { schema: { type: integer, minimum: 1 }, description: Seconds; not while the node drains. }
+    Tag: { schema: { type: string }, description: The quoted version; omitted for envelopes. }
+    Version: { schema: { type: integer, format: int64, minimum: 1 }, description: "The value's position in the cluster's write order; a fencing token for conditional writes. Envelope responses carry it in the body instead." }
+    Challenge: { required: true, schema: { type: string }, description: How to authenticate. }
+    RetryAfter: { schema: { type: integer, minimum: 1 }, description: In seconds; omitted while draining. }
   parameters:
     PathNamespace:
       name: namespace
       in: path
       required: true
       description: >-
-        Letters, digits, ".", "_" and "-". Database n of Redis is the namespace n, and 0 the one that all keys belong to
-        whose requests name none. The longest key is shorter by 2 bytes and the name than there.
+        Letters, digits, ".", "_" and "-". Redis database n is namespace n, and 0 is the default namespace. In other
+        namespaces, the maximum key length is 1022 bytes minus the length of the name.
       schema: { type: string, pattern: '^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$' }
     PathKey:
       name: key
@@ -629,8 +628,8 @@ components:
       name: ttl
       in: query
       description: >-
-        Life of the value, absent or 0 for no end. The pattern is the usual form of a Go duration; all others
-        of up to 292 years are taken as well.
+        Time to live; omit or use 0 for no expiry. Accepts any Go duration up to 292 years; the pattern covers only
+        the usual form.
       schema:
         type: string
         pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
@@ -639,8 +638,8 @@ components:
       name: stale
       in: query
       description: >-
-        For how long the value is served behind its ttl, which it needs: with Age and X-Cache-Stale, while one client computes
-        it anew.
+        How long to serve the value after its ttl, with Age and X-Cache-Stale, while one client recomputes it.
+        Requires ttl.
       schema:
         type: string
         pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
@@ -649,75 +648,76 @@ components:
       name: lease
       in: query
       description: >-
-        If there is no fresh value, one caller is to compute it and has so long for it, up to 1m. It gets X-Cache-Lease, to be shown
-        when it puts the value; all others get Retry-After, or the stale value. Needs the scope write, too.
+        Lease duration, up to 1m. If there is no fresh value, one caller gets an X-Cache-Lease token, computes the
+        value and sends the token with its PUT. Others get Retry-After or the stale value. Also requires the write
+        scope.
       schema: { type: string, examples: [ 10s ] }
     QueryWait:
       name: wait
       in: query
-      description: With lease. How long to wait for a value that another client computes, up to 30s.
+      description: How long to wait for the lease holder's value, up to 30s. Requires lease.
       schema: { type: string, examples: [ 2s ] }
     QueryRefresh:
       name: refresh
       in: query
-      description: With lease. The share of a value's ttl after which one caller gets the lease though the value is fresh.
+      description: Fraction of the ttl after which one caller gets the lease even if the value is fresh. Requires lease.
       schema: { type: number, exclusiveMinimum: 0, exclusiveMaximum: 1, examples: [ 0.8 ] }
     Lease:
       name: X-Cache-Lease
       in: header
-      description: Write only if nothing has happened to the key since a GET with lease was answered with this.
+      description: Write only if the key is unchanged since a GET with lease returned this token.
       schema: { type: string, pattern: '^46(1[2-9]|2[0-9]|3[0-7])[0-9]{15}$' }
     QueryKeep:
       name: keep
       in: query
       description: >-
-        Whether the value is kept from eviction, as a lock should be. A node keeps at most one item in ten so; what goes
-        beyond is stored like any other.
+        Protects the value from eviction, as recommended for locks. A node protects at most 10% of its capacity and
+        stores the excess as ordinary items.
       schema: { type: boolean, default: false }
     IfMatch:
       name: If-Match
       in: header
-      description: Write only if the key holds a value (*) or the one of this version, in quotes.
+      description: Write only if the key exists (*) or has this version (in quotes).
       schema: { type: string, pattern: '^(\*|"[1-9][0-9]{0,15}")$' }
     Tags:
       name: X-Cache-Tags
       in: header
-      description: Up to 10 tags, by any of which the item can be invalidated later; each has 1 to 256 bytes.
+      description: Up to 10 tags of 1 to 256 bytes each. Invalidating any of them invalidates the item.
       schema: { type: string, pattern: '^[^, \t]([^,]*[^, \t])?([ \t]*,[ \t]*[^, \t]([^,]*[^, \t])?){0,9}$', examples: [ "user:42, page" ] }
     IfNoneMatch:
       name: If-None-Match
       in: header
-      description: Write only if the key holds nothing.
+      description: Write only if the key is missing.
       schema: { type: string, enum: [ "*" ] }
     Consistency:
       name: X-Cache-Consistency
       in: header
       description: >-
-        How many owners have to answer; the node's settings say what holds without it. LINEARIZABLE: for
-        reads, none of which goes behind what was read or written before it; a write takes it for QUORUM.
+        How many owners must respond; defaults to the node's setting. A LINEARIZABLE read never returns data older
+        than an earlier read or write. Writes treat LINEARIZABLE as QUORUM.
       schema: { type: string, enum: [ ONE, QUORUM, ALL, LINEARIZABLE ] }
   responses:
     BadRequest: { description: malformed, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Unauthorized:
-      description: Credentials are missing or wrong, or a password came in the clear.
+      description: Missing or invalid credentials, or a password sent without TLS.
       headers: { WWW-Authenticate: { $ref: "#/components/headers/Challenge" } }
       content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     UnauthorizedHead:
       description: credentials are missing or wrong
       headers: { WWW-Authenticate: { $ref: "#/components/headers/Challenge" } }
-    Forbidden: { description: "The caller lacks the scope, or a page of another site asks without a bearer token.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    Forbidden: { description: "The caller lacks the scope, or a cross-site request has no bearer token.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     NotFound: { description: no such key, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     TooSlow: { description: the request did not arrive in time, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
-    TooLarge: { description: over a limit of the node, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    TooLarge: { description: exceeds a node limit, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     TargetTooLong: { description: the request target is too long, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     HeadTooLarge: { description: the request head is too large, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
-    PreconditionFailed: { description: "The key does not meet the condition; details tell the version that it holds. Nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
-    NotANumber: { description: "The key holds no whole number, or the result would be out of bounds; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
-    Conditional: { description: "A condition that is not supported on this write, such as If-Unmodified-Since; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    PreconditionFailed: { description: "The condition was not met; details contains the key's current version. Nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    NotANumber: { description: "The value is not an integer, or the result would be out of bounds; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    Conditional: { description: "This write does not support the condition (such as If-Unmodified-Since); nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Unavailable:
       description: >-
-        Too few owners answered, credentials cannot be verified now, the node is joining its cluster, or
-        it is draining and takes no writes. Without a code of DRAINING it makes sense to try again.
+        Too few owners responded, credentials cannot be verified right now, or the node is joining the cluster or is
+        draining and rejects writes. Retry unless the code is DRAINING.
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     UnavailableHead:
@@ -733,7 +733,7 @@ components:
         error: { type: string }
         code: { type: string, enum: [ BAD_REQUEST, UNAUTHORIZED, FORBIDDEN, NOT_FOUND, METHOD_NOT_ALLOWED, TOO_LARGE, DRAINING, INTERNAL, NOT_IMPLEMENTED, PRECONDITION_FAILED, CONFLICT ] }
         details: {}
-        outcome: { type: string, enum: [ none, unknown ], description: "What became of a conditional write that failed: nothing was written, or nobody can tell." }
+        outcome: { type: string, enum: [ none, unknown ], description: "Outcome of a failed conditional write: none (not applied) or unknown (possibly applied)." }
     PutResponse:
       type: object
       additionalProperties: false
@@ -880,15 +880,15 @@ components:
       properties:
         key: { type: string, examples: [ greeting ] }
         value: { type: string }
-        value_encoding: { type: string, enum: [ string, base64 ], default: string, description: base64 decodes the value; anything else leaves it as it is. }
-        ttl_ms: { type: integer, format: int64, description: Life in milliseconds; absent or 0 for no end. }
-        if_version: { type: integer, format: int64, description: Write only if the key holds the value of this version. }
-        if_absent: { type: boolean, description: Write only if the key holds nothing. }
-        tags: { type: array, maxItems: 10, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags of PUT." }
+        value_encoding: { type: string, enum: [ string, base64 ], default: string, description: "If base64, the value is decoded; otherwise stored as is." }
+        ttl_ms: { type: integer, format: int64, description: TTL in ms; omit or use 0 for no expiry. }
+        if_version: { type: integer, format: int64, description: Write only if the key has this version. }
+        if_absent: { type: boolean, description: Write only if the key is missing. }
+        tags: { type: array, maxItems: 10, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags on PUT." }
         keep: { type: boolean, description: As for PUT. }
-    Tag: { type: string, minLength: 1, maxLength: 64, pattern: '^[^, \t\n\f\r]([^,]*[^, \t\n\f\r])?$', description: "Any text without commas, and without spaces at its ends, of up to 256 bytes.", examples: [ "user:42" ] }
+    Tag: { type: string, minLength: 1, maxLength: 64, pattern: '^[^, \t\n\f\r]([^,]*[^, \t\n\f\r])?$', description: "Up to 256 bytes of text, with no commas and no leading or trailing spaces.", examples: [ "user:42" ] }
     InvalidateRequest:
-      description: Either tags or a prefix, of the default namespace unless another is named; or a namespace alone, for all of it.
+      description: Either tags or a prefix, in the given or default namespace. A namespace alone invalidates all its keys.
       type: object
       additionalProperties: false
       oneOf:
@@ -899,15 +899,15 @@ components:
         tags: { type: array, minItems: 1, maxItems: 128, items: { $ref: "#/components/schemas/Tag" } }
         prefix: { type: string, minLength: 1, examples: [ "cart:" ] }
         namespace: { type: string, pattern: "^[0-9A-Za-z][0-9A-Za-z._-]{0,62}$" }
-        soft: { type: boolean, default: false, description: Whether to make it stale instead of forgetting it. }
+        soft: { type: boolean, default: false, description: Marks values stale instead of removing them. }
     InvalidateResponse:
       type: object
       additionalProperties: false
       required: [ invalidated, version, everywhere ]
       properties:
         invalidated: { type: boolean, description: Always true. }
-        version: { type: integer, format: int64, description: "What was written up to this version is forgotten, or stale." }
-        everywhere: { type: boolean, description: "Whether all nodes that are alive know already; else one could not be reached, and learns it as soon as it can be." }
+        version: { type: integer, format: int64, description: "Values written up to this version are removed or stale." }
+        everywhere: { type: boolean, description: "Whether all live nodes have applied it. If false, a node was unreachable and will apply it once reachable." }
     ListKeysResponse:
       type: object
       additionalProperties: false
@@ -960,7 +960,7 @@ components:
         address:
           type: string
           description: >-
-            Where clients reach it, host:port. Empty for a client that came by a name of its own machine, such as
-            localhost, where no member is: it came through a mapped port or a tunnel, and stays with that.
+            Client-facing host:port. Empty if the client used a loopback host, such as localhost, that matches no
+            member. That implies a mapped port or tunnel, which the client should keep using.
         state: { $ref: "#/components/schemas/State" }
         incarnation: { type: integer, minimum: 0 }
