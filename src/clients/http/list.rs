@@ -56,6 +56,10 @@ const KEY_BYTES_GUESS: usize = 128;
 /// How many items one step of a scan looks at, give or take a partition.
 const ITEMS_PER_STEP: usize = 2048;
 
+/// This many byte comparisons count as one more item. A pattern may need one for each pair of its
+/// own bytes and the key's.
+const COMPARISONS_PER_ITEM: usize = 256;
+
 /// A request for a key listing.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -103,6 +107,7 @@ pub fn check_pattern(pattern: &[u8]) -> Result<&[u8], ApiError> {
 pub struct KeyScan {
     namespace: Namespace,
     filter: Arc<KeyFilter>,
+    pattern_len: usize,
     matches_max: usize,
     /// The partitions left to scan.
     partitions: Range<usize>,
@@ -125,7 +130,7 @@ impl KeyScan {
             if partition.core(cores) == core {
                 looked_at += 1;
                 shard.scan_stored(partition, |item| {
-                    looked_at += 1;
+                    looked_at += 1 + item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
                     if let Some(key) = self.namespace.key(item.key())
                         && self.filter.matches(key)
                     {
@@ -270,6 +275,7 @@ impl Request {
         KeyScan {
             namespace: self.namespace,
             filter: Arc::clone(&self.filter),
+            pattern_len: self.pattern.len(),
             matches_max: self.matches_max,
             partitions: self.partitions.clone(),
             found: BinaryHeap::new(),
@@ -368,6 +374,9 @@ impl Request {
 mod tests {
     use super::*;
     use crate::clock::Origin;
+    use crate::cluster::local::LocalStore;
+    use crate::hash::KeyHash;
+    use crate::store::{Attributes, ShardConfig, ValueIn};
 
     const NOW: UnixMs = UnixMs(1_000);
 
@@ -460,6 +469,31 @@ mod tests {
             (kept as u32 - 1).to_be_bytes(),
             "the smallest"
         );
+    }
+
+    #[test]
+    fn a_scan_yields_after_each_partition_whose_keys_are_slow_to_match() {
+        let (core, cores) = (CoreId::new(0), CoreCount::ONE);
+        let shard = Shard::new(ShardConfig {
+            cores,
+            core,
+            items_max: 0,
+            bytes_max: 8 << 20,
+            value_bytes_max: 1,
+            tombstones_max: 1,
+            tombstone_ttl_ms: 1,
+            eviction: Default::default(),
+        });
+        let mut store = LocalStore::new(shard.unwrap(), Origin(1));
+        for key in (0..20).map(|byte| [byte; 1000]) {
+            let (hash, value) = (KeyHash::of(&key), ValueIn::Bytes(b"v"));
+            store
+                .put(hash, &key, value, Attributes::NONE, None, NOW)
+                .unwrap();
+        }
+        let mut scan = Request::of_partitions(0..PARTITION_COUNT, &[b'?'; 1000]).scan();
+        assert!(scan.step(store.shard(), core, cores, NOW));
+        assert_eq!(scan.found.len(), 1);
     }
 
     #[test]
