@@ -51,6 +51,12 @@ const ITEM_TEXT_MIN: usize = 3;
 /// How deeply arrays and objects may nest in a batch body.
 const NESTING_MAX: usize = 32;
 
+/// How many JSON values a body may have per allowed item. An item with all its fields and tags fits.
+const VALUES_PER_ITEM: usize = 20;
+
+/// Values allowed beyond that, for unknown members.
+const VALUES_SPARE: usize = 10_000;
+
 /// The operation that a batch applies to its items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -307,13 +313,13 @@ impl Request {
         };
         if self.kind == Kind::Put {
             let expected = "{\"items\":[{\"key\",\"value\",…}]}";
-            let body: ItemsBody<'_> = parse(&mut self.body, expected)?;
+            let body: ItemsBody<'_> = parse(&mut self.body, items_max, expected)?;
             bound(body.items.len(), items_max)?;
             let item = |item: Option<Object<_>>| item.map_or_else(PutItem::default, |item| item.0);
             let items = body.items.into_iter().map(item);
             return Ok(items.map(|item| asking.put(&item, now)).collect());
         }
-        let body: KeysBody<'_> = parse(&mut self.body, "{\"keys\":[…]}")?;
+        let body: KeysBody<'_> = parse(&mut self.body, items_max, "{\"keys\":[…]}")?;
         bound(body.keys.len(), items_max)?;
         let action = || match self.kind {
             Kind::Get => Action::Get,
@@ -532,14 +538,25 @@ fn bound(items: usize, items_max: usize) -> Result<(), ApiError> {
 ///
 /// # Errors
 ///
-/// 400, with a message that shows the `expected` form.
+/// 400, with a message that shows the `expected` form. 413 if the body has far more values than
+/// `items_max` items need: parsed, tiny values take fifty times the memory of their text.
 pub(super) fn parse<'a, T: Deserialize<'a>>(
     body: &'a mut [u8],
+    items_max: usize,
     expected: &str,
 ) -> Result<T, ApiError> {
-    if nesting(body) > NESTING_MAX {
+    let (depth, values) = depth_and_values(body);
+    if depth > NESTING_MAX {
         return Err(ApiError::bad_request(format!(
             "the body nests more than {NESTING_MAX} levels deep"
+        )));
+    }
+    let values_max = items_max
+        .saturating_mul(VALUES_PER_ITEM)
+        .saturating_add(VALUES_SPARE);
+    if values > values_max {
+        return Err(ApiError::too_large(format!(
+            "the body has more than {values_max} JSON values; split it"
         )));
     }
     match simd_json::serde::from_slice(body) {
@@ -587,9 +604,10 @@ fn escaped_unit(text: &[u8]) -> Option<u16> {
     })
 }
 
-/// The maximum nesting depth of arrays and objects, ignoring brackets in strings. Malformed JSON is
-/// left for the parser to reject.
-fn nesting(body: &[u8]) -> usize {
+/// The maximum nesting depth of arrays and objects, and an upper bound on the values in them.
+/// Malformed JSON is left for the parser to reject.
+fn depth_and_values(body: &[u8]) -> (usize, usize) {
+    let mut values = 0;
     let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
     for &byte in body {
         if in_string {
@@ -603,7 +621,9 @@ fn nesting(body: &[u8]) -> usize {
         }
         match byte {
             b'"' => in_string = true,
+            b',' => values += 1,
             b'[' | b'{' => {
+                values += 1;
                 depth += 1;
                 deepest = deepest.max(depth);
             }
@@ -611,7 +631,7 @@ fn nesting(body: &[u8]) -> usize {
             _ => {}
         }
     }
-    deepest
+    (deepest, values)
 }
 
 /// The result of one item. Fields that do not apply are omitted.
@@ -676,9 +696,18 @@ mod tests {
     }
 
     #[test]
-    fn nesting_is_counted_outside_strings() {
-        assert_eq!(nesting(br#"{"keys":["[[[["]}"#), 2);
-        assert_eq!(nesting(br#"{"a":"\"[["}"#), 1);
-        assert_eq!(nesting(&[b'['; 1000]), 1000);
+    fn depth_and_values_are_counted_outside_strings() {
+        assert_eq!(depth_and_values(br#"{"keys":["[[,[[",""]}"#), (2, 3));
+        assert_eq!(depth_and_values(br#"{"a":"\"[["}"#), (1, 1));
+        assert_eq!(depth_and_values(&[b'['; 1000]).0, 1000);
+    }
+
+    #[test]
+    fn a_flood_of_tiny_values_is_not_parsed() {
+        let body = format!(r#"{{"items":[{}{{}}]}}"#, "{},".repeat(VALUES_SPARE));
+        let is_parsed = |items_max| {
+            parse::<ItemsBody<'_>>(&mut body.clone().into_bytes(), items_max, "").is_ok()
+        };
+        assert!(!is_parsed(10) && is_parsed(VALUES_SPARE));
     }
 }

@@ -32,7 +32,7 @@ struct Body {
 /// 400 for a malformed or ambiguous body, 403 unless the caller may write all affected keys, 413
 /// for too many tags.
 pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, ApiError> {
-    let body: Body = parse(&mut body, EXPECTED)?;
+    let body: Body = parse(&mut body, 1, EXPECTED)?;
     let namespace = match &body.namespace {
         None => Namespace::DEFAULT,
         Some(name) => key_requests::namespace(name.as_bytes())?,
