@@ -67,7 +67,8 @@ def compute(cache, key, work, ttl_s, stale_s=60):
     """
     path = f"/v1/cache/{key}"
     while True:
-        answer, value = cache.ask("GET", f"{path}?lease=10s&wait=10s&refresh=0.8")
+        # Wait less than the client's timeout, or the lease may go to a request that was given up.
+        answer, value = cache.ask("GET", f"{path}?lease=10s&wait=2s&refresh=0.8")
         token = answer.headers.get("X-Cache-Lease")
         if answer.status == 200 and not token:
             return value
