@@ -10,6 +10,7 @@
 //! - A read first zeroes the room it reads into, at most [`READ_BYTES_MAX`].
 //! - A listener makes three system calls per accept more, and streams have no vectored
 //!   write: ours makes the call itself and waits through glommio.
+//! - A core that ends leaks an eventfd (<https://github.com/DataDog/glommio/issues/448>).
 
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
@@ -128,7 +129,9 @@ impl RawListener {
 
     pub(super) async fn accept(&self) -> io::Result<(RawStream, SocketAddr)> {
         let stream = self.0.accept().await?;
-        let peer = stream.peer_addr()?;
+        // A connection that was reset has no peer. That is an error of its first read, not of the
+        // listener, which would pause.
+        let peer = stream.peer_addr().unwrap_or(([0; 4], 0).into());
         Ok((RawStream(stream), peer))
     }
 }

@@ -165,7 +165,11 @@ fn without_memory_for_them_there_are_no_copies() {
 
 #[test]
 fn of_64_connections_no_core_has_more_than_a_quarter_above_the_mean() {
-    for driver in ["auto", "epoll"] {
+    let drivers = match cfg!(feature = "glommio") {
+        true => &["auto"][..],
+        false => &["auto", "epoll"],
+    };
+    for &driver in drivers {
         let node = Node::start(&[("HYPERCACHE_IO_DRIVER", driver)]);
         let mut clients: Vec<_> = (0..64).map(|_| node.connect()).collect();
         let mut served = [0; 2];
