@@ -13,7 +13,7 @@ from helm import expect, expect_stayed
 from kubelet import DNS_TTL_S, UNCACHED, ttl_of
 from load import QUORUM, Client, busy
 from metrics import cpu_use
-from running import IMAGE, LAST, NODE, THIS, cgroup_of, container_of, kill, manage, metrics_of, set_values
+from running import IMAGE, LAST, NODE, THIS, TOKEN, cgroup_of, container_of, kill, manage, metrics_of, set_values
 
 # Three nodes that share the machine's CPUs, with each other and with the pods of other cases.
 TRIAL = ["--values", "chart/hypercache/examples/trial.yaml", *set_values(resources__requests__cpu="50m")]
@@ -36,8 +36,12 @@ class State:
     def __init__(self, site):
         self.site, self.client = site, Client(*site.client_of())
         self.held, self.locks = {}, []
-        self.put("cleared", stays=False)
+        self.put("cleared", stays=False, **{"X-Cache-Consistency": "ALL"})
         manage(site.pod(0), "/clear", "POST")
+        # Until a node has heard of the clear, what it writes may be cleared too (docs/consistency.md).
+        for pod in site.pods().values():
+            client = Client(pod["status"]["podIP"], 8080, TOKEN)
+            client.insist("GET", "/v1/cache/cleared", wanted=(404,), Connection="close", **{"X-Cache-Consistency": "ONE"})
 
     def put(self, key, query="", stays=True, **headers):
         self.client.insist("PUT", f"/v1/cache/{key}{query}", key, **headers)
