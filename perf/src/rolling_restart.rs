@@ -84,8 +84,8 @@ impl RollingRestart {
         print!("{table}\n{report}");
         let mut targets = Targets::default();
         targets.at_most("the whole restart, s", took, RESTART_MAX);
-        // Nothing to measure a rate with.
-        if self.keys >= 1_000_000 {
+        // Few keys give no rate, and in an update it depends on the older release that sends them.
+        if self.keys >= 1_000_000 && self.from.is_none() {
             let rates = (0..NODES).map(|node| table.get(&id(node), "items/s").median());
             let slowest = rates.fold(f64::INFINITY, f64::min);
             targets.at_least("the slowest node, items/s", slowest, ITEMS_MIN);
