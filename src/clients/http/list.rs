@@ -503,6 +503,8 @@ mod tests {
         for key in [b"c", b"a", b"d", b"b"] {
             scan.add(key, put(1), NOW);
         }
+        assert!(scan.truncated);
+        assert_eq!(scan.found.len(), 2);
         let (keys, truncated) = request.merge(vec![scan]);
         assert_eq!((keys.concat(), truncated), (b"ab".to_vec(), true));
     }
