@@ -5,15 +5,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use opentelemetry_proto::tonic::collector::trace::v1::{
-    ExportTracePartialSuccess, ExportTraceServiceResponse,
-};
-use prost::Message;
 use ureq::http::HeaderMap;
 use ureq::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use ureq::{Agent, Error};
 
 use super::config::Target;
+use super::protobuf;
 use crate::tls::blocking;
 
 /// The largest response that is read. It only says how much was rejected.
@@ -30,9 +27,8 @@ pub struct Client {
 /// What became of a request; reasons stay the same as long as the cause does.
 #[derive(Debug)]
 pub enum Answer {
-    /// The collector has it, except for what it rejected. The response has the same fields for metrics
-    /// as for spans.
-    Accepted(ExportTracePartialSuccess),
+    /// The collector has it, except for so many items that it rejected for this reason.
+    Accepted(u64, String),
     /// Sending it again would not help.
     Refused(String),
     /// Worth another try, perhaps not before so long.
@@ -87,13 +83,22 @@ impl Client {
                 let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX);
                 // What cannot be read says nothing: the status was good.
                 let body = body.read_to_vec().unwrap_or_default();
-                let said = ExportTraceServiceResponse::decode(&*body).unwrap_or_default();
-                Answer::Accepted(said.partial_success.unwrap_or_default())
+                let (rejected, reason) = partial_success(&body).unwrap_or_default();
+                Answer::Accepted(rejected, reason.to_owned())
             }
             429 | 502 | 503 | 504 => Answer::Later(reason, retry_after(answer.headers())),
             _ => Answer::Refused(reason),
         }
     }
+}
+
+/// How many items were rejected, and why. The response has the same fields for metrics as for spans.
+fn partial_success(response: &[u8]) -> Option<(u64, &str)> {
+    let (_, partial) = protobuf::read(response, 1)?;
+    let (rejected, _) = protobuf::read(partial, 1)?;
+    let (_, reason) = protobuf::read(partial, 2)?;
+    let rejected = u64::try_from(rejected.cast_signed()).unwrap_or(0);
+    Some((rejected, str::from_utf8(reason).ok()?))
 }
 
 /// Seconds to wait, where it says so.

@@ -21,17 +21,14 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
-use opentelemetry_proto::tonic::resource::v1::Resource;
-use prost::Message;
-
 use super::client::{Answer, Client};
 use super::config::Config;
-use super::metrics::Period;
-use super::{metrics, resource, spans};
+use super::protobuf::Message;
+use super::{metrics, request, resource, spans};
 use crate::runtime::process_usage;
 use crate::telemetry::counters::ExportCounters;
 use crate::telemetry::snapshot::Sources;
+use crate::telemetry::table::METRICS;
 use crate::telemetry::trace::{Spans, Tracing, unix_ns};
 
 /// How long a stopping node waits until its last spans and metrics are sent.
@@ -178,7 +175,7 @@ struct Signal {
     what: &'static str,
     client: Client,
     source: Source,
-    resource: Resource,
+    resource: Message,
     /// From one export to the next.
     interval: Duration,
     due: Instant,
@@ -201,7 +198,7 @@ enum Source {
 }
 
 struct Batch {
-    message: Vec<u8>,
+    message: Message,
     /// How many spans are in it; none in metrics.
     spans: u64,
     tries: u32,
@@ -223,12 +220,9 @@ impl Signal {
         }
         let (message, spans) = match &self.source {
             Source::Metrics(sources, since_ns) => {
-                let period = Period {
-                    since_ns: *since_ns,
-                    until_ns: unix_ns(),
-                };
-                let request = metrics::request(&sources.snapshot(), self.resource.clone(), period);
-                (request.encode_to_vec(), 0)
+                let (now_ns, snapshot) = (unix_ns(), sources.snapshot());
+                let encode = |metric| metrics::encode(metric, &snapshot, *since_ns..now_ns);
+                (request(&self.resource, METRICS.iter().map(encode)), 0)
             }
             Source::Spans(spans, most) => {
                 let spans = spans.take(*most);
@@ -236,8 +230,8 @@ impl Signal {
                 if count == 0 {
                     return None;
                 }
-                let request = spans::request(spans, self.resource.clone());
-                (request.encode_to_vec(), count)
+                let spans = spans.into_iter().map(spans::encode);
+                (request(&self.resource, spans), count)
             }
         };
         Some(Batch {
@@ -254,9 +248,9 @@ impl Signal {
             return true;
         };
         batch.tries += 1;
-        let (reason, again) = match self.client.send(&batch.message, most) {
-            Answer::Accepted(rejected) => {
-                self.accepted(batch.spans, &rejected);
+        let (reason, again) = match self.client.send(batch.message.as_ref(), most) {
+            Answer::Accepted(rejected, reason) => {
+                self.accepted(batch.spans, rejected, &reason);
                 return true;
             }
             Answer::Refused(reason) => (reason, None),
@@ -275,24 +269,21 @@ impl Signal {
         false
     }
 
-    fn accepted(&mut self, spans: u64, rejected: &ExportTracePartialSuccess) {
+    fn accepted(&mut self, spans: u64, rejected: u64, reason: &str) {
         self.failures = 0;
         if self.logged.take().is_some() {
             tracing::info!(what = self.what, "telemetry export recovered");
         }
-        let count = u64::try_from(rejected.rejected_spans).unwrap_or(0);
+        let dropped = rejected.min(spans);
         self.counters.exports.count();
-        self.counters.spans_dropped.add(count.min(spans));
-        self.counters
-            .spans_exported
-            .add(spans.saturating_sub(count));
-        let complains = count > 0 || !rejected.error_message.is_empty();
-        if complains && !self.logged_rejection {
+        self.counters.spans_dropped.add(dropped);
+        self.counters.spans_exported.add(spans - dropped);
+        if (rejected > 0 || !reason.is_empty()) && !self.logged_rejection {
             self.logged_rejection = true;
-            let reason: String = rejected.error_message.chars().take(WORDS_MAX).collect();
+            let reason: String = reason.chars().take(WORDS_MAX).collect();
             tracing::warn!(
                 what = self.what,
-                count,
+                count = rejected,
                 reason,
                 "the collector rejected part of the telemetry; this is logged only once"
             );

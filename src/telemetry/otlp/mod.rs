@@ -1,7 +1,7 @@
 //! OpenTelemetry: metrics and spans to a collector, by OTLP over HTTP.
 //!
 //! * [`config`]: what the standard variables ask for.
-//! * [`metrics`], [`spans`]: metrics and spans as messages of OTLP.
+//! * [`metrics`], [`spans`]: metrics and spans as messages of OTLP, written with [`protobuf`].
 //! * [`client`]: one request to a collector and what its answer means.
 //! * [`exporter`]: the thread that sends them.
 //!
@@ -12,54 +12,48 @@ pub mod client;
 pub mod config;
 pub mod exporter;
 pub mod metrics;
+pub mod protobuf;
 pub mod spans;
-
-use opentelemetry_proto::tonic::common::v1::any_value::Value;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
-use opentelemetry_proto::tonic::resource::v1::Resource;
 
 pub use config::Config;
 pub use exporter::{Exporter, Handle};
+use protobuf::{Message, message};
 
-fn text(key: &str, value: impl Into<String>) -> KeyValue {
-    attribute(key, Value::StringValue(value.into()))
+/// OTLP's numbers are signed.
+const INT_MAX: u64 = i64::MAX as u64;
+
+/// A `KeyValue` with a `string_value`.
+fn text(key: &str, value: &str) -> Message {
+    message().bytes(1, key).bytes(2, message().bytes(1, value))
 }
 
-fn number(key: &str, value: u64) -> KeyValue {
-    attribute(key, Value::IntValue(value.try_into().unwrap_or(i64::MAX)))
+/// A `KeyValue` with an `int_value`.
+fn number(key: &str, value: u64) -> Message {
+    let value = message().varint(3, value.min(INT_MAX));
+    message().bytes(1, key).bytes(2, value)
 }
 
-fn attribute(key: &str, value: Value) -> KeyValue {
-    KeyValue {
-        key: key.to_owned(),
-        value: Some(AnyValue { value: Some(value) }),
-        ..KeyValue::default()
-    }
+/// An `ExportTraceServiceRequest` or `ExportMetricsServiceRequest`: their fields have the same numbers.
+fn request(resource: &Message, items: impl Iterator<Item = Message>) -> Message {
+    let version = env!("CARGO_PKG_VERSION");
+    let scope = message().bytes(1, "hypercache").bytes(2, version);
+    let of_scope = message().bytes(1, scope).each(2, items);
+    let of_resource = message().bytes(1, resource).bytes(2, of_scope);
+    message().bytes(1, of_resource)
 }
 
-fn scope() -> InstrumentationScope {
-    InstrumentationScope {
-        name: "hypercache".to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..InstrumentationScope::default()
-    }
-}
-
-/// The attributes of this node. Those given in the environment win.
-fn resource(node_id: &str, given: &[(String, String)]) -> Resource {
+/// The attributes of this node, as a `Resource`. Those given in the environment win.
+fn resource(node_id: &str, given: &[(String, String)]) -> Message {
     let host = rustix::system::uname();
+    let is_free = |own: &str| given.iter().all(|(name, _)| name != own);
+    let own_text = |name: &str, value: &str| is_free(name).then(|| text(name, value));
     let own = [
-        text("service.name", "hypercache"),
-        text("service.instance.id", node_id),
-        text("service.version", env!("CARGO_PKG_VERSION")),
-        text("host.name", host.nodename().to_string_lossy()),
-        number("process.pid", std::process::id().into()),
+        own_text("service.name", "hypercache"),
+        own_text("service.instance.id", node_id),
+        own_text("service.version", env!("CARGO_PKG_VERSION")),
+        own_text("host.name", &host.nodename().to_string_lossy()),
+        is_free("process.pid").then(|| number("process.pid", std::process::id().into())),
     ];
-    let is_given = |own: &KeyValue| given.iter().any(|(name, _)| *name == own.key);
-    let own = own.into_iter().filter(|own| !is_given(own));
     let given = given.iter().map(|(name, value)| text(name, value));
-    Resource {
-        attributes: own.chain(given).collect(),
-        ..Resource::default()
-    }
+    message().each(1, own.into_iter().flatten().chain(given))
 }
