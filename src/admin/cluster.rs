@@ -5,112 +5,60 @@ use std::time::Instant;
 
 use serde::Serialize;
 use serde::ser::{SerializeMap, Serializer};
+use serde_json::{Value, json};
 
 use crate::cluster::View;
-use crate::cluster::membership::Counters;
-use crate::cluster::membership::Stage;
+use crate::cluster::membership::{Counters, Stage};
 use crate::telemetry::cluster::ClusterCounts;
 use crate::telemetry::snapshot::Snapshot;
 use crate::telemetry::table::{METRICS, ZERO_FIELDS};
 
-/// `/cluster/ring`.
-#[derive(Serialize)]
-pub struct Ring {
-    count: usize,
-    vnodes: Vec<String>,
-}
-
-impl Ring {
-    /// Every virtual node as `point:member`, in the order of the ring.
-    pub fn of(view: &View) -> Self {
-        let points = view.ring();
-        let vnodes: Vec<String> = points
-            .iter()
-            .map(|(point, member)| format!("{point:016x}:{member}"))
-            .collect();
-        Self {
-            count: vnodes.len(),
-            vnodes,
-        }
-    }
+/// `/cluster/ring`: every virtual node as `point:member`, in the order of the ring.
+pub fn ring(view: &View) -> Value {
+    let points = view.ring();
+    let vnodes = points.iter().map(|(at, id)| format!("{at:016x}:{id}"));
+    json!({"count": points.len(), "vnodes": Vec::from_iter(vnodes)})
 }
 
 /// `/cluster/heartbeat`.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Heartbeat {
-    heartbeat_success: u64,
-    heartbeat_failure: u64,
-    nodes_removed: u64,
-    read_primary_promote: u64,
-}
-
-impl Heartbeat {
-    pub fn of(counters: &Counters, cores: &[ClusterCounts]) -> Self {
-        Self {
-            heartbeat_success: counters.heartbeat_success,
-            heartbeat_failure: counters.heartbeat_failure,
-            nodes_removed: counters.nodes_removed,
-            read_primary_promote: cores
-                .iter()
-                .map(|core| core.coordinator.read_primary_promote)
-                .sum(),
-        }
-    }
+pub fn heartbeat(counters: &Counters, cores: &[ClusterCounts]) -> Value {
+    json!({
+        "heartbeatSuccess": counters.heartbeat_success,
+        "heartbeatFailure": counters.heartbeat_failure,
+        "nodesRemoved": counters.nodes_removed,
+        "readPrimaryPromote": sum(cores, |core| core.coordinator.read_primary_promote),
+    })
 }
 
 /// `/cluster/rebalance`: the progress of a change of owners, and what this node still lacks.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Rebalance<'a> {
-    epoch: u64,
-    stage: &'static str,
-    /// The owners that are read from.
-    owners: Vec<&'a str>,
-    /// The next owners, which already get writes.
-    owners_also: Vec<&'a str>,
-    draining: bool,
-    /// Every member that drains, as far as this node knows.
-    draining_members: Vec<&'a str>,
-    fenced: bool,
-    partitions_to_go: u64,
-    seconds_left: Option<u64>,
-    keys_copied: u64,
-    bytes_copied: u64,
-    partitions_retired: u64,
-    partitions_dropped: u64,
+pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bool) -> Value {
+    let partitions_to_go = sum(cores, |core| core.partitions_missing);
+    let draining_members = view.members().into_iter().filter(|node| node.draining);
+    json!({
+        "epoch": view.epoch(),
+        "stage": match view.stage() {
+            Stage::Joint => "joint",
+            Stage::Ready => "ready",
+            Stage::Switched => "switched",
+            Stage::Settled => "settled",
+        },
+        // The owners that are read from, and the next ones, which already get writes.
+        "owners": Vec::from_iter(view.roster()),
+        "ownersAlso": Vec::from_iter(view.roster_also()),
+        "draining": draining,
+        "drainingMembers": Vec::from_iter(draining_members.map(|node| &*node.id)),
+        "fenced": view.fenced(),
+        "partitionsToGo": partitions_to_go,
+        "secondsLeft": pace.seconds_left(partitions_to_go),
+        "keysCopied": sum(cores, |core| core.sync.keys_copied),
+        "bytesCopied": sum(cores, |core| core.sync.bytes_copied),
+        "partitionsRetired": sum(cores, |core| core.partitions_retired),
+        "partitionsDropped": sum(cores, |core| core.partitions_dropped),
+    })
 }
 
-impl<'a> Rebalance<'a> {
-    pub fn of(view: &'a View, cores: &[ClusterCounts], pace: &Pace, draining: bool) -> Self {
-        let sum = |read: fn(&ClusterCounts) -> u64| cores.iter().map(read).sum();
-        let partitions_to_go = sum(|core| core.partitions_missing);
-        Self {
-            epoch: view.epoch(),
-            stage: match view.stage() {
-                Stage::Joint => "joint",
-                Stage::Ready => "ready",
-                Stage::Switched => "switched",
-                Stage::Settled => "settled",
-            },
-            owners: view.roster().collect(),
-            owners_also: view.roster_also().collect(),
-            draining,
-            draining_members: view
-                .members()
-                .into_iter()
-                .filter(|node| node.draining)
-                .map(|node| &*node.id)
-                .collect(),
-            fenced: view.fenced(),
-            partitions_to_go,
-            seconds_left: pace.seconds_left(partitions_to_go),
-            keys_copied: sum(|core| core.sync.keys_copied),
-            bytes_copied: sum(|core| core.sync.bytes_copied),
-            partitions_retired: sum(|core| core.partitions_retired),
-            partitions_dropped: sum(|core| core.partitions_dropped),
-        }
-    }
+pub fn sum(cores: &[ClusterCounts], read: fn(&ClusterCounts) -> u64) -> u64 {
+    cores.iter().map(read).sum()
 }
 
 /// Estimates how long it takes to copy the partitions that this node lacks.

@@ -47,10 +47,10 @@ use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::prometheus::{Exposition, Format};
 use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::tls::{self, Handshakes};
-use cluster::{DistMetrics, Heartbeat, Pace, Rebalance, Ring};
+use cluster::{DistMetrics, Pace};
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
-use stats::{Config, NodeStats, Partitions, Stats};
+use stats::{Config, Stats};
 
 /// How many management connections may be open.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -79,7 +79,7 @@ struct Admin {
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
     handshakes: Rc<Handshakes>,
-    pace: Cell<Pace>,
+    pace: RefCell<Pace>,
 }
 
 /// Serves the management listener until the process ends.
@@ -96,29 +96,20 @@ pub async fn run(
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
         handshakes: Handshakes::new(CONNECTIONS_MAX),
-        pace: Cell::default(),
+        pace: RefCell::default(),
         node,
         control,
         sources,
     });
     runtime::spawn(Rc::clone(&admin).tick());
-    server::accept(
-        listener,
-        "management",
-        async |stream, _| match server::make_room(
-            admin.control.connections(),
-            CONNECTIONS_MAX,
-            &stream,
-        )
-        .await
-        {
+    let (connections, counters) = (admin.control.connections(), &admin.node.security_counters);
+    server::accept(listener, "management", async |stream, _| {
+        let room = server::make_room(connections, CONNECTIONS_MAX, &stream).await;
+        match room {
             Some(watch) => runtime::spawn(Rc::clone(&admin).serve(stream, watch)),
-            None => {
-                let counters = &admin.node.security_counters;
-                counters.management_connections_refused.count();
-            }
-        },
-    )
+            None => counters.management_connections_refused.count(),
+        }
+    })
     .await;
 }
 
@@ -127,9 +118,8 @@ impl Admin {
         loop {
             self.control.ticked().await;
             self.publish();
-            let mut pace = self.pace.get();
+            let mut pace = self.pace.borrow_mut();
             pace.note(self.partitions_missing(), Instant::now());
-            self.pace.set(pace);
         }
     }
 
@@ -198,16 +188,15 @@ impl Admin {
     }
 
     fn counts(&self) -> Vec<ClusterCounts> {
-        self.sources
-            .cluster
-            .iter()
-            .map(SharedCounts::read)
-            .collect()
+        Vec::from_iter(self.sources.cluster.iter().map(SharedCounts::read))
     }
 
     fn partitions_missing(&self) -> u64 {
-        let counts = self.counts();
-        counts.iter().map(|core| core.partitions_missing).sum()
+        cluster::sum(&self.counts(), |core| core.partitions_missing)
+    }
+
+    fn heartbeat(&self) -> Value {
+        cluster::heartbeat(&self.control.counters(), &self.counts())
     }
 
     fn snapshot(&self) -> Snapshot {
@@ -240,18 +229,6 @@ impl Admin {
             .ok()
     }
 
-    fn respond_json(
-        &self,
-        pipeline: &mut Pipeline<NoFormat>,
-        form: Form,
-        body: Result<impl Serialize, ApiError>,
-    ) {
-        self.respond(pipeline, form, |writer| {
-            writer.json(Status::Ok, &body?);
-            Ok(())
-        });
-    }
-
     /// Responds to a request, or returns the job that it takes.
     fn answer(
         &self,
@@ -264,7 +241,7 @@ impl Admin {
         if head.method == Method::Post {
             checks::write(head)?;
         }
-        let (control, view) = (&self.control, writer.context.view);
+        let view = writer.context.view;
         match endpoint.operation {
             Operation::Clear => {
                 return Ok(Some(Job::Clear(requests::cleared_namespace(head.query)?)));
@@ -281,19 +258,14 @@ impl Admin {
             }
             Operation::Liveness => writer.health(None),
             Operation::Members => writer.json(Status::Ok, &Members::of(view)),
-            Operation::Ring => writer.json(Status::Ok, &Ring::of(view)),
-            Operation::Heartbeat => {
-                let heartbeat = Heartbeat::of(&control.counters(), &self.counts());
-                writer.json(Status::Ok, &heartbeat);
-            }
+            Operation::Ring => writer.json(Status::Ok, &cluster::ring(view)),
+            Operation::Heartbeat => writer.json(Status::Ok, &self.heartbeat()),
             Operation::Rebalance => {
-                let draining = self.is_draining();
-                let rebalance = Rebalance::of(view, &self.counts(), &self.pace.get(), draining);
+                let (pace, draining) = (self.pace.borrow(), self.is_draining());
+                let rebalance = cluster::rebalance(view, &self.counts(), &pace, draining);
                 writer.json(Status::Ok, &rebalance);
             }
-            Operation::DistMetrics => {
-                writer.json(Status::Ok, &DistMetrics(&self.snapshot()));
-            }
+            Operation::DistMetrics => writer.json(Status::Ok, &DistMetrics(&self.snapshot())),
             Operation::Owners => {
                 let key = Query::first(head.query, b"key").unwrap_or_default();
                 let stored = key_requests::stored(&Namespace::DEFAULT, &key)?;
@@ -302,9 +274,8 @@ impl Admin {
             }
             Operation::Stats => writer.json(Status::Ok, &Stats(&self.snapshot())),
             Operation::Cores => {
-                let snapshot = self.snapshot();
                 let uptime = self.started.elapsed().as_secs_f64();
-                let cores = NodeStats::of(&snapshot, wall_time().0, uptime);
+                let cores = stats::cores(&self.snapshot(), wall_time().0, uptime);
                 writer.json(Status::Ok, &cores);
             }
             Operation::Config => {
@@ -313,7 +284,8 @@ impl Admin {
                 writer.json(Status::Ok, &config);
             }
             Operation::Partitions => {
-                writer.json(Status::Ok, &Partitions::of(view, self.partitions_missing()));
+                let partitions = stats::partitions(view, self.partitions_missing());
+                writer.json(Status::Ok, &partitions);
             }
             Operation::Metrics => {
                 self.publish();
@@ -388,15 +360,11 @@ impl Service for Admin {
         (job, form): Self::Job,
         pipeline: &mut Pipeline<NoFormat>,
     ) {
-        match job {
-            Job::Clear(namespace) => {
-                self.respond_json(pipeline, form, self.clear(namespace).await);
-            }
-            Job::HotKeys => self.respond_json(pipeline, form, self.cores.hot_keys().await),
-            Job::Keys(from) => self.respond_json(pipeline, form, self.cores.keys(from).await),
-            Job::Digests(from) => {
-                self.respond_json(pipeline, form, self.cores.digests(from).await);
-            }
+        let body = match job {
+            Job::Clear(namespace) => self.clear(namespace).await,
+            Job::HotKeys => self.cores.hot_keys().await,
+            Job::Keys(from) => self.cores.keys(from).await,
+            Job::Digests(from) => self.cores.digests(from).await,
             Job::Events => {
                 pipeline.closes = true;
                 pipeline.streams = !form.head_only;
@@ -404,8 +372,12 @@ impl Service for Admin {
                 if pipeline.streams {
                     pipeline.responses.bytes.extend_from_slice(EVENTS_START);
                 }
+                return;
             }
-        }
+        };
+        self.respond(pipeline, form, |writer| {
+            body.map(|body| writer.json(Status::Ok, &body))
+        });
     }
 
     /// Sends `members` at once and on each change, and `heartbeat` at once and each second.
@@ -436,8 +408,7 @@ impl Service for Admin {
             }
         } else {
             state.heartbeat.set(Instant::now() + EVENT_INTERVAL);
-            let heartbeat = Heartbeat::of(&control.counters(), &self.counts());
-            push_event(out, "heartbeat", &heartbeat);
+            push_event(out, "heartbeat", &self.heartbeat());
         }
     }
 }

@@ -9,16 +9,14 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::clients::http::key_requests;
 use crate::hash::{PARTITION_COUNT, PartitionId};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
-use crate::node::core::admin::{
-    ADMIN_REQUESTS_MAX, AdminRequest, Hottest, KeysFrom, PartitionDigest,
-};
+use crate::node::core::admin::{ADMIN_REQUESTS_MAX, AdminRequest, PartitionDigest};
 use crate::node::messages::CoreMessage;
 use crate::runtime::{self, oneshot};
 use crate::server::ApiError;
@@ -94,31 +92,49 @@ impl Cores {
         Ok(())
     }
 
-    /// `/debug/hotkeys`.
-    pub async fn hot_keys(&self) -> Result<HotKeys, ApiError> {
-        let cores = self.ask(ADMIN_REQUESTS_MAX, AdminRequest::HotKeys)?;
-        Ok(HotKeys::of(&cores.await?))
+    /// `/debug/hotkeys`. Counts are of sampled uses, one in `sample`, and are halved every 30 seconds.
+    pub async fn hot_keys(&self) -> Result<Value, ApiError> {
+        let answers = self.ask(ADMIN_REQUESTS_MAX, AdminRequest::HotKeys)?.await?;
+        let (mut all, mut cores) = (Vec::new(), Vec::new());
+        for (core, (looked_at, hottest)) in answers.into_iter().enumerate() {
+            let keys = Vec::from_iter(hottest.iter().map(|hot| hot_key(core, looked_at, hot)));
+            cores.push(json!({"core": core, "looked_at": looked_at, "keys": keys}));
+            all.extend(keys);
+        }
+        all.sort_by_key(|line: &Value| std::cmp::Reverse(line["count"].as_u64()));
+        all.truncate(HOTTEST_OF_ALL);
+        Ok(json!({"sample": HOT_KEYS_SAMPLE, "keys": all, "cores": cores}))
     }
 
-    /// A page of `/internal/keys`.
-    pub async fn keys(&self, from: PartitionId) -> Result<KeysPage, ApiError> {
+    /// A page of `/internal/keys`: the keys of whole partitions.
+    pub async fn keys(&self, from: PartitionId) -> Result<Value, ApiError> {
         // Each core has its share of the partitions, and so of a page.
         let wanted = KEYS_PER_PAGE.div_ceil(self.node.mailboxes.len().max(1));
         let request = |reply| AdminRequest::Keys(from, wanted, reply);
-        Ok(KeysPage::of(self.ask(READERS_MAX, request)?.await?))
+        let cores = self.ask(READERS_MAX, request)?.await?;
+        // The page goes as far as all cores have looked.
+        let next = cores.iter().filter_map(|found| found.next).min();
+        let mut partitions = Vec::from_iter(cores.iter().flat_map(|found| &found.partitions));
+        partitions.retain(|(partition, _)| next.is_none_or(|next| *partition < next));
+        partitions.sort_by_key(|(partition, _)| *partition);
+        let keys = partitions.iter().flat_map(|(_, keys)| keys);
+        let keys = Vec::from_iter(keys.map(|key| as_text(key)));
+        Ok(json!({"keys": keys, "next_cursor": next.map(PartitionId::index)}))
     }
 
     /// A page of `/internal/merkle`.
-    pub async fn digests(&self, from: PartitionId) -> Result<DigestsPage, ApiError> {
+    pub async fn digests(&self, from: PartitionId) -> Result<Value, ApiError> {
         let request = |reply| AdminRequest::Digests(from, DIGESTS_PER_PAGE, reply);
         let cores = self.ask(READERS_MAX, request)?.await?;
         let mut partitions: Vec<PartitionDigest> = cores.into_iter().flatten().collect();
         partitions.sort_by_key(|digest| digest.partition);
-        let next = from.index() + DIGESTS_PER_PAGE;
-        Ok(DigestsPage {
-            partitions: partitions.iter().map(DigestLine::of).collect(),
-            next_cursor: (next < PARTITION_COUNT).then_some(next),
-        })
+        let next = Some(from.index() + DIGESTS_PER_PAGE).filter(|&next| next < PARTITION_COUNT);
+        let lines = partitions.iter().map(|line| {
+            // JavaScript's numbers are too small for it.
+            let digest = format!("{:016x}", line.digest);
+            json!({"partition": line.partition.index(), "digest": digest, "items": line.items})
+        });
+        Ok(json!({"partitions": Vec::from_iter(lines), "next_cursor": next}))
     }
 }
 
@@ -142,116 +158,20 @@ pub fn cleared_namespace(query: Option<&[u8]>) -> Result<Option<Namespace>, ApiE
     name.map(|name| key_requests::namespace(&name)).transpose()
 }
 
-/// `/debug/hotkeys`. Counts are of sampled uses, one in `sample`, and are halved every 30 seconds.
-#[derive(Serialize)]
-pub struct HotKeys {
-    sample: u64,
-    keys: Vec<HotKeyLine>,
-    cores: Vec<HotCore>,
-}
-
-#[derive(Serialize)]
-struct HotCore {
-    core: usize,
-    looked_at: u64,
-    keys: Vec<HotKeyLine>,
-}
-
-#[derive(Clone, Serialize)]
-struct HotKeyLine {
-    /// None for the default one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namespace: Option<String>,
-    key: String,
-    key_base64: String,
-    core: usize,
-    count: u64,
-    /// By how much the count may be too high.
-    error: u64,
-    /// Of the uses of all keys on its core.
-    share: f64,
-}
-
-impl HotKeys {
-    fn of(cores: &[Hottest]) -> Self {
-        let line = |core, looked_at: u64, hot: &HotKey| {
-            let (name, key) = namespace::split(&hot.key);
-            HotKeyLine {
-                namespace: (!name.is_empty()).then(|| as_text(name).into_owned()),
-                key: as_text(key).into_owned(),
-                key_base64: STANDARD.encode(key),
-                core,
-                count: hot.count,
-                error: hot.error,
-                share: hot.count as f64 / looked_at.max(1) as f64,
-            }
-        };
-        let core = |(core, hottest): (usize, &Hottest)| {
-            let keys = hottest.keys.iter();
-            HotCore {
-                core,
-                looked_at: hottest.looked_at,
-                keys: keys.map(|hot| line(core, hottest.looked_at, hot)).collect(),
-            }
-        };
-        let cores: Vec<HotCore> = cores.iter().enumerate().map(core).collect();
-        let mut keys: Vec<HotKeyLine> = cores.iter().flat_map(|core| core.keys.clone()).collect();
-        keys.sort_by_key(|line| std::cmp::Reverse(line.count));
-        keys.truncate(HOTTEST_OF_ALL);
-        Self {
-            sample: HOT_KEYS_SAMPLE,
-            keys,
-            cores,
-        }
+fn hot_key(core: usize, looked_at: u64, hot: &HotKey) -> Value {
+    let (name, key) = namespace::split(&hot.key);
+    let mut line = json!({
+        "key": as_text(key),
+        "key_base64": STANDARD.encode(key),
+        "core": core,
+        "count": hot.count,
+        // By how much the count may be too high.
+        "error": hot.error,
+        // Of the uses of all keys on its core.
+        "share": hot.count as f64 / looked_at.max(1) as f64,
+    });
+    if !name.is_empty() {
+        line["namespace"] = as_text(name).into();
     }
-}
-
-/// A page of `/internal/keys`: the keys of whole partitions.
-#[derive(Serialize)]
-pub struct KeysPage {
-    keys: Vec<String>,
-    /// The partition that the next page begins with; none after the last.
-    next_cursor: Option<usize>,
-}
-
-impl KeysPage {
-    /// What the cores found, as far as all of them have looked.
-    fn of(cores: Vec<KeysFrom>) -> Self {
-        let next = cores.iter().filter_map(|found| found.next).min();
-        let partitions = cores.into_iter().flat_map(|found| found.partitions);
-        let mut partitions: Vec<_> = partitions
-            .filter(|(partition, _)| next.is_none_or(|next| *partition < next))
-            .collect();
-        partitions.sort_by_key(|(partition, _)| *partition);
-        let keys = partitions.iter().flat_map(|(_, keys)| keys);
-        Self {
-            keys: keys.map(|key| as_text(key).into_owned()).collect(),
-            next_cursor: next.map(PartitionId::index),
-        }
-    }
-}
-
-/// A page of `/internal/merkle`.
-#[derive(Serialize)]
-pub struct DigestsPage {
-    partitions: Vec<DigestLine>,
-    next_cursor: Option<usize>,
-}
-
-#[derive(Serialize)]
-struct DigestLine {
-    partition: usize,
-    /// In hexadecimal: JavaScript's numbers are too small for it.
-    digest: String,
-    items: usize,
-}
-
-impl DigestLine {
-    fn of(digest: &PartitionDigest) -> Self {
-        Self {
-            partition: digest.partition.index(),
-            digest: format!("{:016x}", digest.digest),
-            items: digest.items,
-        }
-    }
+    line
 }

@@ -1,10 +1,8 @@
 //! Statistics and configuration for monitors and the dashboard:
 //! `/stats`, `/stats/cores`, `/config`, `/cluster/partitions`.
 
-use std::sync::Arc;
-
-use serde::Serialize;
-use serde::ser::{SerializeMap, Serializer};
+use serde::{Serialize, Serializer};
+use serde_json::{Value, json};
 
 use crate::cluster::View;
 use crate::hash::{PARTITION_COUNT, PartitionId};
@@ -115,141 +113,76 @@ impl Serialize for Stats<'_> {
 }
 
 /// `/stats/cores`.
-#[derive(Serialize)]
-pub struct NodeStats<'a> {
-    node: &'a str,
-    version: &'static str,
-    at_ms: u64,
-    uptime_seconds: f64,
-    draining: bool,
-    bootstrapping: bool,
-    driver: &'static str,
-    pinned: bool,
-    cpus: String,
-    cpu_quota: Option<f64>,
-    memory: Memory,
-    cores: Vec<CoreStats>,
-    latency: Vec<Latency>,
+pub fn cores(snapshot: &Snapshot, at_ms: u64, uptime_seconds: f64) -> Value {
+    let facts = snapshot.facts();
+    let cores = (0..snapshot.cores.len()).map(|core| of_core(snapshot, core));
+    let latencies = snapshot.latencies();
+    let measured = latencies.filter(|(_, _, counts)| counts.count() > 0);
+    json!({
+        "node": facts.node_id,
+        "version": facts.version,
+        "at_ms": at_ms,
+        "uptime_seconds": uptime_seconds,
+        "draining": snapshot.node.draining,
+        "bootstrapping": snapshot.node.bootstrapping,
+        "driver": facts.driver,
+        "pinned": snapshot.plan.reason.pinned,
+        "cpus": snapshot.plan.cpu_list(),
+        "cpu_quota": snapshot.plan.quota_cores,
+        "memory": {
+            "resident_bytes": snapshot.process().resident_bytes,
+            "limit_bytes": facts.memory_limit_bytes,
+            "process_limit_bytes": facts.process_limit_bytes,
+            "store_bytes": snapshot.sum(|core| core.bytes.get()),
+            "buffered_bytes": snapshot.sum(|core| core.buffered_bytes.get()),
+            "buffer_limit_bytes": snapshot.buffers().limit(),
+        },
+        "cores": Value::from_iter(cores),
+        "latency": Value::from_iter(measured.map(latency)),
+    })
 }
 
-#[derive(Serialize)]
-struct Memory {
-    resident_bytes: u64,
-    limit_bytes: u64,
-    process_limit_bytes: u64,
-    store_bytes: u64,
-    buffered_bytes: u64,
-    buffer_limit_bytes: u64,
-}
-
-struct CoreStats {
-    core: usize,
-    pinned_cpu: Option<usize>,
-    counters: Arc<CoreCounters>,
-    mailbox_depth: u64,
-}
-
-impl Serialize for CoreStats {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let counters = &self.counters;
-        let counts = [
-            ("requests", counters.requests.get()),
-            ("gets", counters.gets.get()),
-            ("hits", counters.hits.get()),
-            ("sets", counters.sets.get()),
-            ("removes", counters.removes.get()),
-            ("items", counters.items.get()),
-            ("bytes", counters.bytes.get()),
-            ("tombstones", counters.tombstones.get()),
-            ("evicted", counters.evicted.get()),
-            ("expired", counters.expired.get()),
-            ("connections", counters.connections_open.get()),
-            (
-                "operations_for_others",
-                counters.operations_for_others.get(),
-            ),
-            ("batches_sent", counters.batches_sent.get()),
-            ("mailbox_depth", self.mailbox_depth),
-            ("stall_ns_max", counters.stall_us_max.get() * 1000),
-            ("cpu_us", counters.cpu_us.get()),
-            ("slow_requests", counters.slow_requests.get()),
-        ];
-        let mut map = serializer.serialize_map(None)?;
-        map.serialize_entry("core", &self.core)?;
-        map.serialize_entry("pinned_cpu", &self.pinned_cpu)?;
-        for (name, count) in counts {
-            map.serialize_entry(name, &count)?;
-        }
-        map.end()
-    }
+fn of_core(snapshot: &Snapshot, core: usize) -> Value {
+    let counters = &snapshot.cores[core].counters;
+    json!({
+        "core": core,
+        "pinned_cpu": snapshot.plan.cpus.get(core),
+        "requests": counters.requests.get(),
+        "gets": counters.gets.get(),
+        "hits": counters.hits.get(),
+        "sets": counters.sets.get(),
+        "removes": counters.removes.get(),
+        "items": counters.items.get(),
+        "bytes": counters.bytes.get(),
+        "tombstones": counters.tombstones.get(),
+        "evicted": counters.evicted.get(),
+        "expired": counters.expired.get(),
+        "connections": counters.connections_open.get(),
+        "operations_for_others": counters.operations_for_others.get(),
+        "batches_sent": counters.batches_sent.get(),
+        "mailbox_depth": snapshot.cores[core].mailbox_depth,
+        "stall_ns_max": counters.stall_us_max.get() * 1000,
+        "cpu_us": counters.cpu_us.get(),
+        "slow_requests": counters.slow_requests.get(),
+    })
 }
 
 /// One kind of request, with the buckets of its histogram that are not empty: upper bound, count.
-#[derive(Serialize)]
-struct Latency {
-    operation: &'static str,
-    via: &'static str,
-    count: u64,
-    sum_ns: u64,
-    buckets: Vec<(u64, u64)>,
-}
-
-impl<'a> NodeStats<'a> {
-    pub fn of(snapshot: &'a Snapshot, at_ms: u64, uptime_seconds: f64) -> Self {
-        let facts = snapshot.facts();
-        let cores = snapshot.cores.iter().enumerate();
-        Self {
-            node: &facts.node_id,
-            version: facts.version,
-            at_ms,
-            uptime_seconds,
-            draining: snapshot.node.draining,
-            bootstrapping: snapshot.node.bootstrapping,
-            driver: facts.driver,
-            pinned: snapshot.plan.reason.pinned,
-            cpus: snapshot.plan.cpu_list(),
-            cpu_quota: snapshot.plan.quota_cores,
-            memory: Memory {
-                resident_bytes: snapshot.process().resident_bytes,
-                limit_bytes: facts.memory_limit_bytes,
-                process_limit_bytes: facts.process_limit_bytes,
-                store_bytes: snapshot.sum(|core| core.bytes.get()),
-                buffered_bytes: snapshot.sum(|core| core.buffered_bytes.get()),
-                buffer_limit_bytes: snapshot.buffers().limit() as u64,
-            },
-            cores: cores
-                .map(|(core, counts)| CoreStats {
-                    core,
-                    pinned_cpu: snapshot.plan.cpus.get(core).copied().flatten(),
-                    counters: Arc::clone(&counts.counters),
-                    mailbox_depth: counts.mailbox_depth,
-                })
-                .collect(),
-            latency: latencies(snapshot),
-        }
-    }
-}
-
-fn latencies(snapshot: &Snapshot) -> Vec<Latency> {
-    let measured = snapshot
-        .latencies()
-        .filter(|(_, _, counts)| counts.count() > 0);
+fn latency((operation, via, counts): (Operation, Via, Counts)) -> Value {
+    let filled = counts.buckets().filter(|(_, count)| *count > 0);
     // Durations beyond the last bound are shown under twice that bound.
-    let bound = |bound: Option<u64>| bound.unwrap_or(1 << 35);
-    let latency = |(operation, via, counts): (Operation, Via, Counts)| {
-        let filled = counts.buckets().filter(|(_, count)| *count > 0);
-        Latency {
-            operation: operation.name(),
-            via: via.name(),
-            count: counts.count(),
-            sum_ns: counts.sum_ns(),
-            buckets: filled.map(|(upper, count)| (bound(upper), count)).collect(),
-        }
-    };
-    measured.map(latency).collect()
+    let buckets = filled.map(|(upper, count)| (upper.unwrap_or(1 << 35), count));
+    json!({
+        "operation": operation.name(),
+        "via": via.name(),
+        "count": counts.count(),
+        "sum_ns": counts.sum_ns(),
+        "buckets": Vec::from_iter(buckets),
+    })
 }
 
 /// `/config`. Monitors expect the first eight fields; `settings` has every setting that is not secret.
+/// The dashboard shows them in this order.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Config<'a> {
@@ -296,59 +229,43 @@ impl<'a> Config<'a> {
     }
 }
 
-/// `/cluster/partitions`: the owners of the partitions.
-#[derive(Serialize)]
-pub struct Partitions<'a> {
-    count: usize,
-    replication: usize,
-    epoch: u64,
-    members: Vec<&'a str>,
-    /// The zone of each of them, empty for none.
-    zones: Vec<&'a str>,
-    /// For each partition the place of its first owner in `members`, -1 for none.
-    primaries: Vec<i32>,
-    /// In the order of `members`.
-    owned: Vec<Owned>,
-    missing: u64,
-}
-
 #[derive(Clone, Default, Serialize)]
 struct Owned {
     primary: usize,
     replica: usize,
 }
 
-impl<'a> Partitions<'a> {
-    /// The owners by this view; `missing` of this node's partitions are not copied yet.
-    pub fn of(view: &'a View, missing: u64) -> Self {
-        let nodes: Vec<_> = view.nodes().collect();
-        let place = |wanted| nodes.iter().position(|(ix, _)| *ix == wanted);
-        let mut owned = vec![Owned::default(); nodes.len()];
-        let mut primaries = Vec::with_capacity(PARTITION_COUNT);
-        for partition in PartitionId::all() {
-            let owners = view.owners(partition);
-            for (rank, &owner) in owners.iter().enumerate() {
-                if let Some(place) = place(owner) {
-                    match rank {
-                        0 => owned[place].primary += 1,
-                        _ => owned[place].replica += 1,
-                    }
+/// `/cluster/partitions`: the owners by this view; `missing` of this node's partitions are not copied yet.
+pub fn partitions(view: &View, missing: u64) -> Value {
+    let nodes: Vec<_> = view.nodes().collect();
+    let place = |wanted| nodes.iter().position(|(ix, _)| *ix == wanted);
+    let mut owned = vec![Owned::default(); nodes.len()];
+    let mut primaries = Vec::with_capacity(PARTITION_COUNT);
+    for partition in PartitionId::all() {
+        let owners = view.owners(partition);
+        for (rank, &owner) in owners.iter().enumerate() {
+            if let Some(place) = place(owner) {
+                match rank {
+                    0 => owned[place].primary += 1,
+                    _ => owned[place].replica += 1,
                 }
             }
-            let primary = owners.first().and_then(|&owner| place(owner));
-            primaries.push(primary.map_or(-1, |place| place as i32));
         }
-        Self {
-            count: PARTITION_COUNT,
-            replication: view.replication_wanted(),
-            epoch: view.epoch(),
-            members: nodes.iter().map(|(_, node)| &*node.id).collect(),
-            zones: nodes.iter().map(|(_, node)| node.zone.name()).collect(),
-            primaries,
-            owned,
-            missing,
-        }
+        let primary = owners.first().and_then(|&owner| place(owner));
+        primaries.push(primary.map_or(-1, |place| place as i32));
     }
+    json!({
+        "count": PARTITION_COUNT,
+        "replication": view.replication_wanted(),
+        "epoch": view.epoch(),
+        "members": Vec::from_iter(nodes.iter().map(|(_, node)| &*node.id)),
+        // These two are in the order of `members`.
+        "zones": Vec::from_iter(nodes.iter().map(|(_, node)| node.zone.name())),
+        "owned": owned,
+        // For each partition the place of its first owner in `members`, -1 for none.
+        "primaries": primaries,
+        "missing": missing,
+    })
 }
 
 #[cfg(test)]
@@ -381,9 +298,9 @@ mod tests {
     #[test]
     fn a_node_alone_owns_every_partition() {
         let view = View::alone("me", 3, 64);
-        let partitions = Partitions::of(&view, 0);
-        assert_eq!(partitions.members, ["me"]);
-        assert_eq!(partitions.owned[0].primary, PARTITION_COUNT);
-        assert!(partitions.primaries.iter().all(|&primary| primary == 0));
+        let partitions = partitions(&view, 0);
+        assert_eq!(partitions["members"], json!(["me"]));
+        assert_eq!(partitions["owned"][0]["primary"], PARTITION_COUNT);
+        assert_eq!(partitions["primaries"], json!(vec![0; PARTITION_COUNT]));
     }
 }

@@ -25,23 +25,15 @@ const STEPS: usize = 16;
 pub enum AdminRequest {
     Evict(oneshot::Sender<()>),
     Expire(oneshot::Sender<()>),
-    /// List the hottest keys.
-    HotKeys(oneshot::Sender<Hottest>),
+    /// Tell how many uses were sampled, and list the hottest keys, the hottest first.
+    HotKeys(oneshot::Sender<(u64, Vec<HotKey>)>),
     /// List the keys of whole partitions, from this one on, until there are so many.
     Keys(PartitionId, usize, oneshot::Sender<KeysFrom>),
     /// List the digests of so many partitions, from this one on.
     Digests(PartitionId, usize, oneshot::Sender<Vec<PartitionDigest>>),
 }
 
-#[derive(Debug)]
-pub struct Hottest {
-    /// How many uses were sampled.
-    pub looked_at: u64,
-    /// The hottest first.
-    pub keys: Vec<HotKey>,
-}
-
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct KeysFrom {
     /// In ascending order.
     pub partitions: Vec<(PartitionId, Vec<Box<[u8]>>)>,
@@ -73,10 +65,7 @@ impl Core {
             AdminRequest::HotKeys(told) => {
                 let cluster = self.cluster.borrow();
                 let hot = cluster.local().hot_keys();
-                let _ = told.send(Hottest {
-                    looked_at: hot.looked_at(),
-                    keys: hot.hottest(),
-                });
+                let _ = told.send((hot.looked_at(), hot.hottest()));
             }
             AdminRequest::Keys(from, wanted, told) => runtime::spawn(async move {
                 let _ = told.send(core.keys_from(from, wanted).await);
@@ -116,10 +105,7 @@ impl Core {
     }
 
     async fn keys_from(&self, from: PartitionId, wanted: usize) -> KeysFrom {
-        let mut found = KeysFrom {
-            partitions: Vec::new(),
-            next: None,
-        };
+        let mut found = KeysFrom::default();
         let mut keys_len = 0;
         for partition in self.own_partitions(from) {
             if keys_len >= wanted {
