@@ -13,12 +13,9 @@ pub mod routes;
 mod stats;
 
 use std::cell::{Cell, RefCell};
-use std::future::{Future, poll_fn};
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -33,10 +30,10 @@ use crate::hash::{CoreCount, PartitionId};
 use crate::http::{Head, Method, Query, Status};
 use crate::namespace::Namespace;
 use crate::node::access::{ListenerKind, Session};
-use crate::node::control::{Control, ViewChanges};
+use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
 use crate::node::{LocalNode, limits};
-use crate::runtime::{self, Listener, Stream, Transport, Watch, oneshot, wall_time};
+use crate::runtime::{self, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time};
 use crate::server::connection::{self, Service, Shared};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
 use crate::server::pipeline::NoFormat;
@@ -333,7 +330,7 @@ pub enum Job {
 
 pub struct ConnectionState {
     session: Session,
-    view_changes: ViewChanges,
+    view_changes: Rc<Alarm>,
     /// The last `members` event. Views change more often than the members in it.
     last_members: RefCell<Vec<u8>>,
     /// When the next heartbeat is due.
@@ -383,14 +380,8 @@ impl Service for Admin {
     /// Sends `members` at once and on each change, and `heartbeat` at once and each second.
     async fn next_part(&self, state: &ConnectionState, pipeline: &mut Pipeline<NoFormat>) {
         let due = state.heartbeat.get();
-        let mut pause = pin!(runtime::sleep(
-            due.saturating_duration_since(Instant::now())
-        ));
-        let has_changed = poll_fn(|context| match state.view_changes.poll_changed(context) {
-            Poll::Ready(()) => Poll::Ready(true),
-            Poll::Pending => pause.as_mut().poll(context).map(|()| false),
-        })
-        .await;
+        let pause = due.saturating_duration_since(Instant::now());
+        let change = runtime::timeout(pause, state.view_changes.rung()).await;
         let control = &self.control;
         control.access().set_now(wall_time());
         let out = &mut pipeline.responses.bytes;
@@ -399,7 +390,7 @@ impl Service for Admin {
             .still_admits(&state.session, Some(Scope::Read))
         {
             pipeline.streams = false;
-        } else if has_changed {
+        } else if change.is_some() {
             push_event(out, "members", &Members::of(&control.view()));
             if *out == *state.last_members.borrow() {
                 out.clear();

@@ -112,7 +112,7 @@ pub async fn sleep(duration: Duration) {
 
 /// The output of `future`; `None` if it takes longer than `limit`. It is dropped then, so it must
 /// not be I/O.
-async fn timeout<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
+pub async fn timeout<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     let (mut future, mut timer) = (pin!(future), pin!(sleep(limit)));
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),

@@ -20,7 +20,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::access::AccessControl;
@@ -68,26 +67,6 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 /// is a sign of life all the same, and a connection that is given up costs both sides a new one.
 const EXCHANGE_HEARTBEATS: u32 = 5;
 
-/// Tells one task when the view changes.
-pub struct ViewChanges {
-    control: Rc<Control>,
-    /// The number of changes that it last told of.
-    seen: Cell<Option<u64>>,
-    waker: Rc<RefCell<Option<Waker>>>,
-}
-
-impl ViewChanges {
-    /// Ready when the view has changed since this was last ready.
-    pub fn poll_changed(&self, context: &mut Context<'_>) -> Poll<()> {
-        let changes = Some(self.control.changes.get());
-        if self.seen.replace(changes) != changes {
-            return Poll::Ready(());
-        }
-        *self.waker.borrow_mut() = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
 pub struct Control {
     node: Arc<LocalNode>,
     membership: RefCell<Membership>,
@@ -103,8 +82,7 @@ pub struct Control {
     placements: RefCell<Placements>,
     view: RefCell<Arc<View>>,
     cores: RefCell<Newest>,
-    watchers: RefCell<Vec<Weak<RefCell<Option<Waker>>>>>,
-    changes: Cell<u64>,
+    watchers: RefCell<Vec<Weak<Alarm>>>,
     /// When the next view may be made, and whether a task waits to make it.
     next_renewal: Cell<Instant>,
     renewal_waits: Cell<bool>,
@@ -153,7 +131,6 @@ impl Control {
             view: RefCell::new(Arc::new(view)),
             cores: RefCell::new(cores),
             watchers: RefCell::default(),
-            changes: Cell::new(0),
             next_renewal: Cell::new(Instant::now()),
             renewal_waits: Cell::new(false),
 
@@ -196,17 +173,14 @@ impl Control {
         *self.membership.borrow().counters()
     }
 
-    /// Tells of changes from now on. The first time it is ready at once.
-    pub fn watch(self: &Rc<Self>) -> ViewChanges {
-        let waker = Rc::default();
+    /// An alarm that rings at once, and whenever the view changes.
+    pub fn watch(&self) -> Rc<Alarm> {
+        let alarm = Rc::new(Alarm::default());
+        alarm.ring();
         let mut watchers = self.watchers.borrow_mut();
         watchers.retain(|watcher: &Weak<_>| watcher.strong_count() > 0);
-        watchers.push(Rc::downgrade(&waker));
-        ViewChanges {
-            control: Rc::clone(self),
-            seen: Cell::new(None),
-            waker,
-        }
+        watchers.push(Rc::downgrade(&alarm));
+        alarm
     }
 
     pub async fn run(self: Rc<Self>, mut inbox: Receiver<ControlMessage>) {
@@ -485,11 +459,8 @@ impl Control {
         contacts.retain(|address| members.contains(address));
         log::changes(&old, &new);
         self.cores.borrow_mut().replaced();
-        self.changes.set(self.changes.get() + 1);
-        for watcher in &*self.watchers.borrow() {
-            if let Some(waker) = watcher.upgrade().and_then(|waker| waker.take()) {
-                waker.wake();
-            }
+        for watcher in self.watchers.borrow().iter().filter_map(Weak::upgrade) {
+            watcher.ring();
         }
         let rest = (begun.elapsed() * VIEW_REST).max(VIEW_INTERVAL);
         self.next_renewal.set(Instant::now() + rest);
