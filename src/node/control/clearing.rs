@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 
 use super::Control;
 use crate::clock::Version;
-use crate::cluster::Forget;
 use crate::cluster::membership::knows_mark;
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
 use crate::node::messages::CoreMessage;
-use crate::runtime::{self, Alarm, boot_ms, oneshot};
+use crate::runtime::oneshot::{self, Receiver, Sender};
+use crate::runtime::{self, Alarm, boot_ms};
 use crate::store::Name;
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Clear {
     /// `None` for everything.
     pub names: Option<Vec<Name>>,
     /// Gets the result.
-    pub done: oneshot::Sender<Result<Cleared, NotCleared>>,
+    pub done: Sender<Result<Cleared, NotCleared>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct Cleared {
 }
 
 /// A reply to another node, held back until this node's cores know what that node told.
-type HeldReply = (oneshot::Sender<Vec<u8>>, Vec<u8>);
+type HeldReply = (Sender<Vec<u8>>, Vec<u8>);
 
 /// How far clearing is.
 #[derive(Default)]
@@ -143,13 +143,11 @@ impl Control {
                 return self.clearing.is_running.set(false);
             }
             let broadcast: Rc<Broadcast> = Rc::default();
-            let results = match asked.is_empty() {
-                true => Vec::new(),
-                false => {
-                    self.clearing.broadcast.replace(Rc::clone(&broadcast));
-                    self.clear_round(&asked).await
-                }
-            };
+            let mut results = Vec::new();
+            if !asked.is_empty() {
+                self.clearing.broadcast.replace(Rc::clone(&broadcast));
+                results = self.clear_round(&asked).await;
+            }
             self.update_cores().await;
             for (reply, message) in replies {
                 let _ = reply.send(message);
@@ -185,18 +183,23 @@ impl Control {
                 names.extend(clear.names.iter().flatten().cloned());
             }));
         }
-        if results.iter().all(Result::is_err) {
-            return results
-                .into_iter()
-                .map(|result| result.map(|()| Version::ZERO))
-                .collect();
+        let version = match results.iter().any(Result::is_ok) {
+            true => self.forget(everything, names.into_iter().collect()).await,
+            false => Version::ZERO,
+        };
+        let results = results.into_iter();
+        results.map(|result| result.map(|()| version)).collect()
+    }
+
+    /// Has all cores, and then membership, forget something. Returns the newest version up to which a
+    /// core did. A core that cannot be asked learns of it from the next view.
+    async fn forget(&self, everything: bool, names: Vec<Name>) -> Version {
+        let what = self.drive(|members, now, _| members.to_forget(now, everything, names.clone()));
+        let what = Arc::new(what);
+        let mut version = what.mark.version;
+        for answer in self.ask_cores(|reply| CoreMessage::Forget(Arc::clone(&what), reply)) {
+            version = version.max(answer.await.unwrap_or_default());
         }
-        let names: Vec<_> = names.into_iter().collect();
-        let what = self
-            .membership
-            .borrow_mut()
-            .to_forget(boot_ms(), everything, names.clone());
-        let version = self.clear_on_cores(what).await;
         let mut membership = self.membership.borrow_mut();
         if everything {
             membership.clear(boot_ms(), version);
@@ -207,10 +210,7 @@ impl Control {
         }
         // Does no harm where another node has marked the same later.
         membership.mark(boot_ms(), names, version);
-        results
-            .into_iter()
-            .map(|result| result.map(|()| version))
-            .collect()
+        version
     }
 
     /// Whether this can be cleared together with the names of `others`.
@@ -230,47 +230,27 @@ impl Control {
         }
         let membership = self.membership.borrow();
         let is_new = |name: &&Name| membership.marks().get(name).is_none();
-        let new = others
-            .iter()
-            .chain(names)
-            .filter(is_new)
-            .collect::<BTreeSet<_>>()
-            .len();
-        match membership.marks().len() + new <= self.node.settings.marks {
+        let new = BTreeSet::from_iter(others.iter().chain(names).filter(is_new));
+        match membership.marks().len() + new.len() <= self.node.settings.marks {
             true => Ok(()),
             false => Err(NotCleared::TooMany),
         }
     }
 
-    /// Has all cores forget something. Returns the newest version up to which one did. A core that
-    /// cannot be asked learns of it from the next view.
-    async fn clear_on_cores(&self, what: Forget) -> Version {
-        let (what, mut told) = (
-            Arc::new(what),
-            Vec::with_capacity(self.node.mailboxes.len()),
-        );
-        for mailbox in &self.node.mailboxes {
-            let (tells, version) = oneshot::channel();
-            let _ = mailbox.try_send(CoreMessage::Forget(Arc::clone(&what), tells));
-            told.push(version);
-        }
-        let mut newest = what.mark.version;
-        for version in told {
-            newest = newest.max(version.await.unwrap_or_default());
-        }
-        newest
+    /// Sends every core a message. The answer of one whose mailbox refuses it is an error.
+    fn ask_cores<T>(&self, message: impl Fn(Sender<T>) -> CoreMessage) -> Vec<Receiver<T>> {
+        let answers = self.node.mailboxes.iter().map(|mailbox| {
+            let (reply, answer) = oneshot::channel();
+            let _ = mailbox.try_send(message(reply));
+            answer
+        });
+        answers.collect()
     }
 
     /// Waits until the cores have taken in all that was sent to them; false if one has ended.
     async fn wait_for_cores(&self) -> bool {
-        let mut told = Vec::with_capacity(self.node.mailboxes.len());
-        for mailbox in &self.node.mailboxes {
-            let (tells, reached) = oneshot::channel();
-            let _ = mailbox.try_send(CoreMessage::Reached(tells));
-            told.push(reached);
-        }
         let mut all = true;
-        for reached in told {
+        for reached in self.ask_cores(CoreMessage::Reached) {
             all &= reached.await.is_ok();
         }
         all

@@ -23,8 +23,7 @@ impl Control {
                 "waiting for seeds: this node has not joined a cluster yet"
             );
         } else if !self.node.readiness.is_reached() {
-            let members = membership.unreached().map(|id| &**id);
-            let members = members.collect::<Vec<_>>().join(",");
+            let members = listed(membership.unreached().map(|id| &**id));
             tracing::warn!(
                 members,
                 "waiting for members that cannot connect to this node"
@@ -63,13 +62,12 @@ pub(super) fn changes(old: &View, new: &View) {
         }
     }
     let (was, is) = (old.stage(), new.stage());
-    let names = |ids: &mut dyn Iterator<Item = &str>| ids.collect::<Vec<_>>().join(",");
     if is == Stage::Joint && was != Stage::Joint {
-        let (from, to) = (names(&mut new.roster()), names(&mut new.roster_also()));
+        let (from, to) = (listed(new.roster()), listed(new.roster_also()));
         tracing::info!(epoch = new.epoch(), from, to, "rebalance started");
     }
     if is == Stage::Settled && (new.epoch() != old.epoch() || was != Stage::Settled) {
-        let owners = names(&mut new.roster());
+        let owners = listed(new.roster());
         tracing::info!(epoch = new.epoch(), owners, "partition ownership settled");
     }
     let members = without_zone(new);
@@ -90,16 +88,14 @@ pub(super) fn changes(old: &View, new: &View) {
 
 /// The members that have no zone, where others have one.
 fn without_zone(view: &View) -> String {
-    let (without, with): (Vec<_>, Vec<_>) = view
-        .members()
-        .into_iter()
-        .partition(|node| node.zone.is_none());
-    match with.is_empty() {
-        true => String::new(),
-        false => without
-            .iter()
-            .map(|node| &*node.id)
-            .collect::<Vec<_>>()
-            .join(","),
+    let members = view.members();
+    if members.iter().all(|node| node.zone.is_none()) {
+        return String::new();
     }
+    let without = members.iter().filter(|node| node.zone.is_none());
+    listed(without.map(|node| &*node.id))
+}
+
+fn listed<'a>(ids: impl Iterator<Item = &'a str>) -> String {
+    Vec::from_iter(ids).join(",")
 }

@@ -118,7 +118,8 @@ pub(super) struct Contacts<C>(BTreeMap<Arc<str>, Contact<C>>);
 
 struct Contact<C> {
     sending: usize,
-    /// Open connections that are not in use.
+    /// Open connections that are not in use. A new one is opened only when there is none, so they are
+    /// never more than [`SENDS_MAX`].
     idle: Vec<C>,
 }
 
@@ -151,8 +152,7 @@ impl<C> Contacts<C> {
         };
         contact.sending -= 1;
         match connection {
-            Some(connection) if contact.idle.len() < SENDS_MAX => contact.idle.push(connection),
-            Some(_) => {}
+            Some(connection) => contact.idle.push(connection),
             None => contact.idle.clear(),
         }
         if contact.sending == 0 && contact.idle.is_empty() {
