@@ -8,7 +8,6 @@
 //! It has no place for a key or a value.
 
 use std::cell::Cell;
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
@@ -100,25 +99,12 @@ pub struct PeerCall {
 /// Background work of a core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Background {
-    pub kind: BackgroundKind,
+    /// The name of the span.
+    pub name: &'static str,
     pub peer: Option<Arc<str>>,
     pub core: u64,
     /// Attributes, by name.
     pub counts: Vec<(&'static str, u64)>,
-}
-
-named_enum! {
-    /// What a core does in the background.
-    pub enum BackgroundKind {
-        /// Sends a node the writes that it did not take.
-        HintReplay = "hint.replay",
-        /// Compares what it holds with another owner.
-        Sync = "sync",
-        /// Copies what it lacks, or hands over what it does not own any more.
-        Transfer = "transfer",
-        /// Gets all that it owns.
-        Bootstrap = "bootstrap",
-    }
 }
 
 /// A span that has ended.
@@ -142,6 +128,21 @@ pub struct ActiveSpan {
     parent: Option<SpanId>,
     at: Instant,
     at_ns: u64,
+}
+
+impl ActiveSpan {
+    /// The span as it ends now.
+    pub fn ended(&self, subject: Subject, failed: bool) -> Span {
+        Span {
+            context: self.context,
+            parent: self.parent,
+            links: Vec::new(),
+            started_ns: self.at_ns,
+            ended_ns: self.at_ns.saturating_add(nanos(self.at.elapsed())),
+            subject,
+            failed,
+        }
+    }
 }
 
 /// Where the spans of a node go. Cheap to clone.
@@ -170,12 +171,6 @@ impl Recording {
     }
 }
 
-impl fmt::Debug for Tracing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "on" } else { "off" })
-    }
-}
-
 /// Receives the spans of a node.
 pub struct Spans {
     spans: Receiver<Span>,
@@ -188,10 +183,10 @@ impl Spans {
         let _ = self.recording.exporter.set(std::thread::current());
     }
 
-    /// Takes what there is, at most `most`.
-    pub fn take(&self, most: usize) -> Vec<Span> {
+    /// Takes what there is, at most a batch.
+    pub fn take(&self) -> Vec<Span> {
         self.recording.woken.store(false, Ordering::Release);
-        self.spans.try_iter().take(most).collect()
+        self.spans.try_iter().take(self.recording.batch).collect()
     }
 
     /// Whether a batch is full.
@@ -199,12 +194,8 @@ impl Spans {
         self.spans.len() >= self.recording.batch
     }
 
-    pub fn len(&self) -> usize {
+    pub fn waiting(&self) -> usize {
         self.spans.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.spans.is_empty()
     }
 }
 
@@ -314,63 +305,12 @@ impl Tracer {
     }
 
     pub fn end(&self, begun: &ActiveSpan, subject: Subject, failed: bool) {
-        self.end_linked(begun, Vec::new(), subject, failed);
+        self.record(begun.ended(subject, failed));
     }
 
-    /// Ends a span that also served others.
-    pub fn end_linked(
-        &self,
-        begun: &ActiveSpan,
-        links: Vec<Context>,
-        subject: Subject,
-        failed: bool,
-    ) {
-        self.record(begun, begun.at.elapsed(), links, subject, failed);
-    }
-
-    /// Records background work that has just ended, if it is sampled: as a child of `parent`, or as a
-    /// trace of its own.
-    pub fn record_background(
-        &self,
-        parent: Option<&Context>,
-        background: Background,
-        took: Duration,
-        failed: bool,
-    ) -> Option<Context> {
-        let mut begun = match parent {
-            Some(parent) => self.begin_part_of(parent)?,
-            None => self.begin_root()?,
-        };
-        begun.at_ns = begun.at_ns.saturating_sub(nanos(took));
-        self.record(
-            &begun,
-            took,
-            Vec::new(),
-            Subject::Background(background),
-            failed,
-        );
-        Some(begun.context)
-    }
-
-    fn record(
-        &self,
-        begun: &ActiveSpan,
-        took: Duration,
-        links: Vec<Context>,
-        subject: Subject,
-        failed: bool,
-    ) {
+    pub fn record(&self, span: Span) {
         let Some(recording) = &self.recording else {
             return;
-        };
-        let span = Span {
-            context: begun.context,
-            parent: begun.parent,
-            links,
-            started_ns: begun.at_ns,
-            ended_ns: begun.at_ns.saturating_add(nanos(took)),
-            subject,
-            failed,
         };
         if recording.spans.try_send(span).is_err() {
             recording.counters.spans_dropped.count();
@@ -386,7 +326,8 @@ pub(super) fn unix_ns() -> u64 {
     since.map_or(0, nanos)
 }
 
-fn nanos(duration: Duration) -> u64 {
+#[inline]
+pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -477,8 +418,8 @@ mod tests {
             tracer.end(&begun, serve(), false);
         }
         assert_eq!(counters.spans_dropped.get(), 3);
-        assert_eq!(spans.take(10).len(), 2);
-        assert!(spans.is_empty());
+        assert_eq!(spans.take().len(), 2);
+        assert_eq!(spans.waiting(), 0);
     }
 
     #[test]

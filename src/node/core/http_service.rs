@@ -13,9 +13,9 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use super::Core;
 use super::other_cores::ConnectionState;
 use super::peer_links::{address_of, keys_of};
+use super::{Core, spans};
 use crate::auth::Scope;
 use crate::clients::http::{
     self, HttpFormat, Job, Request, Route, batch, invalidate, leases, list, prefetch, router,
@@ -158,7 +158,8 @@ impl HttpService for Core {
         self.respond_error(error, request.form, pipeline);
         // Without its `traceparent`: callers that are refused do not decide what is traced.
         if let Some(begun) = self.tracer.begin_request(None) {
-            self.record_denied(begun, request, pipeline);
+            pipeline.measured.recording = Some(spans::recorded(begun, request));
+            self.end_recording(pipeline, Via::Local);
         }
     }
 

@@ -23,6 +23,7 @@ use crate::server::pipeline::Format;
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::{Operation, RECORDS};
+use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 
 /// Pieces of work with more CPU time are logged.
@@ -296,10 +297,6 @@ impl Meter {
             "slow request"
         );
     }
-}
-
-fn nanos(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Lets a number of log lines through in each second, and counts the others.

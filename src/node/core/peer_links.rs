@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use super::Core;
-use super::spans::Calling;
 use crate::clients::http::list::{self, KeyScan};
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::{Coordinator, Lane};
@@ -130,7 +129,7 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
                 return Poll::Pending;
             };
             let calling = core.begin_call(node, lane, &frame);
-            let within = calling.as_ref().map(Calling::context);
+            let within = calling.as_ref().map(|calling| &calling.begun.context);
             let body = frame.bytes;
             let mut request = client.head_within(within, "POST", &target, body.len());
             request.extend_from_slice(body);

@@ -4,7 +4,6 @@
 //! sampled ones. Spans never contain keys or values.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::Core;
 use super::other_cores::ConnectionState;
@@ -19,22 +18,15 @@ use crate::server::Pipeline;
 use crate::server::http::Form;
 use crate::server::pipeline::{Format, Recorded};
 use crate::telemetry::latency::Operation;
-use crate::telemetry::trace::{self, ActiveSpan, Background, BackgroundKind, PeerCall, Subject};
+use crate::telemetry::trace::{self, ActiveSpan, Background, PeerCall, Span, Subject};
 use crate::trace_context::Context;
 
 /// The span of a call to another node.
 pub(super) struct Calling {
-    begun: ActiveSpan,
+    pub(super) begun: ActiveSpan,
     /// Further traces that the call serves, besides its parent.
     links: Vec<Context>,
     call: PeerCall,
-}
-
-impl Calling {
-    /// What the other node is told of it.
-    pub(super) fn context(&self) -> &Context {
-        &self.begun.context
-    }
 }
 
 impl Core {
@@ -47,10 +39,7 @@ impl Core {
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<(Job, Form)> {
-        pipeline.measured.recording = Some(Recorded {
-            begun,
-            request: described(request.head.method, request.route),
-        });
+        pipeline.measured.recording = Some(recorded(begun, &request));
         pipeline.fanout.context = Some(begun.context);
         let job = self.respond(state, request, pipeline);
         pipeline.fanout.context = None;
@@ -58,21 +47,6 @@ impl Core {
             self.end_recording(pipeline, Via::Local);
         }
         job
-    }
-
-    /// Traces a request that was not admitted.
-    #[cold]
-    pub(super) fn record_denied(
-        &self,
-        begun: ActiveSpan,
-        request: &Request<'_>,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) {
-        pipeline.measured.recording = Some(Recorded {
-            begun,
-            request: described(request.head.method, request.route),
-        });
-        self.end_recording(pipeline, Via::Local);
     }
 
     /// Ends the span of the request that was being handled, unless its response waits for other
@@ -126,8 +100,8 @@ impl Core {
 
     pub(super) fn end_call(&self, calling: Calling, failed: bool) {
         let Calling { begun, links, call } = calling;
-        let subject = Subject::PeerCall(call);
-        self.tracer.end_linked(&begun, links, subject, failed);
+        let span = begun.ended(Subject::PeerCall(call), failed);
+        self.tracer.record(Span { links, ..span });
     }
 
     /// Ends the span of a frame that another node has sent.
@@ -142,62 +116,60 @@ impl Core {
     /// Records what this core did by itself since the last call.
     pub(super) fn record_activities(&self) {
         let activities = self.cluster.borrow_mut().take_activities();
-        if activities.is_empty() || !self.tracer.is_on() {
-            return;
-        }
-        let view = self.view();
         for activity in activities {
-            self.record_activity(&view, activity);
+            if let Some(root) = self.tracer.begin_root() {
+                self.record_activity(&root, activity);
+            }
         }
     }
 
-    fn record_activity(&self, view: &View, activity: Activity) {
-        let background = |kind, counts| Background {
-            kind,
-            peer: activity.node.and_then(|node| name_of(view, node)),
-            core: self.id.index() as u64,
-            counts,
+    fn record_activity(&self, root: &ActiveSpan, activity: Activity) {
+        let record = |begun: &ActiveSpan, name, counts| {
+            let background = Background {
+                name,
+                peer: activity.node.and_then(|node| name_of(&self.view(), node)),
+                core: self.id.index() as u64,
+                counts,
+            };
+            let mut span = begun.ended(Subject::Background(background), activity.failed);
+            // The work was over before its span began.
+            let took_ns = activity.took_ms.saturating_mul(1_000_000);
+            span.started_ns = span.ended_ns.saturating_sub(took_ns);
+            self.tracer.record(span);
         };
-        let took = Duration::from_millis(activity.took_ms);
-        let failed = activity.failed;
-        let (kind, counts) = match activity.done {
-            Done::HintReplay { sent, taken } => (
-                BackgroundKind::HintReplay,
-                vec![
+        match activity.done {
+            Done::HintReplay { sent, taken } => {
+                let counts = vec![
                     ("hypercache.hints_sent", sent),
                     ("hypercache.hints_taken", taken),
-                ],
-            ),
-            Done::Sync(told) => (
-                BackgroundKind::Sync,
-                vec![
+                ];
+                record(root, "hint.replay", counts);
+            }
+            Done::Bootstrap { keys, bytes } => {
+                let counts = vec![
+                    ("hypercache.keys_copied", keys),
+                    ("hypercache.bytes_copied", bytes),
+                ];
+                record(root, "bootstrap", counts);
+            }
+            Done::Sync(told) => {
+                let counts = vec![
                     ("hypercache.partitions", told.partitions),
                     ("hypercache.keys_pulled", told.pulled),
                     ("hypercache.keys_pushed", told.pushed),
-                ],
-            ),
-            Done::Bootstrap { keys, bytes } => (
-                BackgroundKind::Bootstrap,
-                vec![
-                    ("hypercache.keys_copied", keys),
-                    ("hypercache.bytes_copied", bytes),
-                ],
-            ),
-        };
-        let recorded = self
-            .tracer
-            .record_background(None, background(kind, counts), took, failed);
-        if let (Some(parent), Done::Sync(told)) = (recorded, activity.done)
-            && told.has_transfer()
-        {
-            let counts = vec![
-                ("hypercache.keys_copied", told.copied),
-                ("hypercache.bytes_copied", told.copied_bytes),
-                ("hypercache.keys_handed_over", told.handed_over),
-            ];
-            let transfer = background(BackgroundKind::Transfer, counts);
-            self.tracer
-                .record_background(Some(&parent), transfer, took, failed);
+                ];
+                record(root, "sync", counts);
+                if told.has_transfer()
+                    && let Some(part) = self.tracer.begin_part_of(&root.context)
+                {
+                    let counts = vec![
+                        ("hypercache.keys_copied", told.copied),
+                        ("hypercache.bytes_copied", told.copied_bytes),
+                        ("hypercache.keys_handed_over", told.handed_over),
+                    ];
+                    record(&part, "transfer", counts);
+                }
+            }
         }
     }
 }
@@ -206,24 +178,26 @@ fn name_of(view: &View, node: NodeIx) -> Option<Arc<str>> {
     view.node(node).map(|node| Arc::clone(&node.id))
 }
 
-/// What the head tells of a request.
-fn described(method: Method, route: Route<'_>) -> trace::Request {
-    let operation = match route {
+/// The span of a request, with what its head tells.
+#[cold]
+pub(super) fn recorded(begun: ActiveSpan, request: &Request<'_>) -> Recorded {
+    let operation = match request.route {
         Route::Found(endpoint, _) => kind_of(endpoint.operation),
         Route::WrongMethod(_) | Route::Unknown => None,
     };
-    trace::Request {
-        method: match method {
+    let request = trace::Request {
+        method: match request.head.method {
             Method::Other => "_OTHER",
             method => method.name(),
         },
-        route: route.path(),
+        route: request.route.path(),
         operation,
         via: Via::Local,
         status: 0,
         key_bytes: None,
         value_bytes: None,
-    }
+    };
+    Recorded { begun, request }
 }
 
 fn kind_of(operation: Asked) -> Option<Operation> {

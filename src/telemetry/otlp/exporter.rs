@@ -96,7 +96,7 @@ impl Exporter {
             counters: Arc::clone(&self.counters),
         };
         let spans = self.spans.map(|(client, spans)| {
-            let source = Source::Spans(spans, self.config.spans_batch);
+            let source = Source::Spans(spans);
             signal("spans", client, source, self.config.spans_delay)
         });
         let metrics = self.metrics.map(|client| {
@@ -147,7 +147,7 @@ impl Handle {
 /// Exports until `ended` is set, then sends what is left.
 fn run(signals: &mut [Signal], ended: &AtomicBool) {
     for signal in &*signals {
-        if let Source::Spans(spans, _) = &signal.source {
+        if let Source::Spans(spans) = &signal.source {
             spans.wake_this_thread();
         }
     }
@@ -193,8 +193,7 @@ struct Signal {
 enum Source {
     /// All that is counted, and since when.
     Metrics(Arc<Sources>, u64),
-    /// Spans, and how many go into one request.
-    Spans(Spans, usize),
+    Spans(Spans),
 }
 
 struct Batch {
@@ -208,7 +207,7 @@ impl Signal {
     /// When there is something to do next.
     fn due(&self, now: Instant) -> Instant {
         match &self.source {
-            Source::Spans(spans, _) if self.unsent.is_none() && spans.has_batch() => now,
+            Source::Spans(spans) if self.unsent.is_none() && spans.has_batch() => now,
             _ => self.due,
         }
     }
@@ -224,8 +223,8 @@ impl Signal {
                 let encode = |metric| metrics::encode(metric, &snapshot, *since_ns..now_ns);
                 (request(&self.resource, METRICS.iter().map(encode)), 0)
             }
-            Source::Spans(spans, most) => {
-                let spans = spans.take(*most);
+            Source::Spans(spans) => {
+                let spans = spans.take();
                 let count = spans.len() as u64;
                 if count == 0 {
                     return None;
@@ -308,7 +307,7 @@ impl Signal {
     fn flush(&mut self, until: Instant) {
         let waiting = |signal: &Self| match &signal.source {
             Source::Metrics(..) => 0,
-            Source::Spans(spans, _) => spans.len() as u64,
+            Source::Spans(spans) => spans.waiting() as u64,
         };
         // Zero would mean no timeout.
         let left = || (until - Instant::now()).max(Duration::from_millis(1));

@@ -56,7 +56,7 @@ fn name(subject: &Subject) -> String {
         }
         Subject::PeerCall(_) => "peer.call".to_owned(),
         Subject::PeerServe { .. } => "peer.serve".to_owned(),
-        Subject::Background(background) => background.kind.name().to_owned(),
+        Subject::Background(background) => background.name.to_owned(),
     }
 }
 
