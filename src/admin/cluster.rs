@@ -95,7 +95,7 @@ pub struct DistMetrics<'a>(pub &'a Snapshot);
 impl Serialize for DistMetrics<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        for metric in METRICS {
+        for metric in METRICS.iter() {
             if let Some(field) = metric.field {
                 map.serialize_entry(field, &metric.total(self.0))?;
             }

@@ -79,16 +79,10 @@ impl Serialize for Stats<'_> {
         let snapshot = self.0;
         let sum = |read: fn(&CoreCounters) -> u64| Stat::times(snapshot.sum(read));
         let latency = |operation| {
-            let mut counts = Counts::default();
-            for via in Via::ALL {
-                snapshot.add_latencies(operation, via, &mut counts);
-            }
-            Stat::durations(&counts)
+            let all = snapshot.durations(|c| Via::ALL.map(|via| c.latencies.of(operation, via)));
+            Stat::durations(&all)
         };
-        let mut evictions = Counts::default();
-        for core in &snapshot.cores {
-            core.counters.evictions.add_to(&mut evictions);
-        }
+        let evictions = snapshot.durations(|c| [&c.evictions]);
         let stats = [
             ("get_count", sum(|c| c.gets.get())),
             ("get_latency_ns", latency(Operation::Get)),
@@ -279,8 +273,7 @@ mod tests {
         for micros in 1..=1000_u64 {
             histogram.record(micros * 1000, 1);
         }
-        let mut counts = Counts::default();
-        histogram.add_to(&mut counts);
+        let counts = Counts::of([&histogram]);
         let stat = Stat::durations(&counts);
         assert_eq!(
             (stat.count, stat.sum, stat.values.len()),
@@ -292,7 +285,7 @@ mod tests {
             (stat.median as f64 / 500_000.0 - 1.0).abs() < 0.125,
             "{stat:?}"
         );
-        assert!(Stat::durations(&Counts::default()).values.is_empty());
+        assert!(Stat::durations(&Counts::of([])).values.is_empty());
     }
 
     #[test]

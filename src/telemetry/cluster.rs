@@ -31,7 +31,6 @@ pub struct ClusterCounts {
     pub partitions_retired: u64,
     /// Partitions that had other owners and were dropped.
     pub partitions_dropped: u64,
-    pub tombstones: u64,
     /// Tombstones given up, by age or for room.
     pub tombstones_purged: u64,
     /// What membership has to know for marks.
@@ -57,7 +56,6 @@ impl ClusterCounts {
             unsent: cluster.unsent() as u64,
             partitions_retired: cluster.sync().retired().len() as u64,
             partitions_dropped: cluster.sync().retired().dropped(),
-            tombstones: cluster.local().shard().tombstones() as u64,
             tombstones_purged: stats.tombstones_expired + stats.tombstones_purged,
             known: CoresKnow {
                 removing_since: cluster.local().shard().removing_since(),

@@ -18,6 +18,10 @@ const BITS_MAX: u32 = 34;
 /// How many buckets there are: one for all that is shorter, one for all that is longer.
 pub const BUCKETS: usize = (BITS_MAX - BITS_MIN) as usize * STEPS + 2;
 
+/// In exported histograms: into how many buckets a power of two is cut, and the lowest bound at least.
+const EXPORTED_STEPS: usize = 2;
+const EXPORTED_NS_MIN: u64 = 1000;
+
 #[inline]
 fn index(nanos: u64) -> usize {
     if nanos < 1 << BITS_MIN {
@@ -66,14 +70,6 @@ impl Histogram {
         self.buckets[index(nanos)].add(times);
         self.sum_ns.add(nanos.saturating_mul(times));
     }
-
-    /// Adds what was counted so far to `counts`.
-    pub fn add_to(&self, counts: &mut Counts) {
-        for (count, cell) in counts.buckets.iter_mut().zip(&self.buckets) {
-            *count += cell.get();
-        }
-        counts.sum_ns = counts.sum_ns.wrapping_add(self.sum_ns.get());
-    }
 }
 
 /// What histograms had counted at one moment.
@@ -83,16 +79,19 @@ pub struct Counts {
     sum_ns: u64,
 }
 
-impl Default for Counts {
-    fn default() -> Self {
-        Self {
-            buckets: vec![0; BUCKETS],
-            sum_ns: 0,
-        }
-    }
-}
-
 impl Counts {
+    /// What these have counted so far, together.
+    pub fn of<'a>(histograms: impl IntoIterator<Item = &'a Histogram>) -> Self {
+        let (mut buckets, mut sum_ns) = (vec![0; BUCKETS], 0_u64);
+        for histogram in histograms {
+            for (count, cell) in buckets.iter_mut().zip(&histogram.buckets) {
+                *count += cell.get();
+            }
+            sum_ns = sum_ns.wrapping_add(histogram.sum_ns.get());
+        }
+        Self { buckets, sum_ns }
+    }
+
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
@@ -107,17 +106,19 @@ impl Counts {
         counts.map(|(bucket, &count)| (upper_bound(bucket), count))
     }
 
-    /// The same with `per_octave` buckets for each power of two (1, 2, 4 or 8).
-    pub fn coarser(&self, per_octave: usize) -> Vec<(Option<u64>, u64)> {
-        let width = STEPS / per_octave.clamp(1, STEPS);
-        let mut merged = vec![(upper_bound(0), self.buckets[0])];
-        let inner = &self.buckets[1..BUCKETS - 1];
-        for (group, counts) in inner.chunks(width).enumerate() {
-            let last = group * width + counts.len();
-            merged.push((upper_bound(last), counts.iter().sum()));
+    /// The sum and the buckets in seconds, with no more buckets than a scraper should keep. The last
+    /// bound is infinite.
+    pub fn exported(&self) -> (f64, Vec<(f64, u64)>) {
+        let (mut merged, mut below) = (Vec::new(), 0);
+        for (bucket, (bound, count)) in self.buckets().enumerate() {
+            below += count;
+            let ends_a_group = bucket.is_multiple_of(STEPS / EXPORTED_STEPS);
+            if bound.is_none_or(|ns| ends_a_group && ns >= EXPORTED_NS_MIN) {
+                let bound = bound.map_or(f64::INFINITY, |ns| ns as f64 / 1e9);
+                merged.push((bound, std::mem::take(&mut below)));
+            }
         }
-        merged.push((None, self.buckets[BUCKETS - 1]));
-        merged
+        (self.sum_ns as f64 / 1e9, merged)
     }
 
     /// The quantile `share`, from 0 to 1, within the width of a bucket; 0 if nothing was recorded.
@@ -182,8 +183,7 @@ mod tests {
         for nanos in 1..=1000_u64 {
             histogram.record(nanos * 1000, 1);
         }
-        let mut counts = Counts::default();
-        histogram.add_to(&mut counts);
+        let counts = Counts::of([&histogram]);
         assert_eq!((counts.count(), counts.sum_ns()), (1000, 500_500_000));
         for share in [0.01, 0.5, 0.9, 0.99, 1.0] {
             let exact = share * 1_000_000.0;
@@ -195,32 +195,24 @@ mod tests {
     }
 
     #[test]
-    fn coarser_buckets_lose_nothing() {
+    fn exported_buckets_lose_nothing() {
         let histogram = Histogram::default();
         for nanos in [1, 127, 128, 200, 4095, 4096, 1 << 33, 1 << 34, u64::MAX] {
             histogram.record(nanos, 2);
         }
-        let mut counts = Counts::default();
-        histogram.add_to(&mut counts);
-        for per_octave in [1, 2, 4, 8] {
-            let merged = counts.coarser(per_octave);
-            assert_eq!(merged.iter().map(|(_, count)| count).sum::<u64>(), 18);
-            let bounds: Vec<_> = merged.iter().filter_map(|(bound, _)| *bound).collect();
-            assert!(bounds.is_sorted());
-            for (bound, _) in &merged {
-                let inside = counts.buckets().filter(|(upper, _)| match (upper, bound) {
-                    (Some(upper), Some(bound)) => upper <= bound,
-                    (None, Some(_)) => false,
-                    (_, None) => true,
-                });
-                let below = merged.iter().take_while(|(other, _)| other != bound);
-                let cumulative = below.map(|(_, count)| count).sum::<u64>();
-                let own = merged.iter().find(|(other, _)| other == bound).unwrap().1;
-                assert_eq!(
-                    inside.map(|(_, count)| count).sum::<u64>(),
-                    cumulative + own
-                );
-            }
+        let counts = Counts::of([&histogram]);
+        let (_, merged) = counts.exported();
+        assert_eq!(merged[..3], [(1.024e-6, 8), (1.536e-6, 0), (2.048e-6, 0)]);
+        assert!(merged.is_sorted());
+        let mut cumulative = 0;
+        for (bound, count) in merged {
+            cumulative += count;
+            let seconds = |ns: Option<u64>| ns.map_or(f64::INFINITY, |ns| ns as f64 / 1e9);
+            let inside = counts
+                .buckets()
+                .filter(|(upper, _)| seconds(*upper) <= bound);
+            assert_eq!(inside.map(|(_, count)| count).sum::<u64>(), cumulative);
         }
+        assert_eq!(cumulative, 18);
     }
 }

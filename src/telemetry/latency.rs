@@ -3,7 +3,7 @@
 //! Pipelined requests share one duration, so a [`Tally`] counts them by kind and records each kind
 //! in one update.
 
-use super::histogram::{Counts, Histogram};
+use super::histogram::Histogram;
 pub use crate::commands::Via;
 
 /// Whether durations are recorded. A build without them shows what they cost.
@@ -32,12 +32,12 @@ impl Latencies {
     /// Counts `times` requests that took this long; only ever called by the owner.
     #[inline]
     pub fn record(&self, operation: Operation, via: Via, nanos: u64, times: u64) {
-        self.0[via as usize][operation as usize].record(nanos, times);
+        self.of(operation, via).record(nanos, times);
     }
 
-    /// Adds those of one kind to `counts`.
-    pub fn add_to(&self, operation: Operation, via: Via, counts: &mut Counts) {
-        self.0[via as usize][operation as usize].add_to(counts);
+    #[inline]
+    pub fn of(&self, operation: Operation, via: Via) -> &Histogram {
+        &self.0[via as usize][operation as usize]
     }
 }
 
@@ -92,6 +92,7 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::histogram::Counts;
 
     #[test]
     fn what_is_tallied_is_recorded_once() {
@@ -108,8 +109,7 @@ mod tests {
         tally.record(&latencies, Via::Local, 5000);
         assert!(!tally.has(Via::Local) && tally.has(Via::Forwarded));
         let counts = |operation, via| {
-            let mut counts = Counts::default();
-            latencies.add_to(operation, via, &mut counts);
+            let counts = Counts::of([latencies.of(operation, via)]);
             (counts.count(), counts.sum_ns())
         };
         assert_eq!(counts(Operation::Get, Via::Local), (3, 3000));

@@ -13,16 +13,9 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::histogram::Counts;
 use super::metric::{Kind, Metric, Point, Value};
 use super::snapshot::Sources;
 use super::table::METRICS;
-
-/// How many buckets of a histogram a power of two has here.
-const BUCKETS_PER_OCTAVE: usize = 2;
-
-/// The shortest duration told apart here, in seconds.
-const SHORTEST_S: f64 = 1e-6;
 
 /// In which of the two formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,7 +127,7 @@ struct Node(Arc<Sources>);
 impl Collector for Node {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let snapshot = self.0.snapshot();
-        for metric in METRICS {
+        for metric in METRICS.iter() {
             let unit = (!metric.unit.base.is_empty()).then(|| metric.unit.base.to_owned());
             let family = metric.prometheus_family();
             // The encoder adds the unit itself.
@@ -167,7 +160,7 @@ impl Collector for Node {
 fn encode_value(metric: &Metric, value: &Value, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
     match value {
         Value::Histogram(counts) => {
-            let (sum, buckets) = in_seconds(counts);
+            let (sum, buckets) = counts.exported();
             encoder.encode_histogram::<NoLabelSet>(sum, counts.count(), &buckets, None)
         }
         Value::Number(number) => {
@@ -184,18 +177,4 @@ fn encode_value(metric: &Metric, value: &Value, encoder: &mut MetricEncoder<'_>)
             }
         }
     }
-}
-
-/// A histogram's sum and buckets, as many as a scraper should keep.
-pub(super) fn in_seconds(counts: &Counts) -> (f64, Vec<(f64, u64)>) {
-    let mut buckets = Vec::new();
-    let mut below = 0;
-    for (bound, count) in counts.coarser(BUCKETS_PER_OCTAVE) {
-        below += count;
-        let bound = bound.map_or(f64::INFINITY, |ns| ns as f64 / 1e9);
-        if bound >= SHORTEST_S {
-            buckets.push((bound, std::mem::take(&mut below)));
-        }
-    }
-    (counts.sum_ns() as f64 / 1e9, buckets)
 }

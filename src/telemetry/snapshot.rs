@@ -8,10 +8,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cluster::{ClusterCounts, SharedCounts};
-use super::counters::CoreCounters;
-use super::counters::ExportCounters;
-use super::counters::SecurityCounters;
-use super::histogram::Counts;
+use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
+use super::histogram::{Counts, Histogram};
 use super::latency::{Operation, Via};
 use crate::budget::Budget;
 use crate::cluster::View;
@@ -172,11 +170,12 @@ impl Snapshot {
         self.cores.iter().map(|core| read(&core.counters)).sum()
     }
 
-    /// Adds how long requests of one kind took, on all cores, to `counts`.
-    pub fn add_latencies(&self, operation: Operation, via: Via, counts: &mut Counts) {
-        for core in &self.cores {
-            core.counters.latencies.add_to(operation, via, counts);
-        }
+    /// The total of some histograms over all cores.
+    pub fn durations<const N: usize>(
+        &self,
+        read: impl Fn(&CoreCounters) -> [&Histogram; N],
+    ) -> Counts {
+        Counts::of(self.cores.iter().flat_map(|core| read(&core.counters)))
     }
 
     /// How long requests of each kind took, on all cores.
@@ -185,8 +184,7 @@ impl Snapshot {
             .into_iter()
             .flat_map(|operation| Via::ALL.map(|via| (operation, via)));
         kinds.map(|(operation, via)| {
-            let mut counts = Counts::default();
-            self.add_latencies(operation, via, &mut counts);
+            let counts = self.durations(|core| [core.latencies.of(operation, via)]);
             (operation, via, counts)
         })
     }

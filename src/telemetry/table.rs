@@ -3,6 +3,8 @@
 //! `/metrics`, OTLP and `/dist/metrics` are generated from this table. Tests check the metric names
 //! in the docs, the dashboard and the alert rules against it.
 
+use std::sync::LazyLock;
+
 use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
 use super::latency::Operation;
 use super::logs;
@@ -33,21 +35,8 @@ const GROUPS: [&[Metric]; 4] = [
     ExportCounters::METRICS,
 ];
 
-const COUNT: usize = GROUPS[0].len() + GROUPS[1].len() + GROUPS[2].len() + GROUPS[3].len();
-
 /// Every metric of a node.
-pub const METRICS: &[Metric] = &{
-    let mut all = [OTHERS[0]; COUNT];
-    let (mut group, mut index, mut next) = (0, 0, 0);
-    while next < COUNT {
-        if index == GROUPS[group].len() {
-            (group, index) = (group + 1, 0);
-        }
-        all[next] = GROUPS[group][index];
-        (index, next) = (index + 1, next + 1);
-    }
-    all
-};
+pub static METRICS: LazyLock<Vec<Metric>> = LazyLock::new(|| GROUPS.concat());
 
 /// The metrics that are not declared with their counters. A line each, so that it reads as the table
 /// it is.
@@ -158,7 +147,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.auto_sync.backoff_factor", "Backoff multiplier of the anti-entropy interval", Max(|c| c.cluster.sync_backoff)).field("AutoSyncBackoffFactor"),
     counter("dist.sync.keys_left", "Items not received because a shard was full", Sum(|c| c.cluster.sync.keys_left)).field("SyncKeysLeft"),
     counter("dist.sync.keys_scanned", "Keys scanned by anti-entropy", Sum(|c| c.cluster.sync.keys_scanned)).field("SyncKeysScanned"),
-    gauge("dist.tombstones.active", "Tombstones kept", Sum(|c| c.cluster.tombstones)).field("TombstonesActive"),
+    gauge("dist.tombstones.active", "Tombstones kept", Sum(|c| c.counters.tombstones.get())).field("TombstonesActive"),
     counter("dist.tombstones.purged", "Tombstones removed by age or to make room", Sum(|c| c.cluster.tombstones_purged)).field("TombstonesPurged"),
     counter("dist.rebalance.keys", "Items copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.keys_copied)).field("RebalancedKeys"),
     counter("dist.rebalance.bytes", "Bytes copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.bytes_copied)).unit(Unit::BYTES).field("RebalancedBytes"),
@@ -264,7 +253,7 @@ mod tests {
     fn each_metric_is_defined_once_and_named_as_exporters_demand() {
         let mut names = HashSet::new();
         let mut fields = HashSet::new();
-        for metric in METRICS {
+        for metric in METRICS.iter() {
             assert!(is_name(metric.name), "{}", metric.name);
             assert!(!metric.help.ends_with('.'), "{}", metric.help);
             assert!(names.insert(metric.otel_name()), "{}", metric.name);

@@ -207,7 +207,7 @@ fn every_sentence_that_a_page_quotes_is_in_the_code() {
 /// Every series that a scrape can bring.
 fn series() -> BTreeSet<String> {
     let mut all = BTreeSet::new();
-    for metric in METRICS {
+    for metric in METRICS.iter() {
         let name = metric.prometheus_name();
         if metric.kind == Kind::Histogram {
             all.extend(["bucket", "sum", "count"].map(|part| format!("{name}_{part}")));

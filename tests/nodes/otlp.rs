@@ -117,7 +117,7 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
         sum(metrics, "hypercache.sets") == 7
             && sum(metrics, "dist.write.attempts") == field(&node, "WriteAttempts")
     });
-    for metric in hypercache::telemetry::table::METRICS {
+    for metric in hypercache::telemetry::table::METRICS.iter() {
         let found = self::metric(&metrics, &metric.otel_name());
         assert!(!found.description.is_empty());
         assert!(found.data.is_some());

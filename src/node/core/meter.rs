@@ -105,8 +105,6 @@ impl Meter {
         self.counters.stall_us.add(late.as_micros() as u64);
         self.note_late(late);
         self.watch.tick(now, &self.counters.work);
-        let cpu = runtime::thread_cpu();
-        self.counters.cpu_us.set(cpu.as_micros() as u64);
     }
 
     /// Records that a timer fired `late`.

@@ -5,7 +5,6 @@ use std::ops::Range;
 use super::protobuf::{Message, message};
 use super::{INT_MAX, text};
 use crate::telemetry::metric::{Kind, Metric, Point, Value};
-use crate::telemetry::prometheus;
 use crate::telemetry::snapshot::Snapshot;
 
 const CUMULATIVE: u64 = 2;
@@ -40,7 +39,7 @@ fn data_point(point: &Point, period: &Range<u64>) -> Message {
     match &point.value {
         Value::Number(number) => timed.fixed64(6, INT_MAX.min(*number)).each(7, attributes),
         Value::Histogram(counts) => {
-            let (sum, buckets) = prometheus::in_seconds(counts);
+            let (sum, buckets) = counts.exported();
             let bounded = buckets.iter().filter(|(bound, _)| bound.is_finite());
             timed
                 .fixed64(4, counts.count())
@@ -73,8 +72,7 @@ mod tests {
         for nanos in [1, 5_000, 5_000_000, u64::MAX / 2] {
             histogram.record(nanos, 1);
         }
-        let mut counts = Counts::default();
-        histogram.add_to(&mut counts);
+        let counts = Counts::of([&histogram]);
         let point = Point {
             labels: vec![("operation", "get".into())],
             value: Value::Histogram(counts),
