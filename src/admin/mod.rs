@@ -41,7 +41,7 @@ use crate::server::response::{as_text, to_json};
 use crate::server::routes as endpoints;
 use crate::server::{self, ApiError, Calendar, Context, Pipeline, ResponseWriter, checks};
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
-use crate::telemetry::prometheus::{Exposition, Format};
+use crate::telemetry::prometheus::{self, Format};
 use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::tls::{self, Handshakes};
 use cluster::{DistMetrics, Pace};
@@ -71,7 +71,6 @@ struct Admin {
     node: Arc<LocalNode>,
     control: Rc<Control>,
     sources: Arc<Sources>,
-    exposition: Exposition,
     cores: Cores,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
@@ -88,7 +87,6 @@ pub async fn run(
 ) {
     let buffers = CoreBudget::new(Budget::new(BUFFER_BYTES_MAX));
     let admin = Rc::new(Admin {
-        exposition: Exposition::new(Arc::clone(&sources)),
         cores: Cores::new(Arc::clone(&node)),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
@@ -287,9 +285,8 @@ impl Admin {
             Operation::Metrics => {
                 self.publish();
                 let format = Format::accepted(head.accept);
-                let text = self.exposition.render(format);
-                let text =
-                    text.map_err(|_| ApiError::internal("the metrics could not be written"))?;
+                let text = prometheus::render(&self.sources, format)
+                    .map_err(|_| ApiError::internal("the metrics could not be written"))?;
                 writer.respond(Status::Ok, format.media_type(), text.as_bytes(), VARIES);
             }
             Operation::Evict => self.start(AdminRequest::Evict, writer)?,

@@ -172,20 +172,16 @@ impl Metric {
         }
     }
 
-    /// The name of its family in OpenMetrics: the base unit is its last part.
-    pub fn prometheus_family(&self) -> String {
+    /// Its name in Prometheus without the unit and the kind.
+    pub fn prometheus_stem(&self) -> String {
         // A unit that ends the name gives way to the base unit.
         let mut units = [self.unit.base, self.unit.ucum].into_iter();
         let stem = units.find_map(|unit| self.name.strip_suffix(unit)?.strip_suffix(['_', '.']));
-        let mut name = stem.unwrap_or(self.name).replace('.', "_");
-        if !self.name.starts_with("process.") {
-            name.insert_str(0, "hypercache_");
+        let name = stem.unwrap_or(self.name).replace('.', "_");
+        match self.name.starts_with("process.") {
+            true => name,
+            false => format!("hypercache_{name}"),
         }
-        if !self.unit.base.is_empty() {
-            name.push('_');
-            name.push_str(self.unit.base);
-        }
-        name
     }
 
     /// Its name in Prometheus. The series of a histogram add to it.
@@ -195,6 +191,7 @@ impl Metric {
             Kind::Info => "_info",
             Kind::Gauge | Kind::Histogram => "",
         };
-        self.prometheus_family() + suffix
+        let gap = if self.unit.base.is_empty() { "" } else { "_" };
+        self.prometheus_stem() + gap + self.unit.base + suffix
     }
 }

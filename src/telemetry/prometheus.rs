@@ -3,7 +3,6 @@
 //!
 //! Everything comes from [`METRICS`]; numbers are read when scraped.
 
-use std::collections::HashMap;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
@@ -63,58 +62,40 @@ impl Format {
     }
 }
 
-/// Renders the metrics of a node.
-#[derive(Debug)]
-pub struct Exposition(Registry);
-
-impl Exposition {
-    /// What these sources count.
-    pub fn new(sources: Arc<Sources>) -> Self {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(Node(sources)));
-        Self(registry)
-    }
-
-    /// The metrics now.
-    ///
-    /// # Errors
-    ///
-    /// When writing fails; it writes to memory, so it does not.
-    pub fn render(&self, format: Format) -> Result<String, fmt::Error> {
-        let mut text = String::new();
-        encode(&mut text, &self.0)?;
-        match format {
-            Format::OpenMetrics => Ok(text),
-            Format::Text => older(&text),
-        }
+/// The metrics of a node now.
+///
+/// # Errors
+///
+/// When writing fails; it writes to memory, so it does not.
+pub fn render(sources: &Arc<Sources>, format: Format) -> Result<String, fmt::Error> {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(Node(Arc::clone(sources))));
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    match format {
+        Format::OpenMetrics => Ok(text),
+        Format::Text => older(&text),
     }
 }
 
 /// The same in the older format: there, families of counters and of facts are named like
 /// their series, units are not told, and nothing marks the end.
 fn older(text: &str) -> Result<String, fmt::Error> {
-    let types = text
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
-    let types: HashMap<&str, &str> = types.collect();
     let mut out = String::with_capacity(text.len());
+    // Each has one line of its type, in this order.
+    let mut metrics = METRICS.iter();
     for line in text.lines() {
-        let described = ["# HELP ", "# TYPE "]
-            .into_iter()
-            .find_map(|what| Some((what, line.strip_prefix(what)?.split_once(' ')?)));
-        match described {
-            Some((what, (family, rest))) => {
-                let (suffix, kind) = match types.get(family) {
-                    Some(&"counter") => ("_total", "counter"),
-                    Some(&"info") => ("_info", "gauge"),
-                    Some(&kind) => ("", kind),
-                    None => ("", rest),
-                };
-                let rest = if what == "# TYPE " { kind } else { rest };
-                writeln!(out, "{what}{family}{suffix} {rest}")?;
-            }
-            None if line.starts_with("# ") => {}
-            None => writeln!(out, "{line}")?,
+        if line.starts_with("# TYPE ") {
+            let metric = metrics.next().ok_or(fmt::Error)?;
+            let kind = match metric.kind {
+                Kind::Counter => "counter",
+                Kind::Gauge | Kind::Info => "gauge",
+                Kind::Histogram => "histogram",
+            };
+            let (name, help) = (metric.prometheus_name(), metric.help);
+            writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
+        } else if !line.starts_with("# ") {
+            writeln!(out, "{line}")?;
         }
     }
     Ok(out)
@@ -128,20 +109,16 @@ impl Collector for Node {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let snapshot = self.0.snapshot();
         for metric in METRICS.iter() {
-            let unit = (!metric.unit.base.is_empty()).then(|| metric.unit.base.to_owned());
-            let family = metric.prometheus_family();
-            // The encoder adds the unit itself.
-            let stem = unit
-                .as_ref()
-                .and_then(|unit| family.strip_suffix(unit)?.strip_suffix('_'));
             let kind = match metric.kind {
                 Kind::Counter => MetricType::Counter,
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Histogram => MetricType::Histogram,
                 Kind::Info => MetricType::Info,
             };
-            let (name, unit) = (stem.unwrap_or(&family), unit.clone().map(Unit::Other));
-            let mut family = encoder.encode_descriptor(name, metric.help, unit.as_ref(), kind)?;
+            let unit = (!metric.unit.base.is_empty()).then(|| Unit::Other(metric.unit.base.into()));
+            // The encoder adds the unit itself.
+            let name = metric.prometheus_stem();
+            let mut family = encoder.encode_descriptor(&name, metric.help, unit.as_ref(), kind)?;
             for Point { labels, value } in metric.points(&snapshot) {
                 let labels = labels.as_slice();
                 if metric.kind == Kind::Info {
