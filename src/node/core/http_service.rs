@@ -25,7 +25,6 @@ use crate::cluster::membership::State;
 use crate::commands::{Fanout, Outcome, Via};
 use crate::hash::{CoreCount, RoughCores};
 use crate::http::{Head, Method, Status};
-use crate::node::control::Cleared;
 use crate::node::messages::Task;
 use crate::peers::keys;
 use crate::runtime;
@@ -37,13 +36,8 @@ use crate::store::{Name, SHARED_VALUE_BYTES};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::work::Work;
 
-/// What the meter records of a job.
-#[derive(Clone, Copy)]
-struct Done {
-    operation: Operation,
-    via: Via,
-    started: Instant,
-}
+/// What the meter records of a job: what it was, how far it went, and when it started.
+type Done = (Operation, Via, Instant);
 
 impl Service for Core {
     type State = ConnectionState;
@@ -97,11 +91,10 @@ impl Service for Core {
         };
         pipeline.fanout.reset();
         pipeline.fanout.context = None;
-        if let Some(done) = done {
-            let Done { operation, via, .. } = done;
-            self.meter.done(pipeline, operation, via, done.started);
+        if let Some((operation, via, started)) = done {
+            self.meter.done(pipeline, operation, via, started);
         }
-        self.end_recording(pipeline, done.map_or(Via::Local, |done| done.via));
+        self.end_recording(pipeline, done.map_or(Via::Local, |(_, via, _)| via));
     }
 }
 
@@ -238,11 +231,8 @@ impl Core {
             request.respond(&entries, &pipeline.fanout, &mut writer);
         });
         self.meter.end(piece);
-        Some(Done {
-            operation: request.kind.operation(),
-            via: pipeline.fanout.furthest(self.id),
-            started,
-        })
+        let via = pipeline.fanout.furthest(self.id);
+        Some((request.kind.operation(), via, started))
     }
 
     async fn invalidate(
@@ -256,11 +246,8 @@ impl Core {
         self.with_context(now, |context| {
             let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
             match forgotten {
-                Ok(Cleared {
-                    version,
-                    everywhere,
-                }) => {
-                    let version = version.get();
+                Ok(cleared) => {
+                    let (version, everywhere) = (cleared.version.get(), cleared.everywhere);
                     let body =
                         json!({"invalidated": true, "version": version, "everywhere": everywhere});
                     writer.json(Status::Ok, &body);
@@ -268,14 +255,11 @@ impl Core {
                 Err(not_cleared) => writer.error(&invalidate::refused(not_cleared)),
             }
         });
-        Done {
-            operation: Operation::BatchDelete,
-            via: match self.view().solo() {
-                true => Via::Local,
-                false => Via::Forwarded,
-            },
-            started,
-        }
+        let via = match self.view().solo() {
+            true => Via::Local,
+            false => Via::Forwarded,
+        };
+        (Operation::BatchDelete, via, started)
     }
 
     /// Answers a read once there is a value, or this client is to compute it, or its time to wait
@@ -303,13 +287,7 @@ impl Core {
                     self.after_cluster();
                     false
                 }
-                Some((
-                    _,
-                    Outcome::Due {
-                        lease: None,
-                        found: None,
-                    },
-                )) => true,
+                Some((_, Outcome::Due { lease, found })) => lease.is_none() && found.is_none(),
                 _ => false,
             };
             if !waits || self.now() >= until || self.deadlines.stopping() {
@@ -332,11 +310,8 @@ impl Core {
                 format.write(key, outcome, responses, context);
             });
         }
-        Done {
-            operation: Operation::Get,
-            via: pipeline.fanout.furthest(self.id),
-            started,
-        }
+        let via = pipeline.fanout.furthest(self.id);
+        (Operation::Get, via, started)
     }
 
     async fn list(
@@ -354,15 +329,12 @@ impl Core {
             request.respond(scans, silent, &mut writer);
         });
         self.meter.end(piece);
-        Done {
-            operation: Operation::List,
-            via: match (self.view().solo(), self.cores) {
-                (false, _) => Via::Forwarded,
-                (true, CoreCount::ONE) => Via::Local,
-                (true, _) => Via::Remote,
-            },
-            started,
-        }
+        let via = match (self.view().solo(), self.cores) {
+            (false, _) => Via::Forwarded,
+            (true, CoreCount::ONE) => Via::Local,
+            (true, _) => Via::Remote,
+        };
+        (Operation::List, via, started)
     }
 
     /// The keys of all nodes, and the ids of those that did not answer.

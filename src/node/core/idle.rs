@@ -26,26 +26,19 @@ pub const IDLE_MAX: Duration = Duration::from_millis(900);
 /// A shorter pause is not worth it.
 const IDLE_MIN: Duration = Duration::from_millis(200);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
+    #[default]
     Busy,
     Quiet,
     Idle,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Idle {
     state: Cell<State>,
-    alarm: Rc<Alarm>,
-}
-
-impl Default for Idle {
-    fn default() -> Self {
-        Self {
-            state: Cell::new(State::Busy),
-            alarm: Rc::default(),
-        }
-    }
+    /// Rings to end the pause.
+    pub alarm: Rc<Alarm>,
 }
 
 impl Idle {
@@ -63,11 +56,6 @@ impl Idle {
 
     pub fn is_idle(&self) -> bool {
         self.state.get() == State::Idle
-    }
-
-    /// Rings to end the pause.
-    pub fn alarm(&self) -> &Rc<Alarm> {
-        &self.alarm
     }
 
     /// The pause is over.

@@ -390,14 +390,14 @@ impl Core {
         for (batch, reply_to) in finished.drain(..) {
             let task = Task::Batch(batch);
             if reply_to.core == self.id {
-                self.deliver(task, reply_to);
+                self.deliver(reply_to.reply, Some(task));
             } else {
                 self.send(reply_to.core, CoreMessage::Done(task, reply_to));
             }
         }
-        woken
-            .into_iter()
-            .for_each(|connection| self.wake(connection));
+        for connection in woken {
+            self.deliver(connection, None);
+        }
         for (node, lane) in dirty.drain(..) {
             self.peer_links.wake(node, lane);
         }

@@ -296,13 +296,6 @@ impl Core {
         state.answers.all().await;
     }
 
-    pub(super) fn wake(&self, connection: usize) {
-        let connections = self.waiting.borrow();
-        if let Some(Some(answers)) = connections.slots.get(connection) {
-            answers.arrived(None);
-        }
-    }
-
     /// Has the commands of one job carried out. If memory is over budget, it waits for its turn to try
     /// again: of many jobs at once none may get all the memory it needs, but one after the other does.
     pub(super) async fn run_job(&self, state: &ConnectionState, fanout: &mut Fanout) {
@@ -331,12 +324,12 @@ impl Core {
     ) -> Vec<PeerFrame> {
         let mut served = Vec::new();
         for mut frame in frames {
-            if frame.core() == self.id {
+            if frame.core == self.id {
                 frame.execute(&mut self.cluster.borrow_mut(), self.now());
                 self.after_cluster();
                 served.push(frame);
             } else {
-                let core = frame.core();
+                let core = frame.core;
                 self.ask(state, core, Task::Frame(Box::new(frame))).await;
             }
         }
@@ -416,14 +409,14 @@ impl Core {
     pub(super) fn task_returned(&self, task: Task, reply_to: ReplyTo) {
         let sibling = &self.siblings[reply_to.served_by.index()];
         sibling.credits(&task).release();
-        self.deliver(task, reply_to);
+        self.deliver(reply_to.reply, Some(task));
     }
 
-    /// Hands a finished task to the connection that waits for it.
-    pub(super) fn deliver(&self, task: Task, reply_to: ReplyTo) {
+    /// Ends one wait of a connection: for this task, or else for a value.
+    pub(super) fn deliver(&self, connection: usize, task: Option<Task>) {
         let connections = self.waiting.borrow();
-        if let Some(Some(answers)) = connections.slots.get(reply_to.reply) {
-            answers.arrived(Some(task));
+        if let Some(Some(answers)) = connections.slots.get(connection) {
+            answers.arrived(task);
         }
     }
 

@@ -50,7 +50,7 @@ const HEALTH_PATH: &[u8] = b"/health";
 /// Operations of another node for one core, and the answer to them.
 #[derive(Debug)]
 pub struct PeerFrame {
-    core: CoreId,
+    pub(super) core: CoreId,
     bytes: Vec<u8>,
     answer: Vec<u8>,
     malformed: bool,
@@ -64,10 +64,6 @@ impl PeerFrame {
             answer: Vec::new(),
             malformed: false,
         }
-    }
-
-    pub(super) fn core(&self) -> CoreId {
-        self.core
     }
 
     pub fn execute(&mut self, cluster: &mut Coordinator, now: UnixMs) {

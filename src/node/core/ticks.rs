@@ -142,7 +142,7 @@ impl Core {
             match idle {
                 None => runtime::sleep(TICK).await,
                 Some(idle) => {
-                    self.idle.alarm().pause(idle).await;
+                    self.idle.alarm.pause(idle).await;
                     self.idle.end();
                     self.all_deadlines().iter().for_each(|all| all.end_pause());
                     self.tick_peers(expected);
@@ -174,7 +174,7 @@ impl Core {
             idle = self.idle.begin(|| self.due(time));
             if let Some(idle) = idle {
                 let all = self.all_deadlines().into_iter();
-                all.for_each(|deadlines| deadlines.pause(idle, self.idle.alarm()));
+                all.for_each(|deadlines| deadlines.pause(idle, &self.idle.alarm));
             } else if was_idle {
                 // `cluster_tick` waits while the core is idle.
                 self.peers_alarm.ring();
