@@ -33,15 +33,8 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, InconsistentKeys,
     OtherError, RootCertStore, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
-use x509_cert::certificate::{CertificateInner, Raw};
-use x509_cert::der::asn1::ObjectIdentifier;
-use x509_cert::der::{Decode, Tag, Tagged};
 
-/// A certificate as it is: whether it is as it should be, webpki checks.
-type Certificate = CertificateInner<Raw>;
-
-/// The common name in a subject (X.520).
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+use super::x509::Certificate;
 
 /// The versions spoken.
 static VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];
@@ -246,10 +239,9 @@ fn first_of_each_subject<'a>(
     let mut subjects = Vec::with_capacity(chain.len());
     let mut firsts = Vec::with_capacity(chain.len());
     for der in chain {
-        let certificate = Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
-        let subject = certificate.tbs_certificate().subject().clone();
-        if !subjects.contains(&subject) {
-            subjects.push(subject);
+        let certificate = Certificate::read(der).ok_or(CertificateError::BadEncoding)?;
+        if !subjects.contains(&certificate.subject) {
+            subjects.push(certificate.subject);
             firsts.push(CertificateDer::from(&der[..]));
         }
     }
@@ -265,18 +257,8 @@ pub fn chain_end(chain: &[CertificateDer<'_>]) -> Option<i64> {
 /// The common name of a certificate's subject, if it has exactly one that is text
 /// without control characters.
 pub fn subject_cn(cert_der: &[u8]) -> Option<String> {
-    let certificate = Certificate::from_der(cert_der).ok()?;
-    let subject = certificate.tbs_certificate().subject();
-    let mut names = subject.iter().filter(|part| part.oid == COMMON_NAME);
-    let (Some(name), None) = (names.next(), names.next()) else {
-        return None;
-    };
-    let is_text = matches!(
-        name.value.tag(),
-        Tag::Utf8String | Tag::PrintableString | Tag::Ia5String | Tag::NumericString
-    );
-    let name = std::str::from_utf8(name.value.value()).ok()?;
-    let is_plain = is_text && !name.is_empty() && !name.chars().any(char::is_control);
+    let name = Certificate::read(cert_der)?.common_name()?;
+    let is_plain = !name.is_empty() && !name.chars().any(char::is_control);
     is_plain.then(|| name.to_owned())
 }
 
@@ -329,10 +311,9 @@ fn certified_key(cert_pem: &[u8], key_pem: &[u8]) -> Result<(CertifiedKey, i64),
 fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     let mut first = i64::MAX;
     for (index, der) in chain.iter().enumerate() {
-        let certificate = Certificate::from_der(der)
-            .map_err(|error| ConfigError::BadCertificate(index + 1, error.to_string()))?;
-        let end = certificate.tbs_certificate().validity().not_after;
-        first = first.min(end.to_unix_duration().as_secs() as i64);
+        let certificate = Certificate::read(der)
+            .ok_or_else(|| ConfigError::BadCertificate(index + 1, "it is not X.509".into()))?;
+        first = first.min(certificate.expires_unix_s);
     }
     Ok(first)
 }

@@ -13,6 +13,7 @@ pub mod config;
 pub mod handshake;
 mod session;
 pub mod stream;
+mod x509;
 
 pub use self::config::{ClientAuth, ClientVerifier, ServerTls, client_config, server_config};
 pub use self::handshake::{HandshakeError, Handshakes, accept, connect};
