@@ -4,15 +4,12 @@
 //! The server may be slow, gone or hostile: the head of a response is limited, redirects and proxies
 //! are not followed, and certificates are verified.
 
-use std::sync::Arc;
-
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use ureq::config::ConfigBuilder;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::typestate::AgentScope;
 use ureq::{Agent, Error};
+
+use super::config::{certificates, provider, roots};
 
 /// The largest head of a response that is read.
 const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -24,10 +21,9 @@ pub fn client(ca_pem: Option<&[u8]>) -> Option<ConfigBuilder<AgentScope>> {
         Some(pem) => authorities(pem)?,
         None => RootCerts::WebPki,
     };
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = TlsConfig::builder()
         .root_certs(roots)
-        .unversioned_rustls_crypto_provider(provider);
+        .unversioned_rustls_crypto_provider(provider());
     let client = Agent::config_builder()
         .tls_config(tls.build())
         .proxy(None)
@@ -51,12 +47,10 @@ pub fn tls_failure(error: &Error) -> Option<String> {
 }
 
 fn authorities(pem: &[u8]) -> Option<RootCerts> {
-    let mut store = RootCertStore::empty();
-    let mut roots = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.ok()?;
-        roots.push(Certificate::from_der(&certificate).to_owned());
-        store.add(certificate).ok()?;
-    }
-    (!roots.is_empty()).then(|| RootCerts::new_with_certs(&roots))
+    // ureq would pass over a broken one without a word.
+    roots(pem).ok()?;
+    let authorities = certificates(pem).ok()?.into_iter();
+    Some(RootCerts::from(
+        authorities.map(|der| Certificate::from_der(&der).to_owned()),
+    ))
 }

@@ -21,13 +21,12 @@
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, InconsistentKeys,
@@ -127,16 +126,9 @@ pub fn client_config(
     ca_pem: &[u8],
     cert_and_key_pem: Option<(&[u8], &[u8])>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
-    let provider = provider();
-    let verifier = WebPkiServerVerifier::builder_with_provider(
-        Arc::new(roots(ca_pem)?),
-        Arc::clone(&provider),
-    )
-    .build()
-    .map_err(without_roots)?;
-    let builder = ClientConfig::builder_with_provider(provider)
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(VERSIONS)?
-        .with_webpki_verifier(verifier);
+        .with_root_certificates(roots(ca_pem)?);
     let mut config = match cert_and_key_pem {
         None => builder.with_no_client_auth(),
         Some((cert_pem, key_pem)) => {
@@ -162,7 +154,8 @@ impl ClientVerifier {
             ClientAuth::Require => builder,
             ClientAuth::Request => builder.allow_unauthenticated(),
         };
-        Ok(Self(builder.build().map_err(without_roots)?))
+        let verifier = builder.build().map(Self);
+        verifier.map_err(|error| ConfigError::Other(error.to_string()))
     }
 
     /// Whether this is the same verifier, not just an equal one.
@@ -180,10 +173,6 @@ impl ClientVerifier {
 }
 
 impl ClientCertVerifier for ClientVerifier {
-    fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
-    }
-
     fn client_auth_mandatory(&self) -> bool {
         self.0.client_auth_mandatory()
     }
@@ -262,16 +251,12 @@ pub fn subject_cn(cert_der: &[u8]) -> Option<String> {
     is_plain.then(|| name.to_owned())
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn without_roots(error: VerifierBuilderError) -> ConfigError {
-    ConfigError::Other(error.to_string())
-}
-
 /// The certificates in some PEM bytes: at least one.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(ConfigError::NoCertificate),
@@ -318,7 +303,7 @@ fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     Ok(first)
 }
 
-fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
+pub(super) fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for (index, certificate) in certificates(ca_pem)?.into_iter().enumerate() {
         roots

@@ -278,12 +278,8 @@ impl Session {
     ) -> (usize, Result<Progress, rustls::Error>) {
         let output = &mut self.output;
         match &mut self.side {
-            Side::Server(connection) => {
-                advance(connection.process_tls_records(input), output, data)
-            }
-            Side::Client(connection) => {
-                advance(connection.process_tls_records(input), output, data)
-            }
+            Side::Server(server) => advance(server.process_tls_records(input), output, data),
+            Side::Client(client) => advance(client.process_tls_records(input), output, data),
         }
     }
 
@@ -324,14 +320,9 @@ impl Session {
         Err(rustls::Error::EncryptError.into())
     }
 
-    /// Appends the record that tells the peer that nothing more will be sent.
-    pub(super) fn close(
-        &mut self,
-        input: &mut [u8],
-        sealed: &mut Vec<u8>,
-    ) -> Result<(), SessionError> {
+    /// The last records to be sent: they tell the peer that no more will follow.
+    pub(super) fn close(&mut self, input: &mut [u8]) -> Result<Vec<u8>, SessionError> {
         self.flush_pending_records(input)?;
-        sealed.append(&mut self.output);
         let kept = input.get_mut(..self.kept).unwrap_or_default();
         let mut alert = [0; ALERT_BYTES_MAX];
         let result = match &mut self.side {
@@ -341,8 +332,8 @@ impl Session {
                 .and_then(|mut traffic| traffic.queue_close_notify(&mut alert)),
         };
         let written = result.map_err(|_| rustls::Error::EncryptError)?;
-        sealed.extend_from_slice(&alert[..written]);
-        Ok(())
+        self.output.extend_from_slice(&alert[..written]);
+        Ok(self.take_output())
     }
 
     /// Lets rustls write its own records to the output first.

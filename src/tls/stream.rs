@@ -277,9 +277,8 @@ impl Transport for TlsStream {
                 Next::Whole { .. } => self.open_input(&mut buf),
                 Next::Missing { bytes } if !self.input.is_empty() => {
                     match self.read_rest(bytes).await {
-                        Ok(0) => return (Ok(0), buf),
-                        Ok(_) => continue,
-                        Err(error) => return (Err(error), buf),
+                        Ok(1..) => continue,
+                        ended => return (ended, buf),
                     }
                 }
                 Next::Missing { .. } => {
@@ -287,9 +286,8 @@ impl Transport for TlsStream {
                     let (read, back) = self.stream.read(buf).await;
                     buf = back;
                     match read {
-                        Ok(0) => return (Ok(0), buf),
-                        Ok(_) => self.open_in_place(&mut buf, begin),
-                        Err(error) => return (Err(error), buf),
+                        Ok(1..) => self.open_in_place(&mut buf, begin),
+                        ended => return (ended, buf),
                     }
                 }
             };
@@ -318,9 +316,8 @@ impl Transport for TlsStream {
     async fn shutdown_write(&mut self) -> io::Result<()> {
         if !self.finished && self.failed.is_none() {
             self.finished = true;
-            let mut alert = Vec::new();
             let input = &mut self.input[self.input_at..];
-            self.session.close(input, &mut alert)?;
+            let alert = self.session.close(input)?;
             self.stream.write_all(alert).await.0?;
         }
         self.stream.shutdown_write()

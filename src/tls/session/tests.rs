@@ -225,9 +225,9 @@ fn a_close_is_told_once_and_ends_what_comes() {
         let mut pair = Pair::shaken(version);
         let mut sealed = pair.client.seal(b"last");
         let (session, input) = (&mut pair.client.session, &mut pair.client.input);
-        session.close(input, &mut sealed).unwrap();
+        sealed.extend(session.close(input).unwrap());
         let told = sealed.len();
-        session.close(input, &mut sealed).unwrap();
+        sealed.extend(session.close(input).unwrap());
         assert_eq!(sealed.len(), told);
         sealed.extend_from_slice(b"GET / HTTP/1.1");
         pair.server.receive(&sealed).unwrap();
@@ -248,7 +248,7 @@ fn a_close_behind_key_updates_has_room() {
     pair.server.receive(&update).unwrap();
     let mut sealed = Vec::new();
     let (session, input) = (&mut pair.server.session, &mut pair.server.input);
-    session.close(input, &mut sealed).unwrap();
+    sealed.extend(session.close(input).unwrap());
     pair.client.receive(&sealed).unwrap();
     assert!(pair.client.session.is_closed_by_peer());
 }
