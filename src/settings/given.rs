@@ -8,7 +8,7 @@ use super::SettingsError;
 use super::table::{Setting, TABLE, help};
 use super::value::{Format, duration};
 
-/// A setting that is checked together with others before it becomes a part of a field.
+/// The value of a setting, with what it takes to check it together with others.
 pub(super) struct Part<T> {
     pub(super) setting: &'static Setting,
     pub(super) is_given: bool,
@@ -145,7 +145,7 @@ impl Given {
         &mut self,
         variable: &'static str,
         format: &Format<T>,
-    ) -> Result<T, SettingsError> {
+    ) -> Result<Part<T>, SettingsError> {
         let setting = named(variable);
         if format.never_off {
             self.keep_on(setting);
@@ -154,19 +154,10 @@ impl Given {
             Some((given_as, value)) => (given_as.as_str(), value.as_str()),
             None => (variable, setting.default),
         };
-        (format.parse)(value).ok_or_else(|| refusal(setting, given_as, value))
-    }
-
-    /// The same for a setting that is checked together with others.
-    pub(super) fn part<T>(
-        &mut self,
-        variable: &'static str,
-        format: &Format<T>,
-    ) -> Result<Part<T>, SettingsError> {
         Ok(Part {
-            setting: named(variable),
+            setting,
             is_given: self.values.contains_key(variable),
-            value: self.get(variable, format)?,
+            value: (format.parse)(value).ok_or_else(|| refusal(setting, given_as, value))?,
         })
     }
 

@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 pub use table::{Setting, Settings, TABLE};
-pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, Seed};
+pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning};
 
 use crate::duration::GoText;
 use given::Given;

@@ -13,6 +13,7 @@ use super::given::{Given, Part};
 use super::security::{ListenerTls, PeerMode, PeerTls, Secret, Security};
 use super::value::*;
 use crate::auth::oidc::{self, Issuer, Scheme};
+use crate::cluster::membership::Seed;
 use crate::cluster::zone::Zone;
 use crate::commands::Consistency;
 use crate::namespace::NamespaceTtls;
@@ -66,11 +67,13 @@ macro_rules! settings {
         pub const TABLE: &[Setting] = &[$(
             $({
                 const FORMAT: Format<$type> = $format;
-                FORMAT.setting($topic, $variable, $default, $help)
+                let Format { expected, secret, .. } = FORMAT;
+                Setting { topic: $topic, variable: $variable, default: $default, help: $help, expected, secret }
             },)*
             $({
                 const FORMAT: Format<$part_type> = $part_format;
-                FORMAT.setting($topic, $part_variable, $part_default, $part_help)
+                let Format { expected, secret, .. } = FORMAT;
+                Setting { topic: $topic, variable: $part_variable, default: $part_default, help: $part_help, expected, secret }
             },)*
         )*];
 
@@ -81,8 +84,8 @@ macro_rules! settings {
                 $env: &[(OsString, OsString)],
             ) -> Result<Self, SettingsError> {
                 $(
-                    $(let $field: $type = $given.get($variable, &$format)?;)*
-                    $(let $part: Part<$part_type> = $given.part($part_variable, &$part_format)?;)*
+                    $(let $field: $type = $given.get($variable, &$format)?.value;)*
+                    $(let $part: Part<$part_type> = $given.get($part_variable, &$part_format)?;)*
                 )*
                 $($check)*
                 Ok(Self { $($($field,)*)* $($derived: $value,)* })

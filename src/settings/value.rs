@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::security::Secret;
-use super::table::Setting;
+use crate::cluster::membership::Seed;
 use crate::commands::Consistency;
 use crate::duration::GoDuration;
 use crate::tls::ClientAuth;
@@ -14,9 +14,9 @@ use crate::tls::ClientAuth;
 /// What a setting accepts.
 pub(super) struct Format<T> {
     /// In words, to follow "expected".
-    expected: &'static str,
+    pub(super) expected: &'static str,
     pub(super) parse: fn(&str) -> Option<T>,
-    secret: bool,
+    pub(super) secret: bool,
     /// Whether it cannot be switched off: then 0 gives the default.
     pub(super) never_off: bool,
 }
@@ -27,26 +27,6 @@ pub(super) const fn accepts<T>(expected: &'static str, parse: fn(&str) -> Option
         parse,
         secret: false,
         never_off: false,
-    }
-}
-
-impl<T> Format<T> {
-    /// The row of the table for a setting of this format.
-    pub(super) const fn setting(
-        &self,
-        topic: &'static str,
-        variable: &'static str,
-        default: &'static str,
-        help: &'static str,
-    ) -> Setting {
-        Setting {
-            topic,
-            variable,
-            default,
-            expected: self.expected,
-            help,
-            secret: self.secret,
-        }
     }
 }
 
@@ -80,13 +60,8 @@ pub(super) const TOKEN: Format<Secret> = Format {
     ..accepts("visible characters without spaces", Secret::parse)
 };
 pub(super) const CLIENT_AUTH: Format<ClientAuth> = accepts("require or request", |v| {
-    word(
-        v,
-        &[
-            ("require", ClientAuth::Require),
-            ("request", ClientAuth::Request),
-        ],
-    )
+    use ClientAuth::{Request, Require};
+    word(v, &[("require", Require), ("request", Request)])
 });
 
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
@@ -136,49 +111,33 @@ pub(super) fn advertised(text: &str) -> Option<ListenAddr> {
     (names_host && address.port > 0).then_some(address)
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seed {
-    pub id: Option<String>,
-    /// Of its peer listener.
-    pub address: String,
+pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
+    let entries = text.split(',').map(str::trim);
+    entries.filter(|text| !text.is_empty()).map(seed).collect()
 }
 
-pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
-    let entries = text
-        .split(',')
-        .map(str::trim)
-        .filter(|entry| !entry.is_empty());
-    entries
-        .map(|entry| {
-            let (id, address) = match entry.split_once('@') {
-                Some((id, address)) => (Some(node_id(id)?), address),
-                None => (None, entry),
-            };
-            let parsed = ListenAddr::parse(address).filter(|address| address.host.is_some())?;
-            Some(Seed {
-                id,
-                address: parsed.to_string(),
-            })
-        })
-        .collect()
+fn seed(text: &str) -> Option<Seed> {
+    let (id, address) = match text.split_once('@') {
+        Some((id, address)) => (Some(node_id(id)?.into()), address),
+        None => (None, text),
+    };
+    let address = ListenAddr::parse(address).filter(|address| address.host.is_some())?;
+    let address = address.to_string().into();
+    Some(Seed { id, address })
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
 pub(super) fn bytes(text: &str, range: RangeInclusive<u64>) -> Option<ByteSize> {
-    const UNITS: &[(&str, u32)] = &[
-        ("KiB", 10),
-        ("MiB", 20),
-        ("GiB", 30),
-        ("Ki", 10),
-        ("Mi", 20),
-        ("Gi", 30),
-    ];
-    let (digits, shift) = UNITS
-        .iter()
-        .find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, *shift)))
-        .unwrap_or((text, 0));
+    let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let shift = match unit {
+        "" => 0,
+        "Ki" | "KiB" => 10,
+        "Mi" | "MiB" => 20,
+        "Gi" | "GiB" => 30,
+        _ => return None,
+    };
     let value = number::<u64>(digits, 0..=u64::MAX)?.checked_mul(1 << shift)?;
     range.contains(&value).then_some(ByteSize(value))
 }

@@ -9,7 +9,7 @@ use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::Config;
 use crate::cluster::hints::HintLimits;
-use crate::cluster::membership::{self, Identity, Membership, ProcessId, Seed};
+use crate::cluster::membership::{self, Identity, Membership, ProcessId};
 use crate::cluster::promises::PROMISES_KEPT;
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId};
@@ -101,15 +101,11 @@ pub(super) fn membership(settings: &Settings, addresses: Addresses) -> Membershi
         replication: settings.replication as usize,
         zone: settings.zone,
     };
-    let seeds = settings.seeds.iter().map(|seed| Seed {
-        id: seed.id.as_deref().map(Arc::from),
-        address: Arc::from(&*seed.address),
-    });
     let me = identity(settings, addresses);
     // Differs from that of an earlier process even if the clock stands still.
     let incarnation = runtime::wall_time().0 * 1000 + runtime::random() % 1000;
     let boot_ms = runtime::boot_ms();
-    let mut membership = Membership::new(config, me, incarnation, seeds.collect(), boot_ms);
+    let mut membership = Membership::new(config, me, incarnation, settings.seeds.clone(), boot_ms);
     membership.set_wall(boot_ms, runtime::wall_time());
     membership
 }
