@@ -71,14 +71,19 @@ impl ListenerTls {
         certificate: Part<PathBuf>,
         key: Part<PathBuf>,
         client_ca: Part<PathBuf>,
-        client_auth: Part<ClientAuth>,
+        client_auth: ClientAuth,
     ) -> Option<Self> {
         Some(Self {
             certificate: certificate.named()?,
             key: key.named()?,
             client_ca: client_ca.named(),
-            client_auth: client_auth.value,
+            client_auth,
         })
+    }
+
+    pub fn files(&self) -> impl Iterator<Item = &NamedFile> {
+        let pair = [&self.certificate, &self.key];
+        pair.into_iter().chain(&self.client_ca)
     }
 }
 
@@ -95,33 +100,6 @@ pub enum PeerMode {
 }
 
 #[derive(Clone, Debug)]
-pub struct PeerTls {
-    pub certificate: NamedFile,
-    pub key: NamedFile,
-    pub ca: NamedFile,
-    pub mode: PeerMode,
-    pub server_name: Option<ServerName<'static>>,
-}
-
-impl PeerTls {
-    pub(super) fn of(
-        certificate: Part<PathBuf>,
-        key: Part<PathBuf>,
-        ca: Part<PathBuf>,
-        mode: Part<PeerMode>,
-        server_name: Part<Option<ServerName<'static>>>,
-    ) -> Option<Self> {
-        Some(Self {
-            certificate: certificate.named()?,
-            key: key.named()?,
-            ca: ca.named()?,
-            mode: mode.value,
-            server_name: server_name.value,
-        })
-    }
-}
-
-#[derive(Clone, Debug)]
 pub struct Security {
     pub auth_token: Secret,
     pub auth_token_file: Option<NamedFile>,
@@ -130,7 +108,10 @@ pub struct Security {
     pub peer_token_file: Option<NamedFile>,
     pub api_tls: Option<ListenerTls>,
     pub mgmt_tls: Option<ListenerTls>,
-    pub peer_tls: Option<PeerTls>,
+    /// Always with a CA, which signs the certificates of both sides.
+    pub peer_tls: Option<ListenerTls>,
+    pub peer_tls_mode: PeerMode,
+    pub peer_tls_server_name: Option<ServerName<'static>>,
     /// Without the contents of `oidc_ca`.
     pub oidc: Option<oidc::Config>,
     pub oidc_ca: Option<NamedFile>,

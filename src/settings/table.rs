@@ -10,7 +10,7 @@ use tracing::Level;
 
 use super::SettingsError;
 use super::given::{Given, Part};
-use super::security::{ListenerTls, PeerMode, PeerTls, Secret, Security};
+use super::security::{ListenerTls, PeerMode, Secret, Security};
 use super::value::*;
 use crate::auth::oidc::{self, Issuer, Scheme};
 use crate::cluster::membership::Seed;
@@ -396,9 +396,11 @@ settings! {
             auth_config: auth_config.named(),
             peer_token: peer_token.value,
             peer_token_file: peer_token_file.named(),
-            api_tls: ListenerTls::of(api_tls_cert, api_tls_key, api_tls_client_ca, api_tls_client_auth),
-            mgmt_tls: ListenerTls::of(mgmt_tls_cert, mgmt_tls_key, mgmt_tls_client_ca, mgmt_tls_client_auth),
-            peer_tls: PeerTls::of(peer_tls_cert, peer_tls_key, peer_tls_ca, peer_tls_mode, peer_tls_server_name),
+            api_tls: ListenerTls::of(api_tls_cert, api_tls_key, api_tls_client_ca, api_tls_client_auth.value),
+            mgmt_tls: ListenerTls::of(mgmt_tls_cert, mgmt_tls_key, mgmt_tls_client_ca, mgmt_tls_client_auth.value),
+            peer_tls: ListenerTls::of(peer_tls_cert, peer_tls_key, peer_tls_ca, ClientAuth::Require),
+            peer_tls_mode: peer_tls_mode.value,
+            peer_tls_server_name: peer_tls_server_name.value,
             oidc: oidc_issuer.value.map(|issuer| oidc::Config {
                 identity_claim: oidc_identity_claim.value,
                 scope_claim: oidc_scope_claim.value,

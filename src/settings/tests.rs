@@ -299,7 +299,10 @@ fn files_that_belong_together_are_all_named_or_none_is() {
         ],
     );
     let tls = settings.security.peer_tls.unwrap();
-    assert_eq!(tls.ca.to_string(), "HYPERCACHE_PEER_TLS_CA=f");
+    assert_eq!(
+        tls.client_ca.unwrap().to_string(),
+        "HYPERCACHE_PEER_TLS_CA=f"
+    );
 }
 
 #[test]

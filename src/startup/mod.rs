@@ -22,11 +22,10 @@ mod threads;
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 
-use crate::auth::secret::MacKey;
 use crate::cluster::view::{Placements, Views};
 use crate::hash::CoreCount;
 use crate::node::LocalNode;
-use crate::node::security::{Loaded, Loader, Watcher};
+use crate::node::security::{Loader, Watcher};
 use crate::runtime;
 use crate::settings::Settings;
 use crate::telemetry::otlp::Exporter;
@@ -50,15 +49,9 @@ impl From<String> for StartError {
 
 /// Checks the files that the settings name.
 pub fn check(settings: &Settings) -> Result<(), StartError> {
-    load_credentials(settings)?;
+    Loader::load(settings)?;
     Exporter::prepare(&settings.telemetry, &Arc::default())?;
     Ok(())
-}
-
-fn load_credentials(settings: &Settings) -> Result<Loaded, StartError> {
-    let mac_key = MacKey::new().ok_or_else(|| "the system gives no randomness".to_owned())?;
-    let in_cluster = !settings.seeds.is_empty();
-    Ok(Loader::new(settings.security.clone(), mac_key, in_cluster).load()?)
 }
 
 /// Runs a node until it is told to stop. If it fails to start, nothing was served.
@@ -68,7 +61,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
-    let credentials = load_credentials(&settings)?;
+    let credentials = Loader::load(&settings)?;
     let security = Arc::clone(&credentials.security);
     let export_counters = Arc::default();
     let (exporter, tracing) = Exporter::prepare(&settings.telemetry, &export_counters)?;

@@ -11,9 +11,10 @@ use crate::auth::secret::MacKey;
 use crate::node::access::ListenerKind;
 use crate::peers::client::{PeerAuth, TlsAuth};
 use crate::peers::token::PeerToken;
-use crate::settings::security::{self as settings, NamedFile, PeerMode, Secret};
+use crate::settings::Settings;
+use crate::settings::security::{self as settings, ListenerTls, NamedFile, PeerMode, Secret};
 use crate::tls::config::ConfigError;
-use crate::tls::{self, ClientAuth, ClientVerifier, ServerTls};
+use crate::tls::{self, ClientVerifier, ServerTls};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const TOKENS_MAX: usize = 64;
@@ -28,15 +29,15 @@ impl Files {
         found.map_or(&[], |(_, bytes)| bytes)
     }
 
-    /// The former [`Security`], if these files have not changed since.
+    /// The former [`Security`], if a listener's files have not changed since.
     fn unchanged<'a>(
         &self,
         former: Option<(&Self, &'a Security)>,
-        named: &[&NamedFile],
+        tls: &ListenerTls,
     ) -> Option<&'a Security> {
         let (files, security) = former?;
-        let is_same = |file: &&NamedFile| files.of(file) == self.of(file);
-        named.iter().all(is_same).then_some(security)
+        let is_same = |file: &NamedFile| files.of(file) == self.of(file);
+        tls.files().all(is_same).then_some(security)
     }
 
     fn text(&self, file: &NamedFile) -> Result<&str, String> {
@@ -79,12 +80,20 @@ pub struct Loader {
 }
 
 impl Loader {
-    pub fn new(settings: settings::Security, mac_key: MacKey, in_cluster: bool) -> Self {
-        Self {
-            settings,
-            mac_key,
-            in_cluster,
-        }
+    /// Loads for the start. The error is one line that names the setting.
+    pub fn load(settings: &Settings) -> Result<Loaded, String> {
+        let loader = Self {
+            settings: settings.security.clone(),
+            mac_key: MacKey::new().ok_or("the system gives no randomness")?,
+            in_cluster: !settings.seeds.is_empty(),
+        };
+        let files = loader.read()?;
+        let security = Arc::new(loader.build(&files, None)?);
+        Ok(Loaded {
+            loader,
+            files,
+            security,
+        })
     }
 
     fn named_files(&self) -> Vec<&NamedFile> {
@@ -93,15 +102,8 @@ impl Loader {
         files.extend(&settings.auth_token_file);
         files.extend(&settings.auth_config);
         files.extend(&settings.peer_token_file);
-        for tls in [&settings.api_tls, &settings.mgmt_tls]
-            .into_iter()
-            .flatten()
-        {
-            files.extend([&tls.certificate, &tls.key]);
-            files.extend(&tls.client_ca);
-        }
-        if let Some(tls) = &settings.peer_tls {
-            files.extend([&tls.certificate, &tls.key, &tls.ca]);
+        for tls in [&settings.api_tls, &settings.mgmt_tls, &settings.peer_tls] {
+            files.extend(tls.iter().flat_map(ListenerTls::files));
         }
         files.extend(&settings.oidc_ca);
         files
@@ -130,42 +132,35 @@ impl Loader {
         if peer_tokens.is_empty() {
             peer_tokens = client_tokens;
         }
-        let listener = |tls: &Option<settings::ListenerTls>, listener| {
+        let listener = |tls: &Option<ListenerTls>, listener| {
             let Some(tls) = tls else {
                 return Ok(None);
             };
-            let mut named = vec![&tls.certificate, &tls.key];
-            named.extend(&tls.client_ca);
-            match files.unchanged(former, &named) {
+            match files.unchanged(former, tls) {
                 Some(former) => Ok(former.tls(listener).cloned()),
                 None => listener_tls(files, tls).map(Some),
             }
         };
-        let (mut peer_tls, mut peer_auth) = (None, None);
-        if let Some(tls) = &settings.peer_tls {
-            let named = [&tls.certificate, &tls.key, &tls.ca];
-            (peer_tls, peer_auth) = match files.unchanged(former, &named) {
-                Some(former) => (former.peer_tls.clone(), former.peer_auth.tls.clone()),
-                None => {
-                    let (server, access) = peers_tls(files, tls)?;
-                    let speaks = tls.mode != PeerMode::Accept;
-                    (Some(server), speaks.then_some(access))
-                }
-            };
-        }
-        let mode = settings.peer_tls.as_ref().map(|tls| tls.mode);
+        let peer_tls = listener(&settings.peer_tls, ListenerKind::Peer)?;
+        let to_peers = match &settings.peer_tls {
+            Some(tls) => match files.unchanged(former, tls) {
+                Some(former) => former.peer_auth.tls.clone(),
+                None => self.tls_to_peers(files, tls)?,
+            },
+            None => None,
+        };
         let security = Security {
             number: former.map_or(1, |(_, security)| security.number + 1),
             policy: Arc::new(policy),
             token_verifier: former.and_then(|(_, security)| security.token_verifier.clone()),
             peer_auth: PeerAuth {
                 token: PeerToken::new(peer_tokens),
-                tls: peer_auth,
+                tls: to_peers,
             },
             api_tls: listener(&settings.api_tls, ListenerKind::Client)?,
             mgmt_tls: listener(&settings.mgmt_tls, ListenerKind::Management)?,
+            peers_in_the_clear: peer_tls.is_some() && settings.peer_tls_mode != PeerMode::Require,
             peer_tls,
-            peers_in_the_clear: mode.is_some_and(|mode| mode != PeerMode::Require),
         };
         if self.in_cluster && security.serves_plain_peers() && security.refuses_unknown_peers() {
             return Err(
@@ -176,6 +171,18 @@ impl Loader {
             );
         }
         Ok(security)
+    }
+
+    /// The TLS of connections to peers, if this node is to use it yet.
+    fn tls_to_peers(&self, files: &Files, tls: &ListenerTls) -> Result<Option<TlsAuth>, String> {
+        let ca = tls.client_ca.as_ref().ok_or("peers need a CA")?;
+        let pair = (files.of(&tls.certificate), files.of(&tls.key));
+        let auth = TlsAuth {
+            config: tls::client_config(files.of(ca), Some(pair))
+                .map_err(|error| in_pair(&tls.certificate, &tls.key, &error))?,
+            server_name: self.settings.peer_tls_server_name.clone(),
+        };
+        Ok((self.settings.peer_tls_mode != PeerMode::Accept).then_some(auth))
     }
 
     fn policy(&self, files: &Files, tokens: &[String]) -> Result<Policy, String> {
@@ -204,17 +211,6 @@ impl Loader {
             ..self.settings.oidc.clone()?
         })
     }
-
-    /// Loads for the start. The error is one line that names the setting.
-    pub fn load(self) -> Result<Loaded, String> {
-        let files = self.read()?;
-        let security = Arc::new(self.build(&files, None)?);
-        Ok(Loaded {
-            loader: self,
-            files,
-            security,
-        })
-    }
 }
 
 /// The tokens of a file, or the one given as a value.
@@ -226,37 +222,15 @@ fn tokens(files: &Files, file: &Option<NamedFile>, token: &Secret) -> Result<Vec
     }
 }
 
-fn listener_tls(files: &Files, listener: &settings::ListenerTls) -> Result<ServerTls, String> {
+fn listener_tls(files: &Files, listener: &ListenerTls) -> Result<ServerTls, String> {
     let client_auth = listener.client_auth;
     let (certificate, key) = (&listener.certificate, &listener.key);
     if let Some(ca) = &listener.client_ca {
         ClientVerifier::new(files.of(ca), client_auth).map_err(|error| format!("{ca}: {error}"))?;
     }
-    tls::server_config(
-        files.of(certificate),
-        files.of(key),
-        listener.client_ca.as_ref().map(|file| files.of(file)),
-        client_auth,
-    )
-    .map_err(|error| in_pair(certificate, key, &error))
-}
-
-/// The TLS of the peer listener, and that of connections to peers.
-fn peers_tls(files: &Files, peers: &settings::PeerTls) -> Result<(ServerTls, TlsAuth), String> {
-    let (certificate, key, ca) = (&peers.certificate, &peers.key, &peers.ca);
-    ClientVerifier::new(files.of(ca), ClientAuth::Require)
-        .map_err(|error| format!("{ca}: {error}"))?;
-    let pair = (files.of(certificate), files.of(key));
-    let authorities = files.of(ca);
-    let server = tls::server_config(pair.0, pair.1, Some(authorities), ClientAuth::Require)
-        .map_err(|error| in_pair(certificate, key, &error))?;
-    let config = tls::client_config(authorities, Some(pair))
-        .map_err(|error| in_pair(certificate, key, &error))?;
-    let access = TlsAuth {
-        config,
-        server_name: peers.server_name.clone(),
-    };
-    Ok((server, access))
+    let ca = listener.client_ca.as_ref().map(|file| files.of(file));
+    tls::server_config(files.of(certificate), files.of(key), ca, client_auth)
+        .map_err(|error| in_pair(certificate, key, &error))
 }
 
 /// Names the file that an error is about.
