@@ -52,22 +52,18 @@ pub struct Policy {
 #[error("{0}")]
 pub struct PolicyError(String);
 
-fn refuse(what: impl Into<String>) -> PolicyError {
-    PolicyError(what.into())
+/// An error in one field of an entry.
+fn refuse<T>(place: &str, field: &str, why: &str) -> Result<T, PolicyError> {
+    Err(PolicyError(format!("{place}.{field}: {why}")))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct File {
-    #[serde(default)]
     tokens: Vec<TokenEntry>,
-    #[serde(default)]
     users: Vec<UserEntry>,
-    #[serde(default)]
     cert_identities: Vec<CertificateEntry>,
-    #[serde(default)]
     allow_anonymous: bool,
-    #[serde(default)]
     allow_basic_without_tls: bool,
 }
 
@@ -144,7 +140,7 @@ impl Policy {
             let visible = entry.token.bytes().all(|byte| byte.is_ascii_graphic());
             if entry.token.is_empty() || !visible {
                 let expected = "expected visible characters without spaces";
-                return Err(refuse(format!("{place}.token: {expected}")));
+                return refuse(&place, "token", expected);
             }
             let identity = identity(&place, "id", &entry.id, &entry.scopes)?;
             let mac = mac_key.mac(entry.token.as_bytes());
@@ -152,9 +148,8 @@ impl Policy {
         }
         for (index, entry) in file.users.iter().enumerate() {
             let place = format!("users[{index}]");
-            let former = policy
-                .users
-                .insert(entry.username.clone(), user(&place, entry)?);
+            let user = user(&place, entry)?;
+            let former = policy.users.insert(entry.username.clone(), user);
             unique(former, &place, "username")?;
         }
         let costliest = policy.users.values().max_by_key(|user| user.cost);
@@ -172,7 +167,7 @@ impl Policy {
         policy.basic_needs_tls = !file.allow_basic_without_tls;
         if policy.knows_nobody() && !file.allow_anonymous {
             let expected = "expected tokens, users, cert_identities or allow_anonymous: true";
-            return Err(refuse(format!("it lets nobody in: {expected}")));
+            return Err(PolicyError(format!("it lets nobody in: {expected}")));
         }
         Ok(policy)
     }
@@ -229,33 +224,25 @@ impl Policy {
 
 /// Refuses an entry that took the place of a former one.
 fn unique<T>(former: Option<T>, place: &str, field: &str) -> Result<(), PolicyError> {
-    if former.is_some() {
-        return Err(refuse(format!(
-            "{place}.{field}: another entry has the same"
-        )));
+    match former {
+        Some(_) => refuse(place, field, "another entry has the same"),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn user(place: &str, entry: &UserEntry) -> Result<User, PolicyError> {
     let plain = |char: char| char != ':' && !char.is_control();
     if entry.username.is_empty() || !entry.username.chars().all(plain) {
         let expected = "expected a name without colons and control characters";
-        return Err(refuse(format!("{place}.username: {expected}")));
+        return refuse(place, "username", expected);
     }
-    let place_of_hash = format!("{place}.password_bcrypt");
-    let hash: Result<HashParts, _> = entry.password_bcrypt.parse();
-    let Ok(hash) = hash else {
-        return Err(refuse(format!(
-            "{place_of_hash}: expected a bcrypt hash ($2b$…)"
-        )));
+    let Ok(hash) = entry.password_bcrypt.parse::<HashParts>() else {
+        return refuse(place, "password_bcrypt", "expected a bcrypt hash ($2b$…)");
     };
     let cost = hash.get_cost();
     if !(BCRYPT_COST_MIN..=BCRYPT_COST_MAX).contains(&cost) {
-        let expected = format!("expected {BCRYPT_COST_MIN} to {BCRYPT_COST_MAX}");
-        return Err(refuse(format!(
-            "{place_of_hash}: the cost is {cost}, {expected}"
-        )));
+        let why = format!("the cost is {cost}, expected {BCRYPT_COST_MIN} to {BCRYPT_COST_MAX}");
+        return refuse(place, "password_bcrypt", &why);
     }
     Ok(User {
         cost,
@@ -273,7 +260,7 @@ fn identity(
     let fits = (1..=NAME_CHARS_MAX).contains(&id.chars().count());
     if !fits || id.chars().any(char::is_control) {
         let expected = format!("expected 1 to {NAME_CHARS_MAX} characters, none for control");
-        return Err(refuse(format!("{place}.{field}: {expected}")));
+        return refuse(place, field, &expected);
     }
     let (mut whole, mut partial) = (Vec::new(), Vec::new());
     for name in scopes {
@@ -283,20 +270,18 @@ fn identity(
             partial.push(scope);
         } else {
             let expected = "expected read, write or admin, or read or write for a namespace, as write:shop or write:shop/cart:";
-            return Err(refuse(format!(
-                "{place}.scopes: unknown scope {name:?}, {expected}"
-            )));
+            let why = format!("unknown scope {name:?}, {expected}");
+            return refuse(place, "scopes", &why);
         }
     }
-    let scopes: Scopes = whole.into_iter().collect();
-    if scopes.is_empty() && partial.is_empty() {
+    if scopes.is_empty() {
         let expected = "expected at least one of read, write and admin";
-        return Err(refuse(format!("{place}.scopes: {expected}")));
+        return refuse(place, "scopes", expected);
     }
-    let id = Arc::from(id);
     Ok(Arc::new(Identity {
+        id: Arc::from(id),
+        scopes: Scopes::from_iter(whole),
         partial: Arc::from(partial),
-        ..Identity::new(id, scopes)
     }))
 }
 
