@@ -59,24 +59,18 @@ pub enum Refusal {
 
 /// A verification of credentials that takes too long for a core.
 pub enum Check {
-    Password {
-        username: String,
-        password: Vec<u8>,
-        hash: Arc<str>,
-        /// The user's identity; none when there is no such user.
-        identity: Option<Arc<Identity>>,
-    },
+    Password(Login),
     /// The identity behind an identity token.
     Token(String),
 }
 
-impl std::fmt::Debug for Check {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Password { .. } => "Password(…)",
-            Self::Token(_) => "Token(…)",
-        })
-    }
+/// A name and a password, and what the policy has under that name. It is not `Debug`, so that it cannot be logged.
+pub struct Login {
+    pub username: String,
+    pub password: Vec<u8>,
+    pub hash: Arc<str>,
+    /// The user's identity; none when there is no such user.
+    pub identity: Option<Arc<Identity>>,
 }
 
 /// What a check has found.
@@ -143,14 +137,15 @@ struct Checked {
 }
 
 impl Checked {
-    fn get(&self, mac: &Mac, now_s: u64) -> Option<Outcome> {
+    /// `None` when the credentials were found to be wrong: a certificate may still be valid.
+    fn get(&self, mac: &Mac, now_s: u64) -> Option<Resolved> {
         if let Some((identity, until_s)) = self.granted.get(mac)
             && now_s < *until_s
         {
-            return Some(Outcome::Granted(Arc::clone(identity), *until_s));
+            return Some(Resolved::Known(Arc::clone(identity), *until_s));
         }
-        let until_s = *self.refused.get(mac)?;
-        (now_s < until_s).then_some(Outcome::Refused(until_s))
+        let is_refused = self.refused.get(mac).is_some_and(|until| now_s < *until);
+        (!is_refused).then_some(Resolved::Unverified)
     }
 
     fn insert(&mut self, mac: Mac, outcome: Outcome, now_s: u64) {
@@ -312,16 +307,9 @@ impl Authenticator {
     fn resolve(&self, caller: &Caller, authorization: Option<&[u8]>) -> Resolved {
         let policy = self.policy.borrow();
         let known = |identity: &Arc<Identity>| Resolved::Known(Arc::clone(identity), u64::MAX);
-        // `None` when the credentials were found to be wrong: a certificate may still be valid.
         let checked = || {
             let mac = policy.mac(authorization.unwrap_or_default());
-            match self.checked.borrow().get(&mac, self.now_s.get()) {
-                Some(Outcome::Granted(identity, until_s)) => {
-                    Some(Resolved::Known(identity, until_s))
-                }
-                Some(_) => None,
-                None => Some(Resolved::Unverified),
-            }
+            self.checked.borrow().get(&mac, self.now_s.get())
         };
         let credentials = authorization.and_then(Credentials::read);
         let mut in_the_clear = false;
@@ -358,16 +346,17 @@ impl Authenticator {
         let policy = self.policy.borrow();
         let check = match Credentials::read(authorization) {
             Some(Credentials::Basic { username, password }) => {
-                let found = match policy.user(&username) {
-                    Ok(user) => Some((&user.hash, Some(&user.identity))),
-                    Err(decoy) => decoy.map(|hash| (hash, None)),
+                let (hash, identity) = match policy.user(&username) {
+                    Ok(user) => (Some(&user.hash), Some(Arc::clone(&user.identity))),
+                    Err(decoy) => (decoy, None),
                 };
-                found.map(|(hash, identity)| Check::Password {
-                    password,
-                    hash: Arc::clone(hash),
-                    identity: identity.map(Arc::clone),
+                let login = hash.cloned().map(|hash| Login {
                     username,
-                })
+                    password,
+                    hash,
+                    identity,
+                });
+                login.map(Check::Password)
             }
             Some(Credentials::Bearer(token)) => {
                 String::from_utf8(token.to_vec()).ok().map(Check::Token)
@@ -455,11 +444,11 @@ mod tests {
 
     fn is_olga(check: Check) -> Outcome {
         match check {
-            Check::Password {
+            Check::Password(Login {
                 password,
                 identity: Some(identity),
                 ..
-            } if password == b"pw" => Outcome::Granted(identity, u64::MAX),
+            }) if password == b"pw" => Outcome::Granted(identity, u64::MAX),
             _ => Outcome::Refused(u64::MAX),
         }
     }
@@ -506,7 +495,7 @@ mod tests {
         for pair in ["olga:wrong", "nobody:pw"] {
             let caller = tls();
             let found = after(&auth, &caller, &basic(pair), Scope::Read, |check| {
-                assert!(matches!(&check, Check::Password { hash, .. } if &**hash == HASH));
+                assert!(matches!(&check, Check::Password(Login { hash, .. }) if &**hash == HASH));
                 is_olga(check)
             });
             assert_eq!(found, UNAUTHORIZED, "{pair}");

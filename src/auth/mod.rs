@@ -30,7 +30,7 @@ pub mod oidc;
 pub mod policy;
 pub mod secret;
 
-pub use authenticator::{Authenticator, Caller, Check, Decision, Outcome, Refusal};
+pub use authenticator::{Authenticator, Caller, Check, Decision, Login, Outcome, Refusal};
 pub use credentials::Credentials;
 pub use identity::{Identity, PartialScope, Scope, Scopes};
 pub use policy::Policy;

@@ -26,7 +26,7 @@ use std::thread;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::auth::secret::Mac;
-use crate::auth::{Authenticator, Caller, Check, Identity, Outcome};
+use crate::auth::{Authenticator, Caller, Check, Login, Outcome};
 use crate::runtime::oneshot;
 use crate::telemetry::counters::SecurityCounters;
 
@@ -45,20 +45,9 @@ const NICENESS: i32 = 10;
 /// Returns whose identity token it is.
 pub type TokenVerifier = Arc<dyn Fn(&str) -> Outcome + Send + Sync>;
 
-struct Password {
-    text: Vec<u8>,
-    hash: Arc<str>,
-    identity: Option<Arc<Identity>>,
-    /// What a right password is remembered by.
-    mac: Mac,
-    reply: oneshot::Sender<Outcome>,
-}
-
-struct Token {
-    text: String,
-    verifier: TokenVerifier,
-    reply: oneshot::Sender<Outcome>,
-}
+/// A login, what its password is remembered by if it is right, and where to answer.
+type Password = (Login, Mac, oneshot::Sender<Outcome>);
+type Token = (String, TokenVerifier, oneshot::Sender<Outcome>);
 
 /// The queues of both threads.
 #[derive(Clone)]
@@ -94,11 +83,11 @@ fn remember(known: &mut HashSet<Mac>, password: Mac) {
 fn verify_passwords(queue: &Receiver<Password>, counters: &SecurityCounters) {
     lower_priority();
     let mut known = HashSet::new();
-    for password in queue {
-        let right = known.contains(&password.mac) || is_right(&password, counters);
-        let outcome = match password.identity {
+    for (login, mac, reply) in queue {
+        let right = known.contains(&mac) || is_right(&login, counters);
+        let outcome = match login.identity {
             Some(identity) if right => {
-                remember(&mut known, password.mac);
+                remember(&mut known, mac);
                 Outcome::Granted(identity, u64::MAX)
             }
             _ => {
@@ -106,27 +95,27 @@ fn verify_passwords(queue: &Receiver<Password>, counters: &SecurityCounters) {
                 Outcome::Refused(u64::MAX)
             }
         };
-        let _ = password.reply.send(outcome);
+        let _ = reply.send(outcome);
     }
 }
 
-fn is_right(password: &Password, counters: &SecurityCounters) -> bool {
+fn is_right(login: &Login, counters: &SecurityCounters) -> bool {
     counters.passwords_verified.count();
     // bcrypt would cut a password after 72 bytes: a longer one is an error, and never right.
-    let verify = || bcrypt::non_truncating_verify(&password.text, &password.hash);
+    let verify = || bcrypt::non_truncating_verify(&login.password, &login.hash);
     matches!(catch_panic(verify), Some(Ok(true)))
 }
 
 fn verify_tokens(queue: &Receiver<Token>, counters: &SecurityCounters) {
     lower_priority();
-    for token in queue {
+    for (token, verifier, reply) in queue {
         counters.tokens_verified.count();
-        let outcome = catch_panic(|| (token.verifier)(&token.text));
+        let outcome = catch_panic(|| verifier(&token));
         let outcome = outcome.unwrap_or(Outcome::Refused(u64::MAX));
         if matches!(outcome, Outcome::Refused(_)) {
             counters.verifications_failed.count();
         }
-        let _ = token.reply.send(outcome);
+        let _ = reply.send(outcome);
     }
 }
 
@@ -208,7 +197,10 @@ impl Verifying {
                 let key = (number, mac);
                 let others = Rc::clone(&pending);
                 self.pending.borrow_mut().insert(key, others);
-                let outcome = self.run(authenticator, check, token_verifier).await;
+                let outcome = match check {
+                    Check::Password(login) => self.verify_password(authenticator, login).await,
+                    Check::Token(token) => self.verify_token(token, token_verifier).await,
+                };
                 self.pending.borrow_mut().remove(&key);
                 pending.finish(outcome.clone());
                 outcome
@@ -218,65 +210,38 @@ impl Verifying {
         authenticator.note(caller, number, mac, outcome);
     }
 
-    async fn run(
-        &self,
-        authenticator: &Authenticator,
-        check: Check,
-        token_verifier: Option<TokenVerifier>,
-    ) -> Outcome {
-        match check {
-            Check::Token(text) => {
-                let Some(verifier) = token_verifier else {
-                    return Outcome::Busy;
-                };
-                let (reply, outcome) = oneshot::channel();
-                let token = Token {
-                    text,
-                    verifier,
-                    reply,
-                };
-                match self.verifiers.tokens.try_send(token) {
-                    Ok(()) => outcome.await.unwrap_or(Outcome::Busy),
-                    Err(_) => Outcome::Busy,
-                }
-            }
-            Check::Password {
-                username,
-                password,
-                hash,
-                identity,
-            } => {
-                let policy = authenticator.policy();
-                // The hash has no byte 0, so the two cannot be taken for another pair.
-                let mac = policy.mac(&[hash.as_bytes(), b"\0", &password].concat());
-                if let Some(identity) = &identity
-                    && self.right.borrow().contains(&mac)
-                {
-                    return Outcome::Granted(Arc::clone(identity), u64::MAX);
-                }
-                let lane = policy.mac(username.as_bytes()).lane(LANES);
-                let (reply, outcome) = oneshot::channel();
-                let password = Password {
-                    text: password,
-                    hash,
-                    identity,
-                    mac,
-                    reply,
-                };
-                let in_lane = &self.per_lane[lane];
-                if in_lane.get() >= PER_LANE_MAX
-                    || self.verifiers.passwords.try_send(password).is_err()
-                {
-                    return Outcome::Busy;
-                }
-                in_lane.set(in_lane.get() + 1);
-                let outcome = outcome.await.unwrap_or(Outcome::Busy);
-                in_lane.set(in_lane.get() - 1);
-                if matches!(outcome, Outcome::Granted(..)) {
-                    remember(&mut self.right.borrow_mut(), mac);
-                }
-                outcome
-            }
+    async fn verify_token(&self, token: String, verifier: Option<TokenVerifier>) -> Outcome {
+        let Some(verifier) = verifier else {
+            return Outcome::Busy;
+        };
+        let (reply, outcome) = oneshot::channel();
+        match self.verifiers.tokens.try_send((token, verifier, reply)) {
+            Ok(()) => outcome.await.unwrap_or(Outcome::Busy),
+            Err(_) => Outcome::Busy,
         }
+    }
+
+    async fn verify_password(&self, authenticator: &Authenticator, login: Login) -> Outcome {
+        let policy = authenticator.policy();
+        // The hash has no byte 0, so the two cannot be taken for another pair.
+        let mac = policy.mac(&[login.hash.as_bytes(), b"\0", &login.password].concat());
+        if let Some(identity) = &login.identity
+            && self.right.borrow().contains(&mac)
+        {
+            return Outcome::Granted(Arc::clone(identity), u64::MAX);
+        }
+        let in_lane = &self.per_lane[policy.mac(login.username.as_bytes()).lane(LANES)];
+        let (reply, outcome) = oneshot::channel();
+        let queue = &self.verifiers.passwords;
+        if in_lane.get() >= PER_LANE_MAX || queue.try_send((login, mac, reply)).is_err() {
+            return Outcome::Busy;
+        }
+        in_lane.set(in_lane.get() + 1);
+        let outcome = outcome.await.unwrap_or(Outcome::Busy);
+        in_lane.set(in_lane.get() - 1);
+        if matches!(outcome, Outcome::Granted(..)) {
+            remember(&mut self.right.borrow_mut(), mac);
+        }
+        outcome
     }
 }
