@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use ureq::Agent;
 use ureq::http::header::ACCEPT;
@@ -29,9 +29,7 @@ use crate::tls::blocking;
 
 /// The running thread. Dropping this ends it without waiting: the keys of a fetch in flight are not published.
 #[derive(Debug)]
-pub struct Fetcher {
-    handle: Handle,
-}
+pub struct Fetcher(Handle);
 
 impl Fetcher {
     /// Starts it. `publish` is called on its thread with the first set of keys, and with
@@ -41,9 +39,21 @@ impl Fetcher {
         counters: &Arc<SecurityCounters>,
         publish: impl FnMut(Arc<KeySet>) + Send + 'static,
     ) -> Result<Self, StartError> {
+        let client = blocking::client(config.ca_pem.as_deref()).ok_or(StartError::Authorities)?;
+        let agent = client
+            .https_only(config.issuer.scheme() == Scheme::Https)
+            .timeout_resolve(Some(config.connect_timeout))
+            .timeout_connect(Some(config.connect_timeout))
+            .timeout_global(Some(config.fetch_timeout))
+            // Between fetches any connection would go stale.
+            .max_idle_connections(0)
+            .user_agent(concat!("hypercache/", env!("CARGO_PKG_VERSION")))
+            .build()
+            .new_agent();
         let shared = Arc::new(Shared::default());
         let worker = Worker {
-            source: Source::new(config)?,
+            issuer: config.issuer.clone(),
+            agent,
             publish,
             keys: None,
             shared: Arc::clone(&shared),
@@ -59,23 +69,19 @@ impl Fetcher {
             .name("oidc".to_owned())
             .spawn(|| worker.run())
             .map_err(StartError::Thread)?;
-        Ok(Self {
-            handle: Handle {
-                shared,
-                thread: thread.thread().clone(),
-            },
-        })
+        let thread = thread.thread().clone();
+        Ok(Self(Handle { shared, thread }))
     }
 
     pub fn handle(&self) -> Handle {
-        self.handle.clone()
+        self.0.clone()
     }
 }
 
 impl Drop for Fetcher {
     fn drop(&mut self) {
-        self.handle.shared.ended.store(true, Ordering::Release);
-        self.handle.thread.unpark();
+        self.0.shared.ended.store(true, Ordering::Release);
+        self.0.thread.unpark();
     }
 }
 
@@ -116,7 +122,8 @@ struct Shared {
 
 /// What the thread owns.
 struct Worker<P> {
-    source: Source,
+    issuer: Issuer,
+    agent: Agent,
     publish: P,
     /// Those that were published last.
     keys: Option<Arc<KeySet>>,
@@ -151,7 +158,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
         // A library that panics must not take the thread with it: there would be no
         // more keys, and nobody would see it.
         let found =
-            catch_unwind(AssertUnwindSafe(|| self.source.keys())).unwrap_or(Err(FetchError::Crash));
+            catch_unwind(AssertUnwindSafe(|| self.download())).unwrap_or(Err(FetchError::Crash));
         if self.has_ended() {
             return;
         }
@@ -165,10 +172,9 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
 
     fn succeeded(&mut self, keys: KeySet) {
         self.refresh.succeed(self.now());
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now_s = now.map_or(0, |since| since.as_secs());
+        let now_s = runtime::wall_time().0 / 1000;
         self.counters.oidc_fetched_s.set(now_s);
-        let issuer = self.source.issuer.as_str();
+        let issuer = self.issuer.as_str();
         if self.logged.take().is_some() {
             tracing::info!(issuer, "fetching OIDC keys works again");
         }
@@ -201,7 +207,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             return;
         }
         tracing::warn!(
-            issuer = self.source.issuer.as_str(),
+            issuer = self.issuer.as_str(),
             error = %error,
             keys = self.keys.as_ref().map_or(0, |keys| keys.len()),
             "failed to fetch OIDC keys: cached keys stay in use"
@@ -216,34 +222,8 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
     fn has_ended(&self) -> bool {
         self.shared.ended.load(Ordering::Acquire)
     }
-}
 
-/// Where keys come from.
-struct Source {
-    issuer: Issuer,
-    agent: Agent,
-}
-
-impl Source {
-    fn new(config: &Config) -> Result<Self, StartError> {
-        let client = blocking::client(config.ca_pem.as_deref()).ok_or(StartError::Authorities)?;
-        let agent = client
-            .https_only(config.issuer.scheme() == Scheme::Https)
-            .timeout_resolve(Some(config.connect_timeout))
-            .timeout_connect(Some(config.connect_timeout))
-            .timeout_global(Some(config.fetch_timeout))
-            // Between fetches any connection would go stale.
-            .max_idle_connections(0)
-            .user_agent(concat!("hypercache/", env!("CARGO_PKG_VERSION")))
-            .build()
-            .new_agent();
-        Ok(Self {
-            issuer: config.issuer.clone(),
-            agent,
-        })
-    }
-
-    fn keys(&self) -> Result<KeySet, FetchError> {
+    fn download(&self) -> Result<KeySet, FetchError> {
         let url = self.issuer.discovery_url();
         let document = self.document(&url, discovery::DOCUMENT_BYTES_MAX)?;
         let found = Discovery::parse(&document, &self.issuer).map_err(FetchError::Discovery)?;

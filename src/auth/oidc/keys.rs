@@ -50,11 +50,8 @@ struct KeyName {
     thumbprint: String,
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Key {
-    pub(super) algorithm: Algorithm,
-    pub(super) decoding: DecodingKey,
-}
+/// A key, and the one algorithm that it serves.
+pub(super) type Key = (Algorithm, DecodingKey);
 
 #[derive(Deserialize)]
 struct Document {
@@ -98,7 +95,7 @@ impl KeySet {
     pub(super) fn of(&self, algorithm: Algorithm, id: Option<&str>) -> impl Iterator<Item = &Key> {
         let named = move |name: &KeyName| id.is_none() || name.id.as_deref() == id;
         let keys = self.keys.iter();
-        keys.filter(move |(name, key)| key.algorithm == algorithm && named(name))
+        keys.filter(move |(name, (served, _))| *served == algorithm && named(name))
             .map(|(_, key)| key)
     }
 }
@@ -144,11 +141,7 @@ fn usable(listed: serde_json::Value) -> Option<(KeyName, Key)> {
             .is_none_or(|named| named == algorithm.into());
     let id = told.key_id;
     let fits = id.as_ref().is_none_or(|id| id.len() <= KEY_ID_BYTES_MAX);
-    let key = Key {
-        algorithm,
-        decoding,
-    };
-    (is_for_tokens && fits).then_some((KeyName { id, thumbprint }, key))
+    (is_for_tokens && fits).then_some((KeyName { id, thumbprint }, (algorithm, decoding)))
 }
 
 /// A key that is a point on the algorithm's curve.

@@ -114,12 +114,10 @@ struct Header {
 
 /// Reads the header and what it asks for.
 fn header(token: &str) -> Result<(Header, Algorithm), Refusal> {
-    let mut parts = token.split('.');
-    let (Some(header), Some(_), Some(_), None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
+    let (header, rest) = token.split_once('.').ok_or(Refusal::Malformed)?;
+    if rest.matches('.').count() != 1 {
         return Err(Refusal::Malformed);
-    };
+    }
     let header = URL_SAFE_NO_PAD
         .decode(header)
         .map_err(|_| Refusal::Malformed)?;
@@ -169,12 +167,12 @@ fn signed_claims(
     })
 }
 
-fn claims_signed_by(key: &Key, token: &str) -> Result<Claims, Refusal> {
-    let mut signature_only = Validation::new(key.algorithm);
+fn claims_signed_by((algorithm, key): &Key, token: &str) -> Result<Claims, Refusal> {
+    let mut signature_only = Validation::new(*algorithm);
     signature_only.required_spec_claims.clear();
     signature_only.validate_exp = false;
     signature_only.validate_aud = false;
-    jsonwebtoken::decode(token, &key.decoding, &signature_only)
+    jsonwebtoken::decode(token, key, &signature_only)
         .map(|token| token.claims)
         .map_err(|error| match error.kind() {
             ErrorKind::InvalidSignature => Refusal::Signature,
@@ -219,13 +217,8 @@ fn check_time(config: &Config, claims: &Claims, now_unix_s: u64) -> Result<u64, 
 fn unix_s(claim: &Value) -> Option<u64> {
     /// From here on a floating point number is not exact to the second.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
-    let fraction = || {
-        let seconds = claim.as_f64()?;
-        (0.0..EXACT_MAX)
-            .contains(&seconds)
-            .then_some(seconds as u64)
-    };
-    claim.as_u64().or_else(fraction)
+    let exact = claim.as_f64().filter(|s| (0.0..EXACT_MAX).contains(s));
+    claim.as_u64().or(exact.map(|seconds| seconds as u64))
 }
 
 fn identity(claims: &Claims, claim: &str) -> Result<Arc<str>, Refusal> {
