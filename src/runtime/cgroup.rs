@@ -40,15 +40,11 @@ pub(super) fn quota_cores(files: Files<'_>) -> Option<f64> {
 
 /// The CPUs that the nearest cgroup with such a list may run on.
 pub(super) fn cpuset_effective(files: Files<'_>) -> Option<Vec<usize>> {
-    read_all(
-        files,
-        "cpuset",
-        "cpuset.cpus.effective",
-        "cpuset.effective_cpus",
-    )
-    .iter()
-    .find_map(|text| cpu_list(text.trim()))
-    .filter(|cpus| !cpus.is_empty())
+    let (v2, v1) = ("cpuset.cpus.effective", "cpuset.effective_cpus");
+    read_all(files, "cpuset", v2, v1)
+        .iter()
+        .find_map(|text| cpu_list(text.trim()))
+        .filter(|cpus| !cpus.is_empty())
 }
 
 /// How many CPUs the machine has. Containers may be shown only their own as online, but all as
@@ -139,16 +135,16 @@ fn directories(files: Files<'_>, version: Version, controller: &str) -> Vec<Path
         let cgroups = files(Path::new("/proc/self/cgroup"))?;
         let mounts = files(Path::new("/proc/self/mountinfo"))?;
         let path = own_path(&cgroups, version, controller)?;
-        let mount = mounts
+        let (root, point) = mounts
             .lines()
             .find_map(|line| mount(line, version, controller))?;
         // Where the mount shows another part of the tree (another namespace), its top is
         // all that can be known.
-        let below = Path::new(path).strip_prefix(&mount.root).ok();
+        let below = Path::new(path).strip_prefix(&root).ok();
         let below = below.filter(|path| path.components().all(|part| part.as_os_str() != ".."));
-        let leaf = mount.point.join(below.unwrap_or(Path::new("")));
+        let leaf = point.join(below.unwrap_or(Path::new("")));
         let visible = leaf.ancestors();
-        let visible = visible.take_while(|directory| directory.starts_with(&mount.point));
+        let visible = visible.take_while(|directory| directory.starts_with(&point));
         Some(visible.map(Path::to_path_buf).collect())
     };
     find().unwrap_or_default()
@@ -167,13 +163,8 @@ fn own_path<'a>(cgroups: &'a str, version: Version, controller: &str) -> Option<
     })
 }
 
-struct Mount {
-    root: PathBuf,
-    point: PathBuf,
-}
-
-/// A line of `/proc/self/mountinfo` (proc(5)), if it mounts this hierarchy.
-fn mount(line: &str, version: Version, controller: &str) -> Option<Mount> {
+/// Root and mount point in a line of `/proc/self/mountinfo` (proc(5)), if it mounts this hierarchy.
+fn mount(line: &str, version: Version, controller: &str) -> Option<(PathBuf, PathBuf)> {
     let (before, after) = line.split_once(" - ")?;
     let mut before = before.split(' ').skip(3);
     let (root, point) = (before.next()?, before.next()?);
@@ -183,10 +174,7 @@ fn mount(line: &str, version: Version, controller: &str) -> Option<Mount> {
         Version::V2 => kind == "cgroup2",
         Version::V1 => kind == "cgroup" && options.split(',').any(|name| name == controller),
     };
-    ours.then(|| Mount {
-        root: unescape(root),
-        point: unescape(point),
-    })
+    ours.then(|| (unescape(root), unescape(point)))
 }
 
 /// proc(5) writes white space and backslashes in octal.

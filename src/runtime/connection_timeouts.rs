@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use super::{Aborter, Alarm};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Timeouts {
     /// To receive the rest of a request whose first byte has arrived, and for a client's handshake.
     pub read: Duration,
@@ -80,6 +80,7 @@ struct Pause {
 }
 
 /// What all connections of one core wait for.
+#[derive(Default)]
 pub struct Deadlines {
     timeouts: Timeouts,
     /// As of the last sweep.
@@ -102,15 +103,7 @@ impl Deadlines {
     pub fn new(timeouts: Timeouts) -> Rc<Self> {
         Rc::new(Self {
             timeouts,
-            now_ms: Cell::new(0),
-            pause: Cell::new(None),
-            alarm: RefCell::default(),
-            stopping: Cell::new(false),
-            entries: RefCell::new(Vec::new()),
-            free: RefCell::new(Vec::new()),
-            expired: Default::default(),
-            idle_turns: Cell::new(0),
-            displaced: Cell::new(0),
+            ..Self::default()
         })
     }
 

@@ -316,30 +316,18 @@ fn counted_cpus(facts: &CoreFacts) -> (Vec<usize>, Option<String>) {
 /// The kernel's CPU sets have one bit per CPU.
 type CpuWord = libc::c_ulong;
 const WORD_BITS: usize = CpuWord::BITS as usize;
-/// Room for 2^17 CPUs. Kernels are built for at most 8192.
-const CPU_WORDS_MAX: usize = (1 << 17) / WORD_BITS;
+/// The room in a mask. Kernels are built for at most 8192 CPUs.
+const MASK_BITS: usize = 1 << 15;
 
-/// The affinity mask of this thread, however many CPUs the machine has.
+/// The affinity mask of this thread.
 fn affinity_mask() -> io::Result<Vec<usize>> {
-    let mut words: Vec<CpuWord> = vec![0; 1024 / WORD_BITS];
-    loop {
-        // SAFETY: the kernel writes at most the given number of bytes into `words`, which
-        // is exactly as large, aligned as a word, and not read meanwhile.
-        let result = unsafe {
-            libc::sched_getaffinity(0, size_of_val(&words[..]), words.as_mut_ptr().cast())
-        };
-        if result == 0 {
-            break;
-        }
-        let error = io::Error::last_os_error();
-        // EINVAL: this kernel's masks are larger than our room.
-        if error.raw_os_error() != Some(libc::EINVAL) || words.len() >= CPU_WORDS_MAX {
-            return Err(error);
-        }
-        words.resize(words.len() * 2, 0);
+    let mut words: [CpuWord; _] = [0; MASK_BITS / WORD_BITS];
+    // SAFETY: the kernel writes at most the given number of bytes into `words`, which
+    // is exactly as large, aligned as a word, and not read meanwhile.
+    if unsafe { libc::sched_getaffinity(0, size_of_val(&words), words.as_mut_ptr().cast()) } != 0 {
+        return Err(io::Error::last_os_error());
     }
-    let bits = words.len() * WORD_BITS;
-    Ok((0..bits)
+    Ok((0..MASK_BITS)
         .filter(|cpu| words[cpu / WORD_BITS] >> (cpu % WORD_BITS) & 1 == 1)
         .collect())
 }

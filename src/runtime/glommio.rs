@@ -92,10 +92,7 @@ fn probe() -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn spawn<F>(future: F)
-where
-    F: Future<Output = ()> + 'static,
-{
+pub(super) fn spawn(future: impl Future<Output = ()> + 'static) {
     glommio::spawn_local(future).detach();
 }
 

@@ -40,26 +40,22 @@ const RETRY: Duration = Duration::from_millis(1);
 /// `capacity` is at least 1.
 pub fn mailbox<T: Send>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let (into, queue) = channel::bounded(capacity.max(1));
-    let shared = Arc::new(Shared {
-        receiver: AtomicWaker::new(),
-        receiver_waits: AtomicBool::new(false),
-    });
+    let shared = Arc::<Shared>::default();
     let sender = Sender {
         queue: Some(into),
         shared: Arc::clone(&shared),
     };
-    (
-        sender,
-        Receiver {
-            queue,
-            shared,
-            batches: 0,
-            found_at_once: false,
-        },
-    )
+    let receiver = Receiver {
+        queue,
+        shared,
+        batches: 0,
+        found_at_once: false,
+    };
+    (sender, receiver)
 }
 
 /// Aligned so that the mailboxes of two cores share no cache line.
+#[derive(Default)]
 #[repr(align(128))]
 struct Shared {
     receiver: AtomicWaker,

@@ -98,10 +98,7 @@ where
 
 /// Starts a detached task on this core. Must be called on a core. The task never moves to another
 /// one; a panic in it ends the whole core.
-pub fn spawn<F>(future: F)
-where
-    F: Future<Output = ()> + 'static,
-{
+pub fn spawn(future: impl Future<Output = ()> + 'static) {
     backend::spawn(future);
 }
 
@@ -111,7 +108,7 @@ pub async fn sleep(duration: Duration) {
 }
 
 /// The output of `future`; `None` if it takes longer than `limit`. It is dropped then, so it must
-/// not be I/O.
+/// not be I/O, unless it is borrowed. A thread that comes late and finds both ready gets the output.
 pub async fn timeout<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     let (mut future, mut timer) = (pin!(future), pin!(sleep(limit)));
     poll_fn(|context| match future.as_mut().poll(context) {

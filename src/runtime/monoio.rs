@@ -151,10 +151,7 @@ fn probe() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, why))
 }
 
-pub(super) fn spawn<F>(future: F)
-where
-    F: Future<Output = ()> + 'static,
-{
+pub(super) fn spawn(future: impl Future<Output = ()> + 'static) {
     drop(monoio::spawn(future));
 }
 
@@ -330,23 +327,14 @@ async fn wait_until_writable(
     socket: &Socket,
     timeout: Duration,
 ) -> io::Result<()> {
-    let (mut writable, mut timer) = (pin!(stream.writable(false)), pin!(sleep(timeout)));
-    let mut timed_out = false;
-    let waited = poll_fn(|context| {
-        // First, for a thread that comes late finds both: then it is connected.
-        let connected = writable.as_mut().poll(context);
-        if connected.is_pending() && !timed_out && timer.as_mut().poll(context).is_ready() {
-            timed_out = true;
-            // A pending operation must not be dropped; this ends it.
-            let _ = socket.shutdown(Shutdown::Both);
-        }
-        connected
-    })
-    .await;
-    if timed_out {
-        return Err(io::ErrorKind::TimedOut.into());
+    let mut writable = pin!(stream.writable(false));
+    if let Some(connected) = super::timeout(timeout, &mut writable).await {
+        return connected;
     }
-    waited
+    // A pending operation must not be dropped; this ends it.
+    let _ = socket.shutdown(Shutdown::Both);
+    let _ = writable.await;
+    Err(io::ErrorKind::TimedOut.into())
 }
 
 /// Binds a socket to a source port that leads to the wanted listener. If none is free among some

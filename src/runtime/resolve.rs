@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use super::oneshot;
 /// may take long.
 const LOOKUPS_MAX: usize = 128;
 
-static LOOKUPS: Lookups = Lookups::new(LOOKUPS_MAX);
+/// Each lookup in flight holds a clone, so the references count them.
+static LOOKUPS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// The first address of `host:port`. The system's resolver looks the name up, on a thread of its
 /// own, and each time anew: a restarted pod has another address.
@@ -35,14 +36,15 @@ pub async fn resolve(name: &str, timeout: Duration) -> io::Result<SocketAddr> {
 }
 
 async fn look_up(
-    lookups: &'static Lookups,
+    lookups: &Arc<()>,
     timeout: Duration,
     find: impl FnOnce() -> io::Result<SocketAddr> + Send + 'static,
 ) -> io::Result<SocketAddr> {
-    let Some(permit) = lookups.begin() else {
+    let permit = Arc::clone(lookups);
+    if Arc::strong_count(lookups) - 1 > LOOKUPS_MAX {
         let why = "too many names are being looked up";
         return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
-    };
+    }
     let (sender, found) = oneshot::channel();
     thread::Builder::new()
         .name("resolver".to_owned())
@@ -56,36 +58,6 @@ async fn look_up(
         Some(Ok(found)) => found,
         Some(Err(_)) => Err(io::Error::other("the resolver's thread ended")),
         None => Err(io::ErrorKind::TimedOut.into()),
-    }
-}
-
-struct Lookups {
-    in_flight: AtomicUsize,
-    max: usize,
-}
-
-impl Lookups {
-    const fn new(max: usize) -> Self {
-        Self {
-            in_flight: AtomicUsize::new(0),
-            max,
-        }
-    }
-
-    fn begin(&'static self) -> Option<Permit> {
-        let permit = Permit(self);
-        let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
-        // If there are too many, dropping the permit corrects the count.
-        (others < self.max).then_some(permit)
-    }
-}
-
-/// One lookup in flight, until dropped.
-struct Permit(&'static Lookups);
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -115,31 +87,39 @@ mod tests {
 
     #[test]
     fn a_lookup_that_hangs_is_given_up_and_counts_until_it_ends() {
-        static ONE: Lookups = Lookups::new(1);
+        let lookups = Arc::new(());
+        let _all_but_one = vec![Arc::clone(&lookups); LOOKUPS_MAX - 1];
         run_core(None, DriverChoice::Auto, async |_| {
             let (end, ended) = mpsc::channel::<()>();
-            let hung = look_up(&ONE, SHORT, move || {
+            let hung = look_up(&lookups, SHORT, move || {
                 let _ = ended.recv();
                 Ok(here())
             });
             assert_eq!(hung.await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-            let refused = look_up(&ONE, LONG, || Ok(here())).await.unwrap_err();
+            let refused = look_up(&lookups, LONG, || Ok(here())).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy);
             drop(end);
-            while ONE.in_flight.load(Ordering::Relaxed) > 0 {
+            while Arc::strong_count(&lookups) > LOOKUPS_MAX {
                 super::super::yield_to_io().await;
             }
-            assert_eq!(look_up(&ONE, LONG, || Ok(here())).await.unwrap(), here());
+            assert_eq!(
+                look_up(&lookups, LONG, || Ok(here())).await.unwrap(),
+                here()
+            );
         })
         .unwrap();
     }
 
     #[test]
     fn a_lookup_that_panics_is_an_error_and_counts_no_more() {
-        static ONE: Lookups = Lookups::new(1);
+        let lookups = Arc::new(());
+        let _all_but_one = vec![Arc::clone(&lookups); LOOKUPS_MAX - 1];
         run_core(None, DriverChoice::Auto, async |_| {
-            assert!(look_up(&ONE, LONG, || panic!("planted")).await.is_err());
-            assert_eq!(look_up(&ONE, LONG, || Ok(here())).await.unwrap(), here());
+            assert!(look_up(&lookups, LONG, || panic!("planted")).await.is_err());
+            assert_eq!(
+                look_up(&lookups, LONG, || Ok(here())).await.unwrap(),
+                here()
+            );
         })
         .unwrap();
     }
