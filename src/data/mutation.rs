@@ -35,7 +35,7 @@ pub enum Mutation {
     /// A node that was cut off for a long time ignores its fence.
     IgnoreFence,
     /// An overwrite does not revoke the item's copy permit.
-    KeepLeases,
+    KeepCopyPermits,
     /// Cluster time follows this machine's wall clock.
     FollowWall,
     /// A process claims its node id without checking for a duplicate.
@@ -92,7 +92,7 @@ impl Mutation {
         Self::AcceptStaleWrites,
         Self::RestampHints,
         Self::SkipJointStage,
-        Self::KeepLeases,
+        Self::KeepCopyPermits,
         Self::FollowWall,
         Self::TellClearsOnce,
     ];

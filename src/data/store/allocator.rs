@@ -81,7 +81,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
         match Class::of(layout.size(), layout.align()).zip(NonNull::new(start)) {
-            Some((class, start)) => free(Block { start, class }),
+            Some((class, start)) => free(FreeBlock { start, class }),
             // SAFETY: a block with this layout came from `System`.
             None => unsafe { System.dealloc(start, layout) },
         }
@@ -113,11 +113,11 @@ fn allocate(class: Class, zeros: usize) -> *mut u8 {
         block.zero(zeros);
         return block.start.as_ptr();
     }
-    Block::vacant(class).map_or(ptr::null_mut(), |block| block.start.as_ptr())
+    FreeBlock::vacant(class).map_or(ptr::null_mut(), |block| block.start.as_ptr())
 }
 
 #[inline(never)]
-fn free(block: Block) {
+fn free(block: FreeBlock) {
     CACHE.with(|cache| cache.push(block));
 }
 
@@ -202,12 +202,12 @@ impl Slots {
 }
 
 /// Owns the memory of a block that is not in use.
-struct Block {
+struct FreeBlock {
     start: NonNull<u8>,
     class: Class,
 }
 
-impl Block {
+impl FreeBlock {
     fn vacant(class: Class) -> Option<Self> {
         let mut vacant = class.vacant_slots();
         let mut slots = vacant.pop_front().or_else(|| Slots::map(class))?;
@@ -264,7 +264,7 @@ thread_local! {
 }
 
 impl Cache {
-    fn push(&self, block: Block) {
+    fn push(&self, block: FreeBlock) {
         let bytes = block.class.bytes();
         let Some(others_max) = self.bytes_max.get().checked_sub(bytes) else {
             return block.vacate();
@@ -276,12 +276,12 @@ impl Cache {
         self.bytes.set(self.bytes.get() + bytes);
     }
 
-    fn pop(&self, class: Class) -> Option<Block> {
+    fn pop(&self, class: Class) -> Option<FreeBlock> {
         let start = self.stacks[class.0].get()?;
         // SAFETY: `push` wrote a link there, and the block was not used since.
         self.stacks[class.0].set(unsafe { start.cast::<Link>().read() });
         self.bytes.set(self.bytes.get() - class.bytes());
-        Some(Block { start, class })
+        Some(FreeBlock { start, class })
     }
 
     fn shrink_to(&self, bytes: usize) {

@@ -922,7 +922,7 @@ impl Shard {
         replaces: Replaces,
         now: UnixMs,
     ) -> ItemId {
-        if !planted(Mutation::KeepLeases) {
+        if !planted(Mutation::KeepCopyPermits) {
             self.permits.revoke(old_id);
         }
         let old = self.slab.item(old_id);
@@ -941,7 +941,7 @@ impl Shard {
         }
         let (id, old_value) = self.slab.replace(old_id, item);
         if id != old_id {
-            if planted(Mutation::KeepLeases) {
+            if planted(Mutation::KeepCopyPermits) {
                 // The fault is a stale copy, not a dangling id.
                 self.permits.revoke(old_id);
             }
