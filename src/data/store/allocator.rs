@@ -121,6 +121,15 @@ fn free(block: FreeBlock) {
     CACHE.with(|cache| cache.push(block));
 }
 
+/// Maps address space that reads as zeros and takes no memory until it is written.
+pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
+    let access = ProtFlags::READ | ProtFlags::WRITE;
+    let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+    // SAFETY: the kernel picks the address, so no existing mapping is affected.
+    let mapped = unsafe { mmap_anonymous(ptr::null_mut(), bytes, access, flags) };
+    NonNull::new(mapped.ok()?.cast())
+}
+
 fn page_bytes() -> usize {
     match cfg!(miri) {
         true => PAGE_BYTES_MIN,
@@ -185,15 +194,10 @@ struct Slots {
 impl Slots {
     fn map(class: Class) -> Option<Self> {
         let bytes = LARGE_PAGES_MAX * page_bytes();
-        let access = ProtFlags::READ | ProtFlags::WRITE;
-        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: a new mapping at any address changes none that exists, and the advice changes no bytes.
-        let start = unsafe {
-            let start = mmap_anonymous(ptr::null_mut(), bytes, access, flags).ok()?;
-            // Huge pages would make the tails of slots resident. A kernel without them refuses the advice.
-            let _ = madvise(start, bytes, Advice::LinuxNoHugepage);
-            start
-        };
+        let start = map(bytes)?.as_ptr();
+        // Huge pages would make the tails of slots resident. A kernel without them refuses the advice.
+        // SAFETY: the mapping is ours, and the advice changes no bytes.
+        let _ = unsafe { madvise(start.cast(), bytes, Advice::LinuxNoHugepage) };
         Some(Self {
             address: start.expose_provenance(),
             count: LARGE_PAGES_MAX / class.slot_pages(),

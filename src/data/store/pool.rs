@@ -684,26 +684,17 @@ impl Kind {
 #[cfg(not(miri))]
 mod system {
     use super::*;
-    use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+    use rustix::mm::{Advice, madvise, munmap};
 
     pub(super) fn map(kind: Kind) -> Option<NonNull<u8>> {
-        let access = ProtFlags::READ | ProtFlags::WRITE;
-        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: the kernel picks the address, so no existing mapping is affected.
-        let mapped =
-            unsafe { mmap_anonymous(std::ptr::null_mut(), kind.region_bytes(), access, flags) };
-        NonNull::new(mapped.ok()?.cast())
+        crate::store::allocator::map(kind.region_bytes())
     }
 
     impl Drop for Region {
         fn drop(&mut self) {
+            let start = self.pages[0].start.as_ptr();
             // SAFETY: the region owns the mapping, and no block outlives the pool.
-            let _ = unsafe {
-                munmap(
-                    self.pages[0].start.as_ptr().cast(),
-                    self.kind.region_bytes(),
-                )
-            };
+            let _ = unsafe { munmap(start.cast(), self.kind.region_bytes()) };
         }
     }
 
