@@ -14,7 +14,7 @@ pub const PARTITION_COUNT: usize = 4096;
 const PARTITION_BITS: u32 = PARTITION_COUNT.trailing_zeros();
 
 /// The 64-bit XXH3 hash of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
 impl KeyHash {
@@ -32,7 +32,7 @@ impl KeyHash {
 }
 
 /// One of the [`PARTITION_COUNT`] slices of the hash space; always below it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(u16);
 
 impl PartitionId {

@@ -229,7 +229,7 @@ impl Link {
 }
 
 /// A write's target owners, copied from the view, and the quorums they form.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Targets {
     /// The owners that serve reads come first.
     list: [NodeIx; 2 * OWNERS_MAX],
@@ -245,11 +245,8 @@ struct Targets {
 impl Targets {
     fn of(view: &View, partition: PartitionId) -> Self {
         let mut targets = Self {
-            list: [NodeIx(0); 2 * OWNERS_MAX],
-            len: 0,
-            reading: 0,
-            also: 0,
             joint: view.stage().reads_old(),
+            ..Self::default()
         };
         for &owner in view.owners(partition).iter().take(OWNERS_MAX) {
             targets.reading |= targets.add(owner);

@@ -514,7 +514,7 @@ impl Membership {
             rival: None,
             twin: None,
             gave_way: false,
-            placing: Placing::new(),
+            placing: Placing::default(),
             cleared: Cleared::default(),
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),

@@ -31,7 +31,7 @@ pub struct Retired {
     dropped: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Retirement {
     since: SteadyMs,
     /// Owners that hold the partition and have all its local data.
@@ -41,9 +41,7 @@ struct Retirement {
 impl Retired {
     pub(super) fn new() -> Self {
         Self {
-            partitions: std::iter::repeat_with(|| None)
-                .take(PARTITION_COUNT)
-                .collect(),
+            partitions: vec![None; PARTITION_COUNT],
             count: 0,
             dropped: 0,
         }

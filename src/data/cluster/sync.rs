@@ -112,7 +112,7 @@ pub struct SyncCounters {
     pub last_ms: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Missing {
     since: SteadyMs,
     /// The owners synced with, and whether each held the partition.
@@ -219,9 +219,7 @@ impl SyncState {
     pub(super) fn new() -> Self {
         Self {
             holding: vec![false; PARTITION_COUNT],
-            missing: std::iter::repeat_with(|| None)
-                .take(PARTITION_COUNT)
-                .collect(),
+            missing: vec![None; PARTITION_COUNT],
             missing_count: 0,
             retired: Retired::new(),
             sessions: Vec::new(),

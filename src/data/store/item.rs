@@ -153,6 +153,12 @@ impl fmt::Debug for StoredItem<'_> {
 #[repr(transparent)]
 pub(super) struct ItemId(pub(super) u32);
 
+impl Default for ItemId {
+    fn default() -> Self {
+        Self::NONE
+    }
+}
+
 impl ItemId {
     /// No item: the end of a list.
     pub(super) const NONE: Self = Self(u32::MAX);

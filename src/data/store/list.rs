@@ -7,21 +7,11 @@ use super::item::ItemId;
 use super::slab::Slab;
 
 /// A list of items; the links are in their headers.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct List {
     front: ItemId,
     back: ItemId,
     len: u32,
-}
-
-impl Default for List {
-    fn default() -> Self {
-        Self {
-            front: ItemId::NONE,
-            back: ItemId::NONE,
-            len: 0,
-        }
-    }
 }
 
 impl List {

@@ -91,25 +91,14 @@ pub struct ShardConfig {
 }
 
 /// The byte limit leaves too little room after the shard's fixed structures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a shard of {bytes_max} bytes is too small, it needs {bytes_min}")]
 pub struct ShardTooSmall {
     /// The requested limit.
     pub bytes_max: usize,
     /// The smallest limit that works with these settings.
     pub bytes_min: usize,
 }
-
-impl fmt::Display for ShardTooSmall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "a shard of {} bytes is too small, it needs {}",
-            self.bytes_max, self.bytes_min
-        )
-    }
-}
-
-impl std::error::Error for ShardTooSmall {}
 
 /// A shard's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -146,7 +135,7 @@ const REST_PER_ROUND: u64 = 16;
 const REST_MS_MAX: u64 = 60_000;
 
 /// Background passes over all partitions that apply clears and marks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Rounds {
     next: PartitionId,
     /// Partitions remaining in the current round.
@@ -159,19 +148,6 @@ struct Rounds {
     covers: Option<UnixMs>,
     /// Arrival time of the oldest clear or mark waiting for the next round.
     waits: Option<UnixMs>,
-}
-
-impl Default for Rounds {
-    fn default() -> Self {
-        Self {
-            next: PartitionId::FIRST,
-            left: 0,
-            began: UnixMs(0),
-            rests_until: UnixMs(0),
-            covers: None,
-            waits: None,
-        }
-    }
 }
 
 impl Rounds {

@@ -1,6 +1,5 @@
 //! Writes to a shard, and their results.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
@@ -88,21 +87,14 @@ pub enum Applied {
 }
 
 /// The write is larger than this shard accepts; nothing changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{bytes} bytes, at most {bytes_max} fit")]
 pub struct TooLarge {
     /// The offending length or charge.
     pub bytes: usize,
     /// The limit it exceeds.
     pub bytes_max: usize,
 }
-
-impl fmt::Display for TooLarge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes, at most {} fit", self.bytes, self.bytes_max)
-    }
-}
-
-impl std::error::Error for TooLarge {}
 
 impl<'a> Write<'a> {
     /// The value's attributes; none for a tombstone.

@@ -53,9 +53,10 @@ use increments::Increments;
 const CONDITIONAL: u8 = 1;
 
 /// The phase of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Round {
     /// About to start or restart.
+    #[default]
     Start,
     /// Owners report their items.
     Look,
@@ -68,7 +69,7 @@ enum Round {
 }
 
 /// A conditional write or a linearizable read. Sets of owners are bitmasks over `targets`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ChangeWork {
     hash: KeyHash,
     /// Whether the operation is in its key's queue.
@@ -345,27 +346,10 @@ impl Coordinator {
         let work = ChangeWork {
             hash: command.hash,
             queued: !reads,
-            round: Round::Start,
-            configuration: Configuration::default(),
             targets,
-            ballot: Version::ZERO,
-            open: 0,
-            done: 0,
-            held: 0,
-            same: 0,
-            absent: 0,
-            lost: 0,
-            promised: 0,
-            unasked: 0,
-            heard: false,
-            newest: None,
-            values: false,
-            written: false,
-            expires_at: None,
-            renews: false,
-            number: None,
             increments: Increments::of(command),
             patience: self.patience(),
+            ..ChangeWork::default()
         };
         let slot = self.next_slot();
         self.wait(place, Work::Change(Box::new(work)));

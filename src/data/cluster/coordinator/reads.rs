@@ -27,7 +27,7 @@ pub(super) struct ForwardWork {
 }
 
 /// A read that compares the answers of several owners.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct CollectWork {
     needed: usize,
     /// Owners that answered and hold the partition's data.
@@ -259,13 +259,8 @@ impl Coordinator {
         let (owners, me) = (targets.readers(), self.view.me());
         let mut work = CollectWork {
             needed: command.consistency.needed(owners.len()),
-            got: 0,
-            open: 0,
-            best: None,
-            seen: Vec::new(),
-            fetching: false,
-            refused: false,
             patience,
+            ..CollectWork::default()
         };
         if owners.contains(&me) {
             let resident = self.local.resident(command.hash, command.key);

@@ -74,7 +74,7 @@ const TOLD_AT_ONCE: usize = 8;
 pub struct RosterId(pub u64);
 
 /// The members that own partitions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// Sorted by id.
     members: Arc<[Placed]>,
@@ -269,7 +269,7 @@ impl Terms {
 }
 
 /// This node's rebalance state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Placing {
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
@@ -298,29 +298,6 @@ pub(super) struct Placing {
     /// was no stall, or once they and this node form a majority of the roster.
     stalled: Option<BTreeSet<Arc<str>>>,
     fenced: bool,
-}
-
-impl Placing {
-    pub(super) fn new() -> Self {
-        let nobody = Roster::named(RosterId::default(), []);
-        Self {
-            founding: RosterId::default(),
-            epoch: 0,
-            base: nobody.clone(),
-            target: nobody,
-            stage: Stage::Settled,
-            turned_here: false,
-            attempt: 0,
-            copying: 0,
-            version: 0,
-            followed: (0, false),
-            reviewed: 0,
-            draining: false,
-            majority_dead_since_ms: None,
-            stalled: None,
-            fenced: false,
-        }
-    }
 }
 
 impl Membership {

@@ -70,20 +70,9 @@ impl fmt::Display for EvictionPolicy {
 }
 
 /// The name matches no eviction policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected one of {}", EvictionPolicy::ALL.map(EvictionPolicy::name).join(", "))]
 pub struct UnknownEvictionPolicy;
-
-impl fmt::Display for UnknownEvictionPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("expected one of")?;
-        for (nth, policy) in EvictionPolicy::ALL.into_iter().enumerate() {
-            write!(f, "{} {policy}", if nth == 0 { "" } else { "," })?;
-        }
-        Ok(())
-    }
-}
-
-impl std::error::Error for UnknownEvictionPolicy {}
 
 impl FromStr for EvictionPolicy {
     type Err = UnknownEvictionPolicy;

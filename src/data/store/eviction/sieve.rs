@@ -15,19 +15,11 @@ use super::{Policy, SWEEP_MAX};
 const VISITED: u8 = 1;
 
 /// The queue and the hand.
+#[derive(Default)]
 pub(in super::super) struct Sieve {
     queue: List,
     /// Where the next sweep begins; at the back if there is none.
     hand: ItemId,
-}
-
-impl Default for Sieve {
-    fn default() -> Self {
-        Self {
-            queue: List::default(),
-            hand: ItemId::NONE,
-        }
-    }
 }
 
 impl Policy for Sieve {
