@@ -336,15 +336,21 @@ impl HeldBatch {
     }
 }
 
-#[derive(Debug)]
+/// A slot for an operation that waits for other nodes.
+#[derive(Debug, Default)]
 struct Pending {
-    batch: usize,
-    index: usize,
+    /// Responses to calls of an earlier generation are ignored.
+    generation: u32,
+    /// The operation's batch, and its index there.
+    place: (usize, usize),
     work: Work,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Work {
+    /// The slot is free, or its work is taken out for a moment.
+    #[default]
+    Vacant,
     Write(WriteWork),
     Collect(CollectWork),
     Forward(ForwardWork),
@@ -367,7 +373,7 @@ pub struct Coordinator {
     pub(super) rng: Rng,
     batches: Vec<Option<HeldBatch>>,
     batches_free: Vec<usize>,
-    pending: Vec<(u32, Option<Pending>)>,
+    pending: Vec<Pending>,
     pending_free: Vec<usize>,
     finished: Vec<(Box<Batch>, ReplyTo)>,
     /// Operations to retry: those refused over a roster mismatch, and paused changes.
@@ -599,11 +605,11 @@ impl Coordinator {
 
     /// `waits` is true if [`Coordinator::wait_for_rosters`] deferred the operation.
     fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
-        match self.pending[slot].1.as_ref().map(|pending| &pending.work) {
-            Some(Work::Write(_)) => self.send_write_again(slot, now),
-            Some(Work::Collect(_)) => self.collect_again(slot, now),
-            Some(Work::Change(_)) => self.restart_change(slot, waits),
-            Some(Work::Forward(_) | Work::Lease(_)) | None => return,
+        match self.pending[slot].work {
+            Work::Write(_) => self.send_write_again(slot, now),
+            Work::Collect(_) => self.collect_again(slot, now),
+            Work::Change(_) => self.restart_change(slot, waits),
+            Work::Forward(_) | Work::Lease(_) | Work::Vacant => return,
         }
         self.counters.roster_retries += 1;
     }
@@ -615,7 +621,7 @@ impl Coordinator {
         self.next_retry = self.steady.now().later(ROSTER_RETRY_MS);
         for call in std::mem::take(&mut self.refused) {
             if let Call::Pending { slot, generation } = call
-                && self.pending[slot as usize].0 == generation
+                && self.pending[slot as usize].generation == generation
             {
                 self.restart(slot as usize, true, now);
             }
@@ -1043,10 +1049,11 @@ impl Coordinator {
         let Call::Pending { slot, .. } = call else {
             return None;
         };
-        let (_, pending) = self.pending.get(slot as usize)?;
-        let pending = pending.as_ref()?;
-        let held = self.batches.get(pending.batch)?.as_ref()?;
-        held.batch.context(pending.index)
+        let (batch, index) = match self.pending.get(slot as usize)? {
+            pending if matches!(pending.work, Work::Vacant) => return None,
+            pending => pending.place,
+        };
+        self.batches.get(batch)?.as_ref()?.batch.context(index)
     }
 
     fn start(
@@ -1099,17 +1106,29 @@ impl Coordinator {
         }
     }
 
-    fn wait(&mut self, (batch, index): (usize, usize), work: Work) {
-        let pending = Pending { batch, index, work };
+    fn wait(&mut self, place: (usize, usize), work: Work) {
         let slot = self.next_slot();
         self.pending_free.pop();
-        self.pending[slot].1 = Some(pending);
+        let pending = &mut self.pending[slot];
+        (pending.place, pending.work) = (place, work);
+    }
+
+    /// Takes a batch out of `self`, so `act` can borrow both.
+    fn with_batch<R>(
+        &mut self,
+        slot: usize,
+        act: impl FnOnce(&mut Self, &mut Batch) -> R,
+    ) -> Option<R> {
+        let mut held = self.batches[slot].take()?;
+        let result = act(self, &mut held.batch);
+        self.batches[slot] = Some(held);
+        Some(result)
     }
 
     /// The slot that [`Coordinator::wait`] will use next.
     fn next_slot(&mut self) -> usize {
         if self.pending_free.is_empty() {
-            self.pending.push((0, None));
+            self.pending.push(Pending::default());
             self.pending_free.push(self.pending.len() - 1);
         }
         self.pending_free[self.pending_free.len() - 1]
@@ -1123,13 +1142,19 @@ impl Coordinator {
     /// Ignores the responses to anything pushed under [`Coordinator::next_call`].
     fn abandon_call(&mut self) {
         let slot = self.next_slot();
-        self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
+        self.renew_call(slot);
+    }
+
+    /// Ignores the responses to a slot's earlier calls. Returns the call to use from now on.
+    fn renew_call(&mut self, slot: usize) -> Call {
+        self.pending[slot].generation = self.pending[slot].generation.wrapping_add(1);
+        self.call(slot)
     }
 
     fn call(&self, slot: usize) -> Call {
         Call::Pending {
             slot: slot as u32,
-            generation: self.pending[slot].0,
+            generation: self.pending[slot].generation,
         }
     }
 
@@ -1146,9 +1171,7 @@ impl Coordinator {
 
     /// Whether the operation may still request a lease.
     fn may_ask(&self, slot: usize) -> bool {
-        let pending = self.pending[slot].1.as_ref();
-        let has_asked = pending.is_some_and(|pending| matches!(pending.work, Work::Lease(_)));
-        !has_asked && self.knows_leases()
+        !matches!(self.pending[slot].work, Work::Lease(_)) && self.knows_leases()
     }
 
     fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
@@ -1174,16 +1197,15 @@ impl Coordinator {
 
     /// Frees a slot, so late responses to it are ignored. Returns its operation's batch and index.
     fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
-        let (generation, pending) = &mut self.pending[slot];
-        *generation = generation.wrapping_add(1);
-        let pending = pending.take()?;
-        self.pending_free.push(slot);
-        match &pending.work {
+        self.renew_call(slot);
+        match &std::mem::take(&mut self.pending[slot].work) {
+            Work::Vacant => return None,
             Work::Collect(work) => self.collected_bytes -= work.best_bytes(),
             Work::Change(work) => self.change_released(work),
             Work::Write(_) | Work::Forward(_) | Work::Lease(_) => {}
         }
-        Some((pending.batch, pending.index))
+        self.pending_free.push(slot);
+        Some(self.pending[slot].place)
     }
 
     /// Counts one operation as complete, and finishes the batch after the last.
@@ -1224,7 +1246,7 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.pending[slot].0 == generation;
+                let waits = self.pending[slot].generation == generation;
                 match op {
                     PeerOp::Write(write) => {
                         self.keep_hint_of_untaken(node, write, answer);
@@ -1303,7 +1325,7 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.pending[slot].0 == generation;
+                let waits = self.pending[slot].generation == generation;
                 match op {
                     PeerOp::Write(write) => {
                         self.keep_hint(node, write);

@@ -37,7 +37,7 @@ use std::collections::{HashMap, VecDeque};
 
 use super::reads::{Best, BestBody};
 use super::writes::attributes_of;
-use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Pending, Targets, Work};
+use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Targets, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, Refusal, WriteOp};
 use crate::cluster::promises::{Stamp, TURN_MS};
@@ -378,11 +378,7 @@ impl Coordinator {
 
     /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub(super) fn restart_change(&mut self, slot: usize, waits: bool) {
-        if let Some(Pending {
-            work: Work::Change(work),
-            ..
-        }) = &mut self.pending[slot].1
-        {
+        if let Work::Change(work) = &mut self.pending[slot].work {
             // An Accept in flight must finish: owners may already have stored the write.
             let asks = matches!(work.round, Round::Look | Round::Prepare | Round::Confirm);
             if asks || waits {
@@ -398,25 +394,18 @@ impl Coordinator {
         slot: usize,
         act: impl FnOnce(&mut Self, &Command<'_>, &mut ChangeWork) -> R,
     ) -> Option<R> {
-        let pending = self.pending[slot].1.take();
-        let Some(Pending {
-            work: Work::Change(mut work),
-            batch,
-            index,
-        }) = pending
-        else {
-            self.pending[slot].1 = pending;
+        let mut work = std::mem::take(&mut self.pending[slot].work);
+        let Work::Change(change) = &mut work else {
+            self.pending[slot].work = work;
             return None;
         };
-        let held = self.batches[batch].take();
-        let result = held.as_ref().map(|held| {
-            self.context = held.batch.context(index);
-            act(self, &held.batch.command(index), &mut work)
+        let (batch, index) = self.pending[slot].place;
+        let result = self.with_batch(batch, |this, batch| {
+            this.context = batch.context(index);
+            act(this, &batch.command(index), change)
         });
         self.context = None;
-        self.batches[batch] = held;
-        let work = Work::Change(work);
-        self.pending[slot].1 = Some(Pending { batch, index, work });
+        self.pending[slot].work = work;
         result
     }
 
@@ -506,7 +495,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         // Ignore late responses to the previous round.
-        self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
+        self.renew_call(slot);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
         work.heard = false;

@@ -13,14 +13,14 @@
 //! tried. While any node lacks lease support, these reads are served as plain reads.
 
 use super::reads::visible;
-use super::{Coordinator, Lane, Pending, Targets, Work, found};
+use super::{Coordinator, Lane, Targets, Work, found};
 use crate::clock::UnixMs;
 use crate::cluster::leases::{LeaseAnswer, Leases};
 use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, LeaseOp, PeerOp};
 use crate::cluster::replica::shown;
 use crate::commands::lease::{LeaseAsk, LeaseToken};
-use crate::commands::{Batch, Command, Consistency, Found, Outcome};
+use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::hash::KeyHash;
 use crate::store::ValueView;
 
@@ -224,24 +224,8 @@ impl Coordinator {
         }
     }
 
-    /// Takes a batch out of `self`, so `act` can borrow both.
-    fn with_batch<R>(
-        &mut self,
-        slot: usize,
-        act: impl FnOnce(&mut Self, &mut Batch) -> R,
-    ) -> Option<R> {
-        let mut held = self.batches[slot].take()?;
-        let result = act(self, &mut held.batch);
-        self.batches[slot] = Some(held);
-        Some(result)
-    }
-
     pub(super) fn lease_answered(&mut self, slot: usize, answer: &Answer<'_>, now: UnixMs) {
-        let Some(Pending {
-            work: Work::Lease(work),
-            ..
-        }) = &self.pending[slot].1
-        else {
+        let Work::Lease(work) = &self.pending[slot].work else {
             return;
         };
         let held = match answer {
@@ -273,15 +257,11 @@ impl Coordinator {
 
     /// Tries the next owner after one failed or could not answer.
     pub(super) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
-        let Some(Pending {
-            work: Work::Lease(work),
-            batch,
-            index,
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Lease(work) = &mut self.pending[slot].work else {
             return;
         };
-        let (mut work, batch, index) = (std::mem::take(work), *batch, *index);
+        let mut work = std::mem::take(work);
+        let (batch, index) = self.pending[slot].place;
         let has_read = work.has_read;
         let grantor = self.with_batch(batch, |this, batch| {
             let ask = batch.lease_ask(index)?;
@@ -305,9 +285,7 @@ impl Coordinator {
             Some(grantor)
         });
         if grantor.flatten() == Some(Grantor::There) {
-            if let Some(pending) = &mut self.pending[slot].1 {
-                pending.work = Work::Lease(work);
-            }
+            self.pending[slot].work = Work::Lease(work);
             return;
         }
         if self.release(slot).is_some() {

@@ -2,7 +2,7 @@
 //! or compared among as many owners as the consistency level asks for. See the parent
 //! module.
 
-use super::{Call, Coordinator, Pending, Targets, Work, found};
+use super::{Call, Coordinator, Targets, Work, found};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
@@ -189,28 +189,21 @@ impl Coordinator {
     /// Tries the next owner after one could not answer.
     fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
         let call = self.call(slot);
-        let Some(Pending {
-            work: Work::Forward(work),
-            batch,
-            index,
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Forward(work) = &mut self.pending[slot].work else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
-        let Some(held) = self.batches[*batch].take() else {
+        let (batch, index) = self.pending[slot].place;
+        let Some(held) = self.batches[batch].take() else {
             return;
         };
-        let (batch, index) = (*batch, *index);
         let command = held.batch.command(index);
         let partition = command.hash.partition();
         let asked = self.forward(partition, command.key, &mut work, call);
         let knows = !asked && self.knows(&command, &work);
         self.batches[batch] = Some(held);
-        if let Some(pending) = &mut self.pending[slot].1 {
-            pending.work = Work::Forward(work);
-        }
+        self.pending[slot].work = Work::Forward(work);
         if asked {
             return;
         }
@@ -299,27 +292,20 @@ impl Coordinator {
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
     pub(super) fn collect_again(&mut self, slot: usize, now: UnixMs) {
-        let Some(Pending {
-            work: Work::Collect(work),
-            batch,
-            index,
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Collect(work) = &mut self.pending[slot].work else {
             return;
         };
-        let (batch, index, patience) = (*batch, *index, work.patience);
+        let patience = work.patience;
         self.collected_bytes -= work.best_bytes();
         work.best = None;
+        let (batch, index) = self.pending[slot].place;
         let Some(held) = self.batches[batch].take() else {
             return;
         };
-        self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
-        let call = self.call(slot);
+        let call = self.renew_call(slot);
         let work = self.collect(&held.batch.command(index), call, patience);
         self.batches[batch] = Some(held);
-        if let Some(pending) = &mut self.pending[slot].1 {
-            pending.work = Work::Collect(work);
-        }
+        self.pending[slot].work = Work::Collect(work);
         self.check_collect(slot, now);
     }
 
@@ -335,11 +321,7 @@ impl Coordinator {
             answer,
             Answer::Refused(Refusal::NotOwner | Refusal::NotJoined)
         );
-        if let Some(Pending {
-            work: Work::Collect(work),
-            ..
-        }) = &mut self.pending[slot].1
-        {
+        if let Work::Collect(work) = &mut self.pending[slot].work {
             work.refused |= is_refused || !agrees;
         }
         let Answer::Read { holding, held } = *answer else {
@@ -353,11 +335,8 @@ impl Coordinator {
             self.read_failed(slot, now);
             return;
         }
-        let Some(pending) = &mut self.pending[slot].1 else {
-            return;
-        };
-        match &mut pending.work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) => {}
+        match &mut self.pending[slot].work {
+            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
             Work::Forward(_) => match held {
                 Some(held) => self.finish_with(slot, &held, now),
                 None if holding => {
@@ -411,11 +390,8 @@ impl Coordinator {
     }
 
     pub(super) fn read_failed(&mut self, slot: usize, now: UnixMs) {
-        let Some(pending) = &mut self.pending[slot].1 else {
-            return;
-        };
-        match &mut pending.work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) => {}
+        match &mut self.pending[slot].work {
+            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(slot, true, now),
             // Other owners may have the value: a quorum has just answered.
             Work::Collect(work) if work.fetching && self.steady.now() < work.patience => {
@@ -433,11 +409,7 @@ impl Coordinator {
     }
 
     fn check_collect(&mut self, slot: usize, now: UnixMs) {
-        let Some(Pending {
-            work: Work::Collect(work),
-            ..
-        }) = &self.pending[slot].1
-        else {
+        let Work::Collect(work) = &self.pending[slot].work else {
             return;
         };
         if work.got >= work.needed {
@@ -453,21 +425,16 @@ impl Coordinator {
 
     /// Finishes a read with enough responses: fetches the value if needed and does read repair.
     fn conclude(&mut self, slot: usize, now: UnixMs) {
-        let Some(Pending {
-            work: Work::Collect(work),
-            batch,
-            index,
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Collect(work) = &mut self.pending[slot].work else {
             return;
         };
-        let (batch, index) = (*batch, *index);
         let Some(mut best) = work.best.take() else {
             self.finish(slot, Outcome::Missing);
             return;
         };
         self.collected_bytes -= best.bytes();
         let seen = std::mem::take(&mut work.seen);
+        let (batch, index) = self.pending[slot].place;
         let Some(held) = self.batches[batch].take() else {
             return;
         };
@@ -488,11 +455,7 @@ impl Coordinator {
         {
             let asked = self.fetch(slot, node, command.key);
             self.batches[batch] = Some(held);
-            if let Some(Pending {
-                work: Work::Collect(work),
-                ..
-            }) = &mut self.pending[slot].1
-            {
+            if let Work::Collect(work) = &mut self.pending[slot].work {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
             if !asked {
@@ -532,8 +495,7 @@ impl Coordinator {
 
     /// Fetches the value from `node`. Responses to earlier calls no longer count.
     fn fetch(&mut self, slot: usize, node: NodeIx, key: &[u8]) -> bool {
-        self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
-        let call = self.call(slot);
+        let call = self.renew_call(slot);
         self.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
     }
 

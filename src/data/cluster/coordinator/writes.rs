@@ -1,7 +1,7 @@
 //! Writes: stamped, applied here if this node is an owner, sent to all other owners at
 //! once, and answered when enough of them have it. See the parent module.
 
-use super::{Call, Coordinator, PeerView, Pending, Targets, Work};
+use super::{Call, Coordinator, PeerView, Targets, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
@@ -330,11 +330,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         let own_origin = self.local.origin();
-        let Some(Pending {
-            work: Work::Write(work),
-            ..
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Write(work) = &mut self.pending[slot].work else {
             return;
         };
         if work.version != version {
@@ -397,10 +393,7 @@ impl Coordinator {
         version: Version,
         now: UnixMs,
     ) {
-        if let Some(Pending {
-            work: Work::Write(work),
-            ..
-        }) = &mut self.pending[slot].1
+        if let Work::Write(work) = &mut self.pending[slot].work
             && work.version == version
         {
             work.answers.open &= !work.targets.bit(node);
@@ -409,10 +402,8 @@ impl Coordinator {
     }
 
     fn check_write(&mut self, slot: usize, now: UnixMs) {
-        let Some(pending) = &self.pending[slot].1 else {
-            return;
-        };
-        let Work::Write(work) = &pending.work else {
+        let (batch, index) = self.pending[slot].place;
+        let Work::Write(work) = &mut self.pending[slot].work else {
             return;
         };
         let Answers {
@@ -423,21 +414,15 @@ impl Coordinator {
         } = work.answers;
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
-            let deletes = self.batches[pending.batch].as_ref().is_some_and(|batch| {
-                matches!(batch.batch.command(pending.index).action, Action::Delete)
-            });
+            let batch = self.batches[batch].as_ref();
+            let deletes = batch
+                .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
             let outcome = written(deletes, work.version);
             self.counters.write_acks += 1;
             self.finish(slot, outcome);
         } else if work.is_answered() && !spent {
             self.counters.write_restamps += 1;
-            if let Some(Pending {
-                work: Work::Write(work),
-                ..
-            }) = &mut self.pending[slot].1
-            {
-                work.restamps += 1;
-            }
+            work.restamps += 1;
             self.send_write_again(slot, now);
         } else if !work.can_be_met(!spent) {
             if refused && self.steady.now() < work.patience {
@@ -455,16 +440,11 @@ impl Coordinator {
     /// only its hint had won a tie.)
     pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
         let version = self.local.stamp(now);
-        let Some(Pending {
-            work: Work::Write(work),
-            batch,
-            index,
-        }) = &mut self.pending[slot].1
-        else {
+        let Work::Write(work) = &mut self.pending[slot].work else {
             return;
         };
         work.version = version;
-        let (batch_slot, index) = (*batch, *index);
+        let (batch_slot, index) = self.pending[slot].place;
         // Take the batch out so it can be read while `self` is mutated.
         let Some(held) = self.batches[batch_slot].take() else {
             return;
@@ -472,15 +452,10 @@ impl Coordinator {
         let command = held.batch.command(index);
         let partition = command.hash.partition();
         let targets = Targets::of(&self.view, partition);
-        self.pending[slot].0 = self.pending[slot].0.wrapping_add(1);
-        let call = self.call(slot);
+        let call = self.renew_call(slot);
         let sent = self.send_write(&command, version, &targets, call, now);
         self.batches[batch_slot] = Some(held);
-        if let Some(Pending {
-            work: Work::Write(work),
-            ..
-        }) = &mut self.pending[slot].1
-        {
+        if let Work::Write(work) = &mut self.pending[slot].work {
             work.targets = targets;
             work.configuration = self.view.configuration(partition);
             // If the write no longer fits, no owner has this version.

@@ -54,7 +54,7 @@ impl Coordinator {
         };
         let slots = queue.slots.iter().skip(1).take(FOLLOWERS_MAX);
         let additions = slots.map_while(|&slot| {
-            let Work::Change(work) = &self.pending[slot].1.as_ref()?.work else {
+            let Work::Change(work) = &self.pending[slot].work else {
                 return None;
             };
             let (other, addition) = work.increments.addition.as_ref()?;
