@@ -11,7 +11,7 @@ use hypercache::cluster::message::{
     Answer, FORMAT, Frames, PeerOp, Place, Split, answers, begin_answers, join, pack_verdicts,
     split, verdicts,
 };
-use hypercache::hash::CoreCount;
+use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::peers::keys;
 
 /// See the module's comment.
@@ -74,7 +74,7 @@ fn operation(body: &[u8]) {
         | PeerOp::Accept { write, .. } => {
             assert!(!write.key.is_empty());
             assert!(write.value.is_some() || write.expires_at.is_some());
-            let _ = write.content();
+            let _ = write.for_store(KeyHash::of(write.key));
         }
         PeerOp::CompareMany { digests } => {
             let partitions: Vec<_> = digests

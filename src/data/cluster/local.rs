@@ -213,7 +213,7 @@ impl LocalStore {
         now: UnixMs,
     ) -> Result<Version, TooLarge> {
         let version = self.clock.stamp(now);
-        let applied = self.apply(hash, key, version, self.origin, content, now)?;
+        let applied = self.apply(self.own_write(hash, key, version, content), now)?;
         debug_assert!(
             applied == Applied::Stored,
             "a fresh stamp is newer than all before it"
@@ -250,10 +250,7 @@ impl LocalStore {
         now: UnixMs,
     ) -> Content<'a> {
         match expires_at {
-            Some(at) if at <= now => Content::Tombstone {
-                expires_at: self.tombstone_expiry(now),
-                kept: false,
-            },
+            Some(at) if at <= now => self.tombstone(now),
             _ => Content::Value {
                 value,
                 attributes,
@@ -268,11 +265,34 @@ impl LocalStore {
     ///
     /// As [`LocalStore::write`].
     pub fn delete(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Result<Version, TooLarge> {
-        let content = Content::Tombstone {
+        self.write(hash, key, self.tombstone(now), now)
+    }
+
+    /// The content to store for a delete.
+    #[inline]
+    pub fn tombstone(&self, now: UnixMs) -> Content<'static> {
+        Content::Tombstone {
             expires_at: self.tombstone_expiry(now),
             kept: false,
-        };
-        self.write(hash, key, content, now)
+        }
+    }
+
+    /// A write whose version was stamped here.
+    #[inline]
+    pub fn own_write<'a>(
+        &self,
+        hash: KeyHash,
+        key: &'a [u8],
+        version: Version,
+        content: Content<'a>,
+    ) -> Write<'a> {
+        Write {
+            hash,
+            key,
+            version,
+            origin: self.origin,
+            content,
+        }
     }
 
     /// Restores an item after a restart, unless it is now too large. Does not count as key use.
@@ -286,24 +306,10 @@ impl LocalStore {
     /// # Errors
     ///
     /// [`TooLarge`] if the write does not fit. The old item stays.
-    pub fn apply(
-        &mut self,
-        hash: KeyHash,
-        key: &[u8],
-        version: Version,
-        origin: Origin,
-        content: Content<'_>,
-        now: UnixMs,
-    ) -> Result<Applied, TooLarge> {
-        self.hot.touch(hash, key);
-        let is_value = matches!(content, Content::Value { .. });
-        let write = Write {
-            hash,
-            key,
-            version,
-            origin,
-            content,
-        };
+    pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        let Write { hash, version, .. } = write;
+        self.hot.touch(hash, write.key);
+        let is_value = matches!(write.content, Content::Value { .. });
         let applied = self.shard.apply(write, now)?;
         self.clock.observe(version);
         if applied == Applied::Stored {

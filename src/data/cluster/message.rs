@@ -21,7 +21,7 @@ use crate::bytes::Reader;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken, Refresh};
 use crate::hash::{KeyHash, PartitionId};
-use crate::store::{Attributes, Content, Digest, KEY_BYTES_MAX, ValueIn};
+use crate::store::{Attributes, Content, Digest, KEY_BYTES_MAX, Resident, ValueIn, Write};
 use comparison::HASH_BYTES;
 
 mod comparison;
@@ -56,9 +56,29 @@ pub struct WriteOp<'a> {
 }
 
 impl<'a> WriteOp<'a> {
-    /// The write's content, for the store.
-    pub fn content(&self) -> Content<'a> {
-        match self.value {
+    /// A new write in wire form. Each owner decides itself whether its tombstone is kept.
+    #[inline]
+    pub fn of(write: &'a Write<'_>) -> Self {
+        let (value, expires_at) = match &write.content {
+            Content::Value {
+                value, expires_at, ..
+            } => (Some(value.bytes()), *expires_at),
+            Content::Tombstone { expires_at, .. } => (None, Some(*expires_at)),
+        };
+        Self {
+            key: write.key,
+            version: write.version,
+            origin: write.origin,
+            value,
+            attributes: write.attributes(),
+            expires_at,
+        }
+    }
+
+    /// The write as the store takes it. `hash` must be its key's hash.
+    #[inline]
+    pub fn for_store(&self, hash: KeyHash) -> Write<'a> {
+        let content = match self.value {
             Some(value) => Content::Value {
                 value: ValueIn::Bytes(value),
                 attributes: self.attributes,
@@ -68,6 +88,13 @@ impl<'a> WriteOp<'a> {
                 expires_at: self.expires_at.unwrap_or_default(),
                 kept: self.attributes.is_kept(),
             },
+        };
+        Write {
+            hash,
+            key: self.key,
+            version: self.version,
+            origin: self.origin,
+            content,
         }
     }
 }
@@ -906,6 +933,21 @@ impl<'a> Answer<'a> {
 }
 
 impl Held<'_> {
+    /// A local item, without its value.
+    pub(super) fn of(item: Resident, made_from: Option<(Version, Origin)>) -> Self {
+        Self {
+            version: item.version,
+            origin: item.origin,
+            expires_at: item.expires_at,
+            made_from,
+            attributes: Attributes::NONE,
+            body: match item.tombstone {
+                true => HeldBody::Tombstone,
+                false => HeldBody::Omitted,
+            },
+        }
+    }
+
     /// Appends an answer with this item. `before` goes between the flags and the stamp.
     fn encode(&self, kind: u8, flags: u8, before: &[u8], out: &mut Vec<u8>) {
         let (body_flags, value) = match self.body {

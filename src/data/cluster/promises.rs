@@ -48,7 +48,7 @@ use super::view::Configuration;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, ItemView, Resident};
+use crate::store::Attributes;
 
 /// How long after a promise its write is still accepted.
 pub const ACCEPTED_MS: u64 = 10_000;
@@ -245,32 +245,6 @@ impl Promises {
     }
 }
 
-/// A local or remote owner's response to a [`PrepareOp`].
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Told {
-    pub(super) sure: bool,
-    pub(super) resident: Option<Resident>,
-    pub(super) made_from: Option<Stamp>,
-}
-
-impl Told {
-    /// The item in response form, including `value` if given.
-    pub(super) fn held(self, value: Option<ItemView<'_>>) -> Option<Held<'_>> {
-        self.resident.map(|resident| Held {
-            version: resident.version,
-            origin: resident.origin,
-            expires_at: resident.expires_at,
-            made_from: self.made_from,
-            attributes: value.map_or(Attributes::NONE, |item| item.attributes),
-            body: match value {
-                _ if resident.tombstone => HeldBody::Tombstone,
-                Some(item) => HeldBody::Value(item.value.bytes()),
-                None => HeldBody::Omitted,
-            },
-        })
-    }
-}
-
 impl Coordinator {
     /// The promises this core keeps.
     pub fn promises(&self) -> &Promises {
@@ -293,7 +267,8 @@ impl Coordinator {
             || planted(Mutation::IgnoreConfiguration)
     }
 
-    fn stale(&self, hash: KeyHash, (version, origin): Stamp) -> Answer<'static> {
+    /// The answer to a write or ballot that is not newer than this stamp.
+    pub(super) fn stale(&self, hash: KeyHash, (version, origin): Stamp) -> Answer<'static> {
         Answer::Stale {
             holding: self.sync.holds(hash.partition()),
             version,
@@ -307,28 +282,29 @@ impl Coordinator {
         hash: KeyHash,
         op: &PrepareOp<'_>,
         now: UnixMs,
-    ) -> Result<Told, Answer<'static>> {
+    ) -> Answer<'static> {
         if !self.is_configured(hash, op.configuration) {
-            return Err(Answer::Refused(Refusal::Reconfigured));
+            return Answer::Refused(Refusal::Reconfigured);
         }
         let resident = self.local.resident(hash, op.key);
         let item = resident.map(|item| (item.version, item.origin));
-        let told = Told {
+        let made_from = self.promises.made_from(hash, item);
+        let told = Answer::Promised {
+            holding: self.sync.holds(hash.partition()),
             sure: self.promises.is_sure(hash, item) || planted(Mutation::TrustRepairs),
-            resident,
-            made_from: self.promises.made_from(hash, item),
+            held: resident.map(|item| Held::of(item, made_from)),
         };
         let Some(ballot) = op.ballot else {
-            return Ok(told);
+            return told;
         };
         if !ballot.0.is_credible(now) {
             self.counters.versions_refused += 1;
-            return Err(Answer::Refused(Refusal::Skewed));
+            return Answer::Refused(Refusal::Skewed);
         }
         if ballot.0 < self.local.shard().kept_from(op.key) {
             // The proposer does not know yet that the key was cleared. Do not give it a newer
             // version: its writes must be cleared too until it knows.
-            return Err(Answer::Refused(Refusal::Skewed));
+            return Answer::Refused(Refusal::Skewed);
         }
         self.forget_promises(MAKE_ROOM_STEPS, now);
         let floor = (self.promises.floor, Origin(u32::MAX));
@@ -336,7 +312,7 @@ impl Coordinator {
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
         if let Some(newer) = known.or((floor >= ballot).then_some(floor)) {
-            return Err(self.stale(hash, newer));
+            return self.stale(hash, newer);
         }
         let is_own = ballot.1 == self.local.origin();
         let is_taken = promised.is_some_and(|other| {
@@ -348,42 +324,31 @@ impl Coordinator {
             if !is_own {
                 self.turns.owe(hash);
             }
-            return Err(Answer::Refused(Refusal::Busy));
+            return Answer::Refused(Refusal::Busy);
         }
         if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, item, now) {
-            return Err(Answer::Refused(Refusal::Busy));
+            return Answer::Refused(Refusal::Busy);
         }
         // Keep this node's future stamps above the ballot.
         self.local.observe(ballot.0);
-        Ok(told)
+        told
     }
 
     /// Runs [`Coordinator::promise`] for a peer and encodes the response.
     pub(super) fn handle_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
         let hash = KeyHash::of(op.key);
-        let told = match self.promise(hash, op, now) {
-            Ok(told) => told,
-            Err(refusal) => return refusal.encode(reply),
-        };
-        let holding = self.sync.holds(hash.partition());
-        let cleared = match told.resident {
-            Some(_) => None,
-            None => self.cleared(op.key, now),
-        };
-        let value = match op.value {
-            true => self.local.get(hash, op.key, now),
-            false => None,
-        };
-        let held = told.held(value).map(|held| Held {
-            attributes: self.view.known_attributes(held.attributes),
-            ..held
-        });
-        Answer::Promised {
-            holding,
-            sure: told.sure,
-            held: held.or(cleared),
+        let mut answer = self.promise(hash, op, now);
+        if let Answer::Promised { held, .. } = &mut answer {
+            *held = held.or_else(|| self.cleared(op.key, now));
+            if op.value
+                && let Some(item) = self.local.get(hash, op.key, now)
+                && let Some(held) = held
+            {
+                held.attributes = self.view.known_attributes(item.attributes);
+                held.body = HeldBody::Value(item.value.bytes());
+            }
         }
-        .encode(reply);
+        answer.encode(reply);
     }
 
     /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner

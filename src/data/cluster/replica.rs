@@ -14,7 +14,7 @@ use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Applied, Attributes, ItemView, StoredItem, ValueView, Write};
+use crate::store::{Applied, ItemView, StoredItem, ValueView};
 
 /// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -234,11 +234,7 @@ impl Coordinator {
             // Each write to a key needs a higher version, so the sender must restamp. Do not store
             // this one, or a duplicate frame would be acknowledged as stored.
             self.counters.version_tie_breaks += 1;
-            return Answer::Stale {
-                holding: self.sync.holds(hash.partition()),
-                version: known.version,
-                origin: known.origin,
-            };
+            return self.stale(hash, (known.version, known.origin));
         }
         self.heed_promises(hash, write, now)
     }
@@ -250,40 +246,27 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let WriteOp {
-            key,
-            version,
-            origin,
-            ..
-        } = *write;
+        let WriteOp { key, version, .. } = *write;
         if !version.is_credible(now) {
             self.counters.versions_refused += 1;
             return Answer::Refused(Refusal::Skewed);
         }
         let holding = self.sync.holds(hash.partition());
-        let applied = self
-            .local
-            .apply(hash, key, version, origin, write.content(), now);
-        match applied {
+        match self.local.apply(write.for_store(hash), now) {
             Ok(Applied::Stored) => {
                 self.sync.retired.touch(hash.partition());
                 Answer::Stored { holding }
             }
             Ok(Applied::Stale) => match self.local.resident(hash, key) {
-                Some(known) if (known.version, known.origin) != (version, origin) => {
+                Some(known) if (known.version, known.origin) != (version, write.origin) => {
                     self.counters.version_conflicts += 1;
-                    Answer::Stale {
-                        holding,
-                        version: known.version,
-                        origin: known.origin,
-                    }
+                    self.stale(hash, (known.version, known.origin))
                 }
                 // The write predates a clear.
-                None if !self.local.shard().keeps(key, version) => Answer::Stale {
-                    holding,
-                    version: self.local.shard().kept_from(key),
-                    origin: self.local.origin(),
-                },
+                None if !self.local.shard().keeps(key, version) => {
+                    let kept_from = self.local.shard().kept_from(key);
+                    self.stale(hash, (kept_from, self.local.origin()))
+                }
                 _ => Answer::Stored { holding },
             },
             Err(_) => Answer::Refused(Refusal::TooLarge),
@@ -305,18 +288,8 @@ impl Coordinator {
             return;
         }
         // The value was not requested, or is deleted, expired or missing.
-        let held = self.local.resident(hash, key).map(|resident| Held {
-            made_from: None,
-            version: resident.version,
-            origin: resident.origin,
-            expires_at: resident.expires_at,
-            attributes: Attributes::NONE,
-            body: if resident.tombstone {
-                HeldBody::Tombstone
-            } else {
-                HeldBody::Omitted
-            },
-        });
+        let resident = self.local.resident(hash, key);
+        let held = resident.map(|item| Held::of(item, None));
         Answer::Read { holding, held }.encode(reply);
     }
 
@@ -416,17 +389,10 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let offered = || Write {
-            hash,
-            key: write.key,
-            version: write.version,
-            origin: write.origin,
-            content: write.content(),
-        };
         let shard = self.local.shard();
         if shard.is_full()
             && shard.resident(hash, write.key).is_none()
-            && !shard.can_keep(&offered())
+            && !shard.can_keep(&write.for_store(hash))
         {
             self.sync.leave_keys(1);
             return Answer::Refused(Refusal::Full);

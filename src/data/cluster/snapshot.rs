@@ -36,7 +36,7 @@ use super::replica::stored_write;
 use crate::bytes::{Malformed, Reader};
 use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, splitmix64};
-use crate::store::{Content, Write};
+use crate::store::Content;
 
 const MAGIC: [u8; 8] = *b"hc-items";
 const VERSION: u32 = 1;
@@ -281,8 +281,9 @@ impl Coordinator {
                 return Err(Malformed);
             }
             items += 1;
-            let content = match write.content() {
-                Content::Tombstone { .. } if tombstones_wait => {
+            let mut restored = write.for_store(hash);
+            if let Content::Tombstone { expires_at, .. } = &mut restored.content {
+                if tombstones_wait {
                     if self.tombstones.is_empty() {
                         self.tombstones.push(FORMAT);
                     }
@@ -290,20 +291,9 @@ impl Coordinator {
                     continue;
                 }
                 // Renew the TTL: other replicas may not have this delete yet.
-                Content::Tombstone { expires_at, kept } => Content::Tombstone {
-                    expires_at: expires_at.max(self.local.tombstone_expiry(now)),
-                    kept,
-                },
-                value => value,
-            };
-            let write = Write {
-                hash,
-                key: write.key,
-                version: write.version,
-                origin: write.origin,
-                content,
-            };
-            self.local.restore(write, now);
+                *expires_at = self.local.tombstone_expiry(now).max(*expires_at);
+            }
+            self.local.restore(restored, now);
         }
         Ok(items)
     }

@@ -98,7 +98,7 @@ pub struct TooLarge {
 
 impl<'a> Write<'a> {
     /// The value's attributes; none for a tombstone.
-    pub(super) fn attributes(&self) -> Attributes<'a> {
+    pub(crate) fn attributes(&self) -> Attributes<'a> {
         match &self.content {
             Content::Value { attributes, .. } => *attributes,
             Content::Tombstone { .. } => Attributes::NONE,

@@ -46,7 +46,7 @@ use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Content, Resident, ValueIn, ValueView, Write};
+use crate::store::{Attributes, Content, Resident, ValueIn, ValueView};
 use increments::Increments;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
@@ -293,10 +293,9 @@ impl Coordinator {
             Err(unchanged) => return unchanged.outcome(present.map(|known| known.version)),
         };
         let version = self.local.stamp_conditional(now);
-        let origin = self.local.origin();
         let content = self.content(key, &made, now);
-        let applied = self.local.apply(hash, key, version, origin, content, now);
-        match applied {
+        let write = self.local.own_write(hash, key, version, content);
+        match self.local.apply(write, now) {
             Ok(_) => change.outcome(version, made.number),
             Err(too_large) => Outcome::TooLarge(too_large),
         }
@@ -311,10 +310,7 @@ impl Coordinator {
                 let expires_at = self.end_of(key, made.expires_at, now);
                 self.local.content(value, attributes, expires_at, now)
             }
-            None => Content::Tombstone {
-                expires_at: self.local.tombstone_expiry(now),
-                kept: false,
-            },
+            None => self.local.tombstone(now),
         }
     }
 
@@ -563,9 +559,8 @@ impl Coordinator {
                 continue;
             }
             if bit == me {
-                if let Ok(told) = self.promise(hash, &op, now) {
-                    let holding = self.sync.holds(hash.partition());
-                    self.note_told(work, owner, holding, told.sure, told.held(None));
+                if let Answer::Promised { sure, held, .. } = self.promise(hash, &op, now) {
+                    self.note_told(work, owner, self.sync.holds(hash.partition()), sure, held);
                 }
                 continue;
             }
@@ -922,35 +917,13 @@ impl Coordinator {
         now: UnixMs,
     ) -> Step {
         let Command { hash, key, .. } = *command;
-        let (version, origin) = (work.ballot, self.local.origin());
         let content = self.content(key, made, now);
-        let (value, attributes, expires_at) = match &content {
-            Content::Value {
-                attributes,
-                expires_at,
-                ..
-            } => (made.value.as_deref(), *attributes, *expires_at),
-            Content::Tombstone { expires_at, .. } => (None, Attributes::NONE, Some(*expires_at)),
-        };
-        let write = Write {
-            hash,
-            key,
-            version,
-            origin,
-            content,
-        };
+        let write = self.local.own_write(hash, key, work.ballot, content);
         if let Err(too_large) = self.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
-        (work.number, work.expires_at) = (made.number, expires_at);
-        let write = WriteOp {
-            key,
-            version,
-            origin,
-            value,
-            attributes,
-            expires_at,
-        };
+        let write = WriteOp::of(&write);
+        (work.number, work.expires_at) = (made.number, write.expires_at);
         self.ask(slot, command, work, Round::Accept, now);
         let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
         // Count cleared versions as seen, or a cleared write would look as if never accepted.

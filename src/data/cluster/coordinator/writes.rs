@@ -9,7 +9,7 @@ use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
 use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView, Write};
+use crate::store::{Attributes, TooLarge, ValueIn, ValueView};
 
 /// Maximum restamps of one write.
 pub const RESTAMPS_MAX: u32 = 8;
@@ -122,13 +122,9 @@ impl Coordinator {
             } => {
                 let (value, attributes) = (value.clone(), attributes_of(attributes));
                 let expires_at = self.end_of(key, *expires_at, now);
-                let put = self
-                    .local
-                    .put(hash, key, value, attributes, expires_at, now);
-                match put {
-                    Ok(version) => Outcome::Stored(version),
-                    Err(too_large) => Outcome::TooLarge(too_large),
-                }
+                self.local
+                    .put(hash, key, value, attributes, expires_at, now)
+                    .map_or_else(Outcome::TooLarge, Outcome::Stored)
             }
             Action::Change(..) => self.change_alone(command, now),
             Action::Get | Action::Lease(_) => Outcome::Missing,
@@ -224,7 +220,6 @@ impl Coordinator {
         now: UnixMs,
     ) -> Result<Answers, TooLarge> {
         let Command { hash, key, .. } = *command;
-        let origin = self.local.origin();
         let content = match &command.action {
             Action::Put {
                 value,
@@ -236,46 +231,21 @@ impl Coordinator {
                 self.local
                     .content(value.clone(), attributes, expires_at, now)
             }
-            _ => Content::Tombstone {
-                expires_at: self.local.tombstone_expiry(now),
-                kept: false,
-            },
+            _ => self.local.tombstone(now),
         };
+        let write = self.local.own_write(hash, key, version, content);
         let mut answers = Answers::default();
         let me = targets.bit(self.view.me());
         if me != 0 {
-            self.local
-                .apply(hash, key, version, origin, content.clone(), now)?;
+            self.local.apply(write.clone(), now)?;
             answers.stored |= me;
             if self.sync.holds(hash.partition()) {
                 answers.held |= me;
             }
         } else {
-            let write = Write {
-                hash,
-                key,
-                version,
-                origin,
-                content: content.clone(),
-            };
             self.local.shard().accepts(&write)?;
         }
-        let (value, attributes, expires_at) = match &content {
-            Content::Value {
-                value,
-                attributes,
-                expires_at,
-            } => (Some(value.bytes()), *attributes, *expires_at),
-            Content::Tombstone { expires_at, .. } => (None, Attributes::NONE, Some(*expires_at)),
-        };
-        let write = WriteOp {
-            key,
-            version,
-            origin,
-            value,
-            attributes,
-            expires_at,
-        };
+        let write = WriteOp::of(&write);
         for &owner in targets.as_slice() {
             if owner == self.view.me() {
                 continue;
@@ -286,7 +256,7 @@ impl Coordinator {
                 self.keep_hint(owner, &write);
             }
         }
-        let fanout = match value {
+        let fanout = match write.value {
             Some(_) => &mut self.counters.replica_fanout_set,
             None => &mut self.counters.replica_fanout_remove,
         };

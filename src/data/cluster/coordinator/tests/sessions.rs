@@ -8,7 +8,7 @@ use crate::cluster::message::{
 use crate::cluster::replica::{HANDED_BYTES_MAX, HANDED_ITEMS_MAX, SCANNED_KEYS_MAX};
 use crate::cluster::retire::DROPPED_KEYS_MAX;
 use crate::hash::PARTITION_COUNT;
-use crate::store::{Content, Digest};
+use crate::store::{Content, Digest, Write};
 
 /// What the heads of a request and of its answer take, and more.
 const HEADS_BYTES: usize = 512;
@@ -50,7 +50,7 @@ impl Pair {
         let version = Version::at(NOW).later(at);
         let hash = KeyHash::of(key);
         let local = self.nodes[node].local_mut();
-        let stored = local.apply(hash, key, version, Origin(7), content, NOW);
+        let stored = local.apply(from_elsewhere(hash, key, version, content), NOW);
         stored.unwrap();
     }
 
@@ -242,7 +242,7 @@ fn one_tick_drops_few_keys_of_a_partition_that_others_own() {
     for key in &keys {
         let (hash, version) = (KeyHash::of(key), Version::at(NOW));
         let local = cluster.local_mut();
-        let stored = local.apply(hash, key, version, Origin(7), content(), NOW);
+        let stored = local.apply(from_elsewhere(hash, key, version, content()), NOW);
         stored.unwrap();
     }
     cluster.sync.retired.add(partition, SteadyMs(0));
@@ -312,7 +312,7 @@ fn copied_from_two(keys: &[[u8; 8]], gone: Option<(u16, usize)>, sessions: u64) 
             };
             let (hash, version) = (KeyHash::of(key), Version::at(NOW));
             let local = node.local_mut();
-            let stored = local.apply(hash, key, version, Origin(7), content, NOW);
+            let stored = local.apply(from_elsewhere(hash, key, version, content), NOW);
             stored.unwrap();
         }
     }
@@ -676,4 +676,20 @@ fn more_members_mean_more_idle_sessions_only_where_tombstones_demand_them() {
     let (few, many) = (sessions(5, u64::MAX), sessions(17, u64::MAX));
     assert!(many > 0 && many < few * 3 / 2, "{few} and {many} sessions");
     assert!(sessions(17, 8_000) > 3 * few);
+}
+
+/// A write that a third node stamped.
+fn from_elsewhere<'a>(
+    hash: KeyHash,
+    key: &'a [u8],
+    version: Version,
+    content: Content<'a>,
+) -> Write<'a> {
+    Write {
+        hash,
+        key,
+        version,
+        origin: Origin(7),
+        content,
+    }
 }
