@@ -8,8 +8,8 @@
 
 use hypercache::cluster::membership::Terms;
 use hypercache::cluster::message::{
-    Answer, FORMAT, Frames, PeerOp, Place, Split, answers, begin_answers, join, pack_verdicts,
-    split, verdicts,
+    Answer, FORMAT, Frames, PeerOp, Place, Split, Verdicts, answers, begin_answers, join,
+    pack_verdicts, split,
 };
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::peers::keys;
@@ -84,7 +84,7 @@ fn operation(body: &[u8]) {
             assert!(!partitions.is_empty() && partitions.is_sorted_by(|a, b| a < b));
             assert!(partitions.len() * 9 <= body.len());
         }
-        PeerOp::Exchange { entries, .. } => assert!(entries.iter().count() * 20 <= body.len()),
+        PeerOp::Exchange(op) => assert!(op.entries.iter().count() * 20 <= body.len()),
         PeerOp::Fetch { hashes, .. } => assert!(hashes.iter().count() * 8 <= body.len()),
         PeerOp::Read { .. } | PeerOp::Compare { .. } => {}
     }
@@ -104,10 +104,10 @@ fn answer(body: &[u8]) {
             ..
         } => {
             let hashes = wanted.iter().count() + left.iter().count();
-            assert!(hashes * 8 + items.len() <= body.len());
-            assert!(items.iter().count() <= items.len());
+            assert!(hashes * 8 + items.0.len() <= body.len());
+            assert!(items.iter().count() <= items.0.len());
         }
-        Answer::Fetched { items, .. } => assert!(items.iter().count() <= items.len()),
+        Answer::Fetched { items, .. } => assert!(items.iter().count() <= items.0.len()),
         Answer::Compared { verdicts } => {
             let read = verdicts.iter().take(4 * body.len());
             let packed = pack_verdicts(read);
@@ -173,7 +173,7 @@ fn echo(frame: &[u8]) -> Vec<u8> {
                     _ => hypercache::cluster::message::Verdict::Same { holding: true },
                 });
                 let packed = pack_verdicts(told);
-                let verdicts = verdicts(&packed);
+                let verdicts = Verdicts(&packed);
                 Answer::Compared { verdicts }.encode(&mut out);
             }
             _ => {

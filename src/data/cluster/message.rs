@@ -29,9 +29,8 @@ mod split;
 
 pub use crate::bytes::Malformed;
 pub use comparison::{
-    Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, entries,
-    hashes, items, leaf_of, pack_verdicts, partition_digests, put_entry, put_hash,
-    put_partition_digests, verdicts,
+    Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
+    pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
 pub use split::{Place, Split, join, split};
 
@@ -126,26 +125,18 @@ pub struct LeaseOp<'a> {
     pub ask: LeaseAsk,
 }
 
-/// Which of the receiver's newer items the sender of an exchange accepts.
+/// Which of the receiver's newer items the sender of an exchange accepts. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
     /// All of them.
-    All,
+    All = 0,
     /// Only kept items and updates to keys it has: the sender is full.
-    Newer,
+    Newer = 1,
     /// None: the sender is no longer an owner.
-    Nothing,
+    Nothing = 2,
 }
 
 impl Takes {
-    fn code(self) -> u8 {
-        match self {
-            Self::All => 0,
-            Self::Newer => 1,
-            Self::Nothing => 2,
-        }
-    }
-
     fn from_code(code: u8) -> Result<Self, Malformed> {
         match code {
             0 => Ok(Self::All),
@@ -154,6 +145,18 @@ impl Takes {
             _ => Err(Malformed),
         }
     }
+}
+
+/// A request to reconcile leaves of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExchangeOp<'a> {
+    pub partition: PartitionId,
+    /// The leaves, as bits.
+    pub leaves: u64,
+    /// Which items the sender accepts.
+    pub takes: Takes,
+    /// All the sender's entries in these leaves.
+    pub entries: Entries<'a>,
 }
 
 /// One operation of a frame.
@@ -186,16 +189,7 @@ pub enum PeerOp<'a> {
         digest: Digest,
     },
     /// Reconciles leaves: the receiver returns its newer items and requests the sender's.
-    Exchange {
-        /// The partition.
-        partition: PartitionId,
-        /// The leaves, as bits.
-        leaves: u64,
-        /// Which items the sender accepts.
-        takes: Takes,
-        /// All the sender's entries in these leaves.
-        entries: Entries<'a>,
-    },
+    Exchange(ExchangeOp<'a>),
     /// Requests items that did not fit in the answer to an exchange.
     Fetch {
         /// The partition they are in.
@@ -255,45 +249,31 @@ const QUEUES: u8 = 32;
 const OF_MISSING: u8 = 16;
 const WITH_CONFIGURATION: u8 = 16;
 
-/// Why an operation was not carried out.
+/// Why an operation was not carried out. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The receiver does not own the partition, as far as it knows.
-    NotOwner,
+    NotOwner = 1,
     /// The value exceeds the receiver's size limit.
-    TooLarge,
+    TooLarge = 2,
     /// The version is impossibly far ahead, or the ballot predates a clear of the key.
-    Skewed,
+    Skewed = 3,
     /// The receiver does not know this kind of operation.
-    Unknown,
+    Unknown = 4,
     /// The receiver has not joined its cluster yet.
-    NotJoined,
+    NotJoined = 5,
     /// The frame's size or work budget is spent: resend in another frame. Never returned for a
     /// frame's first operation.
-    Later,
+    Later = 6,
     /// The receiver is full and does not have the key.
-    Full,
+    Full = 7,
     /// The receiver's configuration differs, or it has no recent promise for this write.
-    Reconfigured,
+    Reconfigured = 8,
     /// Another conditional write to the key is in progress, or the promise table is full.
-    Busy,
+    Busy = 9,
 }
 
 impl Refusal {
-    fn code(self) -> u8 {
-        match self {
-            Self::NotOwner => 1,
-            Self::TooLarge => 2,
-            Self::Skewed => 3,
-            Self::Unknown => 4,
-            Self::NotJoined => 5,
-            Self::Later => 6,
-            Self::Full => 7,
-            Self::Reconfigured => 8,
-            Self::Busy => 9,
-        }
-    }
-
     fn from_code(code: u8) -> Self {
         match code {
             1 => Self::NotOwner,
@@ -438,72 +418,49 @@ impl<'a> PeerOp<'a> {
                 write: WriteOp { key, .. },
                 ..
             } => KeyHash::of(key).partition(),
-            Self::CompareMany { digests } => digests.first(),
+            Self::CompareMany { digests } => digests.first,
             Self::Compare { partition, .. }
-            | Self::Exchange { partition, .. }
+            | Self::Exchange(ExchangeOp { partition, .. })
             | Self::Fetch { partition, .. } => *partition,
         }
     }
 
     /// Appends the operation to a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let number = |partition: PartitionId| (partition.index() as u16).to_le_bytes();
         match self {
             Self::Write(write) => write.encode_as(WRITE, out),
             Self::Apply(write) => write.encode(out),
             Self::Offer(write) => write.encode_as(OFFER, out),
             Self::Read { key, value } => {
                 put_length(out, 2 + key.len());
-                out.extend_from_slice(&[READ, if *value { WITH_VALUE } else { 0 }]);
+                out.extend_from_slice(&[READ, flag(WITH_VALUE, *value)]);
                 out.extend_from_slice(key);
             }
-            Self::CompareMany { digests } => {
-                put_length(out, 1 + digests.bytes().len());
-                out.push(COMPARE_MANY);
-                out.extend_from_slice(digests.bytes());
-            }
+            Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
             Self::Compare { partition, digest } => {
-                put_length(out, 11);
-                out.push(COMPARE);
-                out.extend_from_slice(&(partition.index() as u16).to_le_bytes());
-                out.extend_from_slice(&digest.0.to_le_bytes());
+                let digest = digest.0.to_le_bytes();
+                put_body(out, &[&[COMPARE], &number(*partition), &digest]);
             }
-            Self::Exchange {
-                partition,
-                leaves,
-                takes,
-                entries,
-            } => {
-                put_length(out, 12 + entries.bytes().len());
-                out.extend_from_slice(&[EXCHANGE, takes.code()]);
-                out.extend_from_slice(&(partition.index() as u16).to_le_bytes());
-                out.extend_from_slice(&leaves.to_le_bytes());
-                out.extend_from_slice(entries.bytes());
+            Self::Exchange(op) => {
+                let (head, leaves) = ([EXCHANGE, op.takes as u8], op.leaves.to_le_bytes());
+                put_body(out, &[&head, &number(op.partition), &leaves, op.entries.0]);
             }
             Self::Fetch { partition, hashes } => {
-                put_length(out, 3 + hashes.bytes().len());
-                out.push(FETCH);
-                out.extend_from_slice(&(partition.index() as u16).to_le_bytes());
-                out.extend_from_slice(hashes.bytes());
+                put_body(out, &[&[FETCH], &number(*partition), hashes.0]);
             }
-            Self::Prepare(PrepareOp {
-                configuration,
-                key,
-                value,
-                ballot,
-                queues,
-            }) => {
-                let ballot_len = if ballot.is_some() { STAMP_BYTES } else { 0 };
-                put_length(out, 10 + ballot_len + key.len());
-                let flag = |is_set, flag| if is_set { flag } else { 0 };
-                let flags = flag(ballot.is_some(), PROMISED)
-                    | flag(*value, WITH_VALUE)
-                    | flag(*queues, QUEUES);
+            Self::Prepare(op) => {
+                let ballot_len = if op.ballot.is_some() { STAMP_BYTES } else { 0 };
+                put_length(out, 10 + ballot_len + op.key.len());
+                let flags = flag(PROMISED, op.ballot.is_some())
+                    | flag(WITH_VALUE, op.value)
+                    | flag(QUEUES, op.queues);
                 out.extend_from_slice(&[PREPARE, flags]);
-                out.extend_from_slice(&configuration.0.to_le_bytes());
-                if let Some(ballot) = ballot {
-                    put_stamp(out, *ballot);
+                out.extend_from_slice(&op.configuration.0.to_le_bytes());
+                if let Some(ballot) = op.ballot {
+                    put_stamp(out, ballot);
                 }
-                out.extend_from_slice(key);
+                out.extend_from_slice(op.key);
             }
             Self::Accept {
                 configuration,
@@ -514,8 +471,7 @@ impl<'a> PeerOp<'a> {
                 put_kind(out, ACCEPT, write.attributes);
                 out.extend_from_slice(&configuration.0.to_le_bytes());
                 put_stamp(out, made_from.unwrap_or((Version::ZERO, Origin(0))));
-                let flags = if made_from.is_some() { PROMISED } else { 0 };
-                write.encode_body(flags, out);
+                write.encode_body(flag(PROMISED, made_from.is_some()), out);
             }
             Self::Withdraw { key, ballot } => {
                 put_length(out, 1 + STAMP_BYTES + key.len());
@@ -525,9 +481,8 @@ impl<'a> PeerOp<'a> {
             }
             Self::Lease(LeaseOp { key, value, ask }) => {
                 put_length(out, 11 + key.len());
-                let value = if *value { WITH_VALUE } else { 0 };
-                let of_missing = if ask.of_missing { OF_MISSING } else { 0 };
-                out.extend_from_slice(&[LEASE, value | of_missing]);
+                let flags = flag(WITH_VALUE, *value) | flag(OF_MISSING, ask.of_missing);
+                out.extend_from_slice(&[LEASE, flags]);
                 out.extend_from_slice(&ask.lease_ms.to_le_bytes());
                 let (kind, by) = match ask.refresh {
                     Refresh::Never => (0, 0),
@@ -573,18 +528,12 @@ impl<'a> PeerOp<'a> {
                 reader.end()?;
                 Ok(Self::Compare { partition, digest })
             }
-            EXCHANGE => {
-                let takes = Takes::from_code(reader.u8()?)?;
-                let partition = reader.partition()?;
-                let leaves = reader.u64()?;
-                let entries = Entries::parse(reader.0)?;
-                Ok(Self::Exchange {
-                    partition,
-                    leaves,
-                    takes,
-                    entries,
-                })
-            }
+            EXCHANGE => Ok(Self::Exchange(ExchangeOp {
+                takes: Takes::from_code(reader.u8()?)?,
+                partition: reader.partition()?,
+                leaves: reader.u64()?,
+                entries: Entries::parse(reader.0)?,
+            })),
             FETCH => {
                 let partition = reader.partition()?;
                 let hashes = Hashes::parse(reader.0)?;
@@ -676,15 +625,9 @@ impl WriteOp<'_> {
 
     fn encode_body(&self, flags: u8, out: &mut Vec<u8>) {
         let value = self.value.unwrap_or_default();
-        let tombstone = if self.value.is_none() { TOMBSTONE } else { 0 };
-        let expires = if self.expires_at.is_some() {
-            EXPIRES
-        } else {
-            0
-        };
-        out.push(flags | tombstone | expires);
-        out.extend_from_slice(&self.version.get().to_le_bytes());
-        out.extend_from_slice(&self.origin.0.to_le_bytes());
+        let tombstone = flag(TOMBSTONE, self.value.is_none());
+        out.push(flags | tombstone | flag(EXPIRES, self.expires_at.is_some()));
+        put_stamp(out, (self.version, self.origin));
         if let Some(at) = self.expires_at {
             out.extend_from_slice(&at.0.to_le_bytes());
         }
@@ -729,7 +672,7 @@ const DUE: u8 = 11;
 /// Appends the digests of all leaves as an answer.
 pub fn put_differs(out: &mut Vec<u8>, holding: bool, leaves: &[Digest; LEAVES]) {
     put_length(out, 2 + 8 * LEAVES);
-    out.extend_from_slice(&[DIFFERS, holding_flag(holding)]);
+    out.extend_from_slice(&[DIFFERS, flag(HOLDING, holding)]);
     for leaf in leaves {
         out.extend_from_slice(&leaf.0.to_le_bytes());
     }
@@ -740,35 +683,30 @@ impl<'a> Answer<'a> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Stored { holding } => {
-                out.extend_from_slice(&[2, STORED, holding_flag(*holding)]);
+                out.extend_from_slice(&[2, STORED, flag(HOLDING, *holding)]);
             }
             Self::Same { holding } => {
-                out.extend_from_slice(&[2, SAME, holding_flag(*holding)]);
+                out.extend_from_slice(&[2, SAME, flag(HOLDING, *holding)]);
             }
             Self::Stale {
                 holding,
                 version,
                 origin,
             } => {
-                out.extend_from_slice(&[14, STALE, holding_flag(*holding)]);
-                out.extend_from_slice(&version.get().to_le_bytes());
-                out.extend_from_slice(&origin.0.to_le_bytes());
+                out.extend_from_slice(&[14, STALE, flag(HOLDING, *holding)]);
+                put_stamp(out, (*version, *origin));
             }
-            Self::Refused(refusal) => out.extend_from_slice(&[2, REFUSED, refusal.code()]),
-            Self::Read {
-                holding,
-                held: None,
-            } => out.extend_from_slice(&[2, ABSENT, holding_flag(*holding)]),
-            Self::Read {
-                holding,
-                held: Some(held),
-            } => held.encode(HELD, holding_flag(*holding), &[], out),
+            Self::Refused(refusal) => out.extend_from_slice(&[2, REFUSED, *refusal as u8]),
+            Self::Read { holding, held } => match held {
+                Some(held) => held.encode(HELD, flag(HOLDING, *holding), &[], out),
+                None => out.extend_from_slice(&[2, ABSENT, flag(HOLDING, *holding)]),
+            },
             Self::Promised {
                 holding,
                 sure,
                 held,
             } => {
-                let flags = holding_flag(*holding) | if *sure { 0 } else { DOUBTFUL };
+                let flags = flag(HOLDING, *holding) | flag(DOUBTFUL, !sure);
                 match held {
                     Some(held) => held.encode(PROMISE, flags, &[], out),
                     None => out.extend_from_slice(&[2, PROMISE, flags | ABSENT_HERE]),
@@ -785,9 +723,7 @@ impl<'a> Answer<'a> {
                 }
             }
             Self::Differs { holding, leaves } => {
-                put_length(out, 2 + leaves.bytes().len());
-                out.extend_from_slice(&[DIFFERS, holding_flag(*holding)]);
-                out.extend_from_slice(leaves.bytes());
+                put_body(out, &[&[DIFFERS, flag(HOLDING, *holding)], leaves.0]);
             }
             Self::Exchanged {
                 holding,
@@ -796,31 +732,21 @@ impl<'a> Answer<'a> {
                 kept_back,
                 items,
             } => {
-                let (wanted, left, items) = (wanted.bytes(), left.bytes(), items.bytes());
-                put_length(out, 14 + wanted.len() + left.len() + items.len());
-                out.extend_from_slice(&[EXCHANGED, holding_flag(*holding)]);
-                out.extend_from_slice(&kept_back.to_le_bytes());
-                out.extend_from_slice(&((wanted.len() / HASH_BYTES) as u32).to_le_bytes());
-                out.extend_from_slice(&((left.len() / HASH_BYTES) as u32).to_le_bytes());
-                out.extend_from_slice(wanted);
-                out.extend_from_slice(left);
-                out.extend_from_slice(items);
+                let head = [EXCHANGED, flag(HOLDING, *holding)];
+                let count = |hashes: &Hashes<'_>| (hashes.0.len() / HASH_BYTES) as u32;
+                let counts = [*kept_back, count(wanted), count(left)].map(u32::to_le_bytes);
+                let counts = counts.as_flattened();
+                put_body(out, &[&head, counts, wanted.0, left.0, items.0]);
             }
             Self::Fetched {
                 holding,
                 done,
                 items,
             } => {
-                put_length(out, 6 + items.bytes().len());
-                out.extend_from_slice(&[FETCHED, holding_flag(*holding)]);
-                out.extend_from_slice(&done.to_le_bytes());
-                out.extend_from_slice(items.bytes());
+                let head = [FETCHED, flag(HOLDING, *holding)];
+                put_body(out, &[&head, &done.to_le_bytes(), items.0]);
             }
-            Self::Compared { verdicts } => {
-                put_length(out, 1 + verdicts.bytes().len());
-                out.push(COMPARED);
-                out.extend_from_slice(verdicts.bytes());
-            }
+            Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
         }
     }
 
@@ -916,16 +842,16 @@ impl<'a> Answer<'a> {
                     wanted: reader.hashes(wanted)?,
                     left: reader.hashes(left)?,
                     kept_back,
-                    items: items(reader.0),
+                    items: Items(reader.0),
                 })
             }
             FETCHED => Ok(Self::Fetched {
                 holding: reader.holding()?,
                 done: reader.u32()?,
-                items: items(reader.0),
+                items: Items(reader.0),
             }),
             COMPARED => Ok(Self::Compared {
-                verdicts: verdicts(reader.0),
+                verdicts: Verdicts(reader.0),
             }),
             _ => Err(Malformed),
         }
@@ -979,8 +905,14 @@ impl Held<'_> {
     }
 }
 
-fn holding_flag(holding: bool) -> u8 {
-    if holding { HOLDING } else { 0 }
+fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+/// Appends an operation or answer that consists of `parts`, after its length.
+fn put_body(out: &mut Vec<u8>, parts: &[&[u8]]) {
+    put_length(out, parts.iter().map(|part| part.len()).sum());
+    parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
 /// Bytes appended by [`put_stamp`].
@@ -1058,7 +990,7 @@ impl<'a> Reader<'a> {
         Ok(self.u8()? & HOLDING != 0)
     }
 
-    fn version(&mut self) -> Result<Version, Malformed> {
+    pub(super) fn version(&mut self) -> Result<Version, Malformed> {
         Version::new(self.u64()?).ok_or(Malformed)
     }
 
@@ -1080,8 +1012,7 @@ impl<'a> Reader<'a> {
     /// The inverse of [`WriteOp::encode_body`]. Also returns the flags.
     fn write(&mut self, attributes: Attributes<'a>) -> Result<(u8, WriteOp<'a>), Malformed> {
         let flags = self.u8()?;
-        let version = self.version()?;
-        let origin = Origin(self.u32()?);
+        let (version, origin) = self.stamp()?;
         let expires_at = self.expiry(flags)?;
         let key_len = usize::from(self.u16()?);
         let key = self.key(key_len)?;
@@ -1223,15 +1154,15 @@ mod tests {
                 digest: Digest(seed),
             },
             2 => PeerOp::CompareMany { digests },
-            3 => PeerOp::Exchange {
+            3 => PeerOp::Exchange(ExchangeOp {
                 partition,
                 leaves: seed,
                 takes: Takes::from_code(seed as u8 % 3).unwrap(),
-                entries: entries(&[7; 60]),
-            },
+                entries: Entries(&[7; 60]),
+            }),
             4 => PeerOp::Fetch {
                 partition,
-                hashes: hashes(&[7; 24]),
+                hashes: Hashes(&[7; 24]),
             },
             5 => PeerOp::Offer(write),
             6 => PeerOp::Apply(write),
@@ -1274,7 +1205,7 @@ mod tests {
                                 holding: two_or_three == 2,
                             },
                         }));
-                    let verdicts = verdicts(&packed);
+                    let verdicts = Verdicts(&packed);
                     Answer::Compared { verdicts }.encode(&mut out);
                 }
                 _ => {
@@ -1458,18 +1389,18 @@ mod tests {
         let answers = [
             Answer::Exchanged {
                 holding: false,
-                wanted: hashes(wanted),
-                left: hashes(left),
+                wanted: Hashes(wanted),
+                left: Hashes(left),
                 kept_back: 11,
-                items: items(&item_bytes),
+                items: Items(&item_bytes),
             },
             Answer::Fetched {
                 holding: true,
                 done: 12,
-                items: items(&item_bytes),
+                items: Items(&item_bytes),
             },
             Answer::Compared {
-                verdicts: verdicts(&packed),
+                verdicts: Verdicts(&packed),
             },
         ];
         let mut bytes = vec![FORMAT];
@@ -1481,10 +1412,10 @@ mod tests {
             .map(|body| Answer::decode(body.unwrap()).unwrap())
             .collect();
         assert_eq!(decoded, answers);
-        assert_eq!(items(&item_bytes).iter().collect::<Vec<_>>(), [write]);
-        let read: Vec<_> = hashes(left).iter().collect();
+        assert_eq!(Items(&item_bytes).iter().collect::<Vec<_>>(), [write]);
+        let read: Vec<_> = Hashes(left).iter().collect();
         assert_eq!(read, [KeyHash(9), KeyHash(10)]);
-        let read: Vec<_> = verdicts(&packed).iter().take(10).collect();
+        let read: Vec<_> = Verdicts(&packed).iter().take(10).collect();
         assert_eq!(read[6], Verdict::Same { holding: true });
         assert_eq!(read[8], Verdict::Same { holding: false });
         assert_eq!(read[9], Verdict::Refused, "nothing was said of it");

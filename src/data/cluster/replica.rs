@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::coordinator::Coordinator;
 use super::message::{
-    Answer, Entries, Entry, Frames, Hashes, Held, HeldBody, Malformed, PartitionDigests, PeerOp,
-    Refusal, Takes, Verdict, WriteOp, begin_answers, hashes, items, pack_verdicts, put_differs,
-    put_hash, verdicts,
+    Answer, Entries, Entry, ExchangeOp, Frames, Hashes, Held, HeldBody, Items, Malformed,
+    PartitionDigests, PeerOp, Refusal, Takes, Verdict, Verdicts, WriteOp, begin_answers,
+    pack_verdicts, put_differs, put_hash,
 };
 use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
@@ -123,7 +123,7 @@ impl Coordinator {
                 reply.len() < budget.reply_end
             }
             PeerOp::Compare { partition, .. } => admits_scan(*partition),
-            PeerOp::Exchange { partition, .. } => budget.admits_item() && admits_scan(*partition),
+            PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.partition),
             PeerOp::Fetch { .. } => budget.admits_item(),
         }
     }
@@ -189,20 +189,7 @@ impl Coordinator {
                     put_differs(reply, holding, &leaves);
                 }
             }
-            PeerOp::Exchange {
-                partition,
-                leaves,
-                takes,
-                entries,
-            } => {
-                budget.charge_keys(self.local.shard().stored_len(partition));
-                let asked = Asked {
-                    partition,
-                    leaves,
-                    takes,
-                };
-                self.handle_exchange(&asked, entries, budget, now, reply);
-            }
+            PeerOp::Exchange(op) => self.handle_exchange(&op, budget, now, reply),
             PeerOp::Fetch { partition, hashes } => {
                 self.handle_fetch(partition, hashes, budget, now, reply);
             }
@@ -304,34 +291,30 @@ impl Coordinator {
                 Verdict::Same { holding }
             }
         }));
-        let verdicts = verdicts(&packed);
+        let verdicts = Verdicts(&packed);
         Answer::Compared { verdicts }.encode(reply);
     }
 
     fn handle_exchange(
         &mut self,
-        asked: &Asked,
-        entries: Entries<'_>,
+        op: &ExchangeOp<'_>,
         budget: &mut Budget,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let Asked {
-            partition,
-            leaves,
-            takes,
-        } = *asked;
-        let mut theirs = Theirs::new(entries);
+        let partition = op.partition;
+        budget.charge_keys(self.local.shard().stored_len(partition));
+        let mut theirs = Theirs::new(op.entries);
         let (mut wanted, mut left, mut handed) = (Vec::new(), Vec::new(), Vec::new());
         let mut kept_back = 0;
         let view = Arc::clone(&self.view);
-        self.for_each_entry(partition, leaves, now, |entry, item| {
+        self.for_each_entry(partition, op.leaves, now, |entry, item| {
             let own = (entry.version, entry.origin);
             match theirs.take(entry.hash) {
                 Some(known) if known > own => put_hash(&mut wanted, entry.hash),
                 Some(known) if known == own => {}
-                _ if takes == Takes::Nothing => {}
-                None if takes == Takes::Newer && !item.is_kept() => kept_back += 1,
+                _ if op.takes == Takes::Nothing => {}
+                None if op.takes == Takes::Newer && !item.is_kept() => kept_back += 1,
                 _ if budget.admits_item() => budget.hand_over(&view, item, &mut handed),
                 _ => put_hash(&mut left, entry.hash),
             }
@@ -344,10 +327,10 @@ impl Coordinator {
         }
         let answer = Answer::Exchanged {
             holding: self.sync.holds(partition),
-            wanted: hashes(&wanted),
-            left: hashes(&left),
+            wanted: Hashes(&wanted),
+            left: Hashes(&left),
             kept_back,
-            items: items(&handed),
+            items: Items(&handed),
         };
         answer.encode(reply);
     }
@@ -376,7 +359,7 @@ impl Coordinator {
         let answer = Answer::Fetched {
             holding: self.sync.holds(partition),
             done,
-            items: items(&handed),
+            items: Items(&handed),
         };
         answer.encode(reply);
     }
@@ -399,13 +382,6 @@ impl Coordinator {
         }
         self.take_in(hash, write, now)
     }
-}
-
-/// The parameters of an exchange.
-struct Asked {
-    partition: PartitionId,
-    leaves: u64,
-    takes: Takes,
 }
 
 /// The peer's entries in an exchange.

@@ -183,22 +183,11 @@ impl Message {
         out.extend(self.cleared.get().to_le_bytes());
         out.extend(self.time.0.to_le_bytes());
         out.extend(self.wall.0.to_le_bytes());
-        match &self.kind {
-            Kind::PingRequest { target } => put_text(out, target),
-            Kind::IndirectAck {
-                target,
-                incarnation,
-            } => {
-                put_text(out, target);
-                out.extend(incarnation.to_le_bytes());
-            }
-            Kind::Ping
-            | Kind::Ack
-            | Kind::Gossip
-            | Kind::GossipReply
-            | Kind::News
-            | Kind::Leave
-            | Kind::Away => {}
+        if let Kind::PingRequest { target } | Kind::IndirectAck { target, .. } = &self.kind {
+            put_text(out, target);
+        }
+        if let Kind::IndirectAck { incarnation, .. } = &self.kind {
+            out.extend(incarnation.to_le_bytes());
         }
         out.extend((updates.len() as u16).to_le_bytes());
         for update in updates {
@@ -252,29 +241,32 @@ impl Message {
             return Err(Malformed);
         }
         let code = reader.u8()?;
-        let joined = reader.flag()?;
-        let from = reader.identity()?;
-        let incarnation = reader.u64()?;
-        let mut standing = reader.standing()?;
-        let founding = RosterId(reader.u64()?);
-        let epoch = reader.u64()?;
-        let roster = RosterId(reader.u64()?);
-        let mut places = reader.places()?;
-        let cleared = Version::new(reader.u64()?).ok_or(Malformed)?;
-        let (time, wall) = (UnixMs(reader.u64()?), UnixMs(reader.u64()?));
-        let kind = reader.kind(code)?;
-        let count = usize::from(reader.u16()?);
-        if count > UPDATES_MAX {
-            return Err(Malformed);
-        }
-        let mut updates = Vec::with_capacity(count.min(reader.0.len() / UPDATE_BYTES_MIN));
-        for _ in 0..count {
-            updates.push(reader.update()?);
-        }
-        let (mut marks_digest, mut some_marks) = (0, Vec::new());
-        let (mut retired, mut newest, mut digest) = (UnixMs(0), Version::ZERO, 0);
+        // The fields stand in wire order.
+        let mut message = Self {
+            joined: reader.flag()?,
+            from: reader.identity()?,
+            incarnation: reader.u64()?,
+            standing: reader.standing()?,
+            founding: RosterId(reader.u64()?),
+            epoch: reader.u64()?,
+            roster: RosterId(reader.u64()?),
+            places: reader.places()?,
+            cleared: reader.version()?,
+            time: UnixMs(reader.u64()?),
+            wall: UnixMs(reader.u64()?),
+            kind: reader.kind(code)?,
+            updates: reader.updates()?,
+            ip: None,
+            // Tagged fields may set the rest.
+            marks_digest: 0,
+            marks: Vec::new(),
+            retired: UnixMs(0),
+            newest: Version::ZERO,
+            digest: 0,
+            remembered_from: UnixMs(0),
+        };
+        let updates = &mut message.updates;
         let mut zoned = 0;
-        let mut remembered_from = UnixMs(0);
         while !reader.0.is_empty() {
             let tag = reader.u8()?;
             let length = usize::from(reader.u16()?);
@@ -282,19 +274,19 @@ impl Message {
             match tag {
                 PROTOCOLS => {
                     let told = updates.iter_mut().map(|update| &mut update.standing);
-                    let standings = std::iter::once(&mut standing).chain(told);
+                    let standings = std::iter::once(&mut message.standing).chain(told);
                     for (standing, protocol) in standings.zip(field.0) {
                         standing.protocol = *protocol;
                     }
                 }
-                MARKS_DIGEST => marks_digest = field.u64()?,
-                RETIRED => retired = UnixMs(field.u64()?),
-                NEWEST => newest = Version::new(field.u64()?).ok_or(Malformed)?,
+                MARKS_DIGEST => message.marks_digest = field.u64()?,
+                RETIRED => message.retired = UnixMs(field.u64()?),
+                NEWEST => message.newest = field.version()?,
                 ZONES => {
                     let mut before = Zone::NONE;
                     while !field.0.is_empty() {
                         let told = match zoned {
-                            0 => Some((&mut standing, &mut places)),
+                            0 => Some((&mut message.standing, &mut message.places)),
                             _ => updates
                                 .get_mut(zoned - 1)
                                 .map(|update| (&mut update.standing, &mut update.places)),
@@ -307,38 +299,17 @@ impl Message {
                         zoned += 1;
                     }
                 }
-                MEMBERS_DIGEST => digest = field.u64()?,
-                REMEMBERED_FROM => remembered_from = UnixMs(field.u64()?),
+                MEMBERS_DIGEST => message.digest = field.u64()?,
+                REMEMBERED_FROM => message.remembered_from = UnixMs(field.u64()?),
                 SOME_MARKS => {
                     while !field.0.is_empty() {
-                        some_marks.push(field.mark()?);
+                        message.marks.push(field.mark()?);
                     }
                 }
                 _ => {}
             }
         }
-        Ok(Self {
-            from,
-            ip: None,
-            incarnation,
-            joined,
-            standing,
-            founding,
-            epoch,
-            roster,
-            places,
-            cleared,
-            marks_digest,
-            marks: some_marks,
-            retired,
-            newest,
-            digest,
-            remembered_from,
-            time,
-            wall,
-            kind,
-            updates,
-        })
+        Ok(message)
     }
 }
 
@@ -521,7 +492,7 @@ impl<'a> Reader<'a> {
     fn mark(&mut self) -> Result<(Name, Mark), Malformed> {
         let length = usize::from(self.u8()?);
         let name = Name::of_bytes(self.take(length)?).ok_or(Malformed)?;
-        let version = Version::new(self.u64()?).ok_or(Malformed)?;
+        let version = self.version()?;
         let until = UnixMs(self.u64()?);
         Ok((name, Mark { version, until }))
     }
@@ -544,15 +515,23 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn update(&mut self) -> Result<Update, Malformed> {
-        Ok(Update {
-            identity: self.identity()?,
-            ip: self.ip()?,
-            state: State::from_code(self.u8()?)?,
-            incarnation: self.u64()?,
-            standing: self.standing()?,
-            places: self.places()?,
-        })
+    fn updates(&mut self) -> Result<Vec<Update>, Malformed> {
+        let count = usize::from(self.u16()?);
+        if count > UPDATES_MAX {
+            return Err(Malformed);
+        }
+        let mut updates = Vec::with_capacity(count.min(self.0.len() / UPDATE_BYTES_MIN));
+        for _ in 0..count {
+            updates.push(Update {
+                identity: self.identity()?,
+                ip: self.ip()?,
+                state: State::from_code(self.u8()?)?,
+                incarnation: self.u64()?,
+                standing: self.standing()?,
+                places: self.places()?,
+            });
+        }
+        Ok(updates)
     }
 
     fn standing(&mut self) -> Result<Standing, Malformed> {

@@ -22,8 +22,8 @@ pub fn leaf_of(hash: KeyHash) -> usize {
 /// partitions skipped (LEB128), then the digest (8 bytes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionDigests<'a> {
-    first: PartitionId,
-    bytes: &'a [u8],
+    pub(super) first: PartitionId,
+    pub(super) bytes: &'a [u8],
 }
 
 impl<'a> PartitionDigests<'a> {
@@ -34,15 +34,6 @@ impl<'a> PartitionDigests<'a> {
             walk.next()?;
         }
         Ok(Self { first, bytes })
-    }
-
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.bytes
-    }
-
-    /// The first partition.
-    pub(super) fn first(self) -> PartitionId {
-        self.first
     }
 
     /// Iterates over the partitions and their digests.
@@ -129,13 +120,9 @@ impl Verdict {
 
 /// Verdicts, four to a byte, the first in the lowest bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdicts<'a>(&'a [u8]);
+pub struct Verdicts<'a>(pub &'a [u8]);
 
 impl<'a> Verdicts<'a> {
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.0
-    }
-
     /// Yields the verdicts, then `Refused` forever.
     pub fn iter(self) -> impl Iterator<Item = Verdict> + 'a {
         let codes = self.0.iter().flat_map(|byte| {
@@ -162,14 +149,9 @@ pub fn pack_verdicts(verdicts: impl Iterator<Item = Verdict>) -> Vec<u8> {
     packed
 }
 
-/// Wraps the output of [`pack_verdicts`].
-pub fn verdicts(bytes: &[u8]) -> Verdicts<'_> {
-    Verdicts(bytes)
-}
-
 /// A partition's encoded leaf digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leaves<'a>(&'a [u8]);
+pub struct Leaves<'a>(pub(super) &'a [u8]);
 
 impl<'a> Leaves<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
@@ -177,10 +159,6 @@ impl<'a> Leaves<'a> {
             return Err(Malformed);
         }
         Ok(Self(bytes))
-    }
-
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.0
     }
 
     /// Bitmask of the leaves that differ from `own`.
@@ -206,9 +184,9 @@ pub struct Entry {
 
 const ENTRY_BYTES: usize = 20;
 
-/// An encoded list of entries.
+/// A list of entries, as [`put_entry`] writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entries<'a>(&'a [u8]);
+pub struct Entries<'a>(pub &'a [u8]);
 
 impl<'a> Entries<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
@@ -216,10 +194,6 @@ impl<'a> Entries<'a> {
             return Err(Malformed);
         }
         Ok(Self(bytes))
-    }
-
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.0
     }
 
     /// Iterates over the entries, skipping those with an out-of-range version.
@@ -242,16 +216,11 @@ pub fn put_entry(out: &mut Vec<u8>, entry: Entry) {
     out.extend_from_slice(&entry.origin.0.to_le_bytes());
 }
 
-/// The entries that [`put_entry`] wrote.
-pub fn entries(bytes: &[u8]) -> Entries<'_> {
-    Entries(bytes)
-}
-
 pub(super) const HASH_BYTES: usize = 8;
 
-/// Hashes of keys.
+/// Hashes of keys, as [`put_hash`] writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hashes<'a>(&'a [u8]);
+pub struct Hashes<'a>(pub &'a [u8]);
 
 impl<'a> Hashes<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
@@ -259,10 +228,6 @@ impl<'a> Hashes<'a> {
             return Err(Malformed);
         }
         Ok(Self(bytes))
-    }
-
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.0
     }
 
     /// Iterates over the hashes.
@@ -277,30 +242,11 @@ pub fn put_hash(out: &mut Vec<u8>, hash: KeyHash) {
     out.extend_from_slice(&hash.0.to_le_bytes());
 }
 
-/// The hashes that [`put_hash`] wrote.
-pub fn hashes(bytes: &[u8]) -> Hashes<'_> {
-    Hashes(bytes)
-}
-
-/// An encoded list of writes.
+/// A list of writes, as [`WriteOp::encode`] writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Items<'a>(&'a [u8]);
+pub struct Items<'a>(pub &'a [u8]);
 
 impl<'a> Items<'a> {
-    /// The encoded size in bytes.
-    pub fn len(self) -> usize {
-        self.0.len()
-    }
-
-    /// Whether the list is empty.
-    pub fn is_empty(self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn bytes(self) -> &'a [u8] {
-        self.0
-    }
-
     /// Iterates over the writes, stopping at the first malformed one.
     pub fn iter(self) -> impl Iterator<Item = WriteOp<'a>> + 'a {
         Frames(Reader(self.0)).map_while(|body| match PeerOp::decode(body.ok()?).ok()? {
@@ -308,9 +254,4 @@ impl<'a> Items<'a> {
             _ => None,
         })
     }
-}
-
-/// The items that [`WriteOp::encode`] wrote.
-pub fn items(bytes: &[u8]) -> Items<'_> {
-    Items(bytes)
 }

@@ -1,8 +1,8 @@
 //! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
 
-use super::comparison::{Verdicts, pack_verdicts, verdicts};
+use super::comparison::{Verdicts, pack_verdicts};
 use super::{
-    Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_length,
+    Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_body,
     put_partition_digests,
 };
 use crate::bytes::Malformed;
@@ -80,9 +80,7 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
             Ok(op) => op.partition().core(cores),
             Err(Malformed) => CoreId::new(0),
         };
-        let out = split.part(core);
-        put_length(out, body.len());
-        out.extend_from_slice(body);
+        put_body(split.part(core), &[body]);
         split.order.push(Place::Whole(core));
     }
     Ok(split)
@@ -113,14 +111,10 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
     begin_answers(&mut out, terms.unwrap_or_default());
     for place in order {
         match place {
-            Place::Whole(core) => {
-                let body = next_of(*core)?;
-                put_length(&mut out, body.len());
-                out.extend_from_slice(body);
-            }
+            Place::Whole(core) => put_body(&mut out, &[next_of(*core)?]),
             Place::Cut(cores) => {
                 let packed = join_verdicts(cores, &mut next_of)?;
-                let verdicts = verdicts(&packed);
+                let verdicts = Verdicts(&packed);
                 Answer::Compared { verdicts }.encode(&mut out);
             }
         }

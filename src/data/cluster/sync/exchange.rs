@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use super::super::coordinator::{Call, Coordinator, Lane};
 use super::super::message::{
-    Answer, Entry, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict, entries, hashes, items,
+    Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
 use super::super::replica::{HANDED_ITEMS_MAX, stored_write};
@@ -120,18 +120,13 @@ impl Coordinator {
                     _ => self.sync.session(node).failed = true,
                 }
             }
-            PeerOp::Exchange {
-                partition,
-                leaves,
-                takes,
-                ..
-            } => {
+            PeerOp::Exchange(op) => {
                 session.exchanges_open -= 1;
                 if later {
-                    let step = Step::Exchange(partition, leaves);
+                    let step = Step::Exchange(op.partition, op.leaves);
                     session.steps.push_front(step);
                 } else {
-                    self.exchanged(node, partition, takes, answer, now);
+                    self.exchanged(node, op.partition, op.takes, answer, now);
                 }
             }
             PeerOp::Fetch { partition, .. } => {
@@ -292,7 +287,7 @@ impl Coordinator {
                 _ => {}
             }
         }
-        let bytes = items.len();
+        let bytes = items.0.len();
         self.charge(bytes);
         let is_primary = self.view.owners(partition).first() == Some(&self.view.me());
         let counters = &mut self.sync.counters;
@@ -418,7 +413,7 @@ impl Coordinator {
                 self.for_each_entry(partition, leaves, now, |entry, _| {
                     put_entry(&mut bytes, entry);
                 });
-                let op = PeerOp::Exchange {
+                let op = PeerOp::Exchange(ExchangeOp {
                     partition,
                     leaves,
                     takes: match self.sync.retired.contains(partition) {
@@ -426,8 +421,8 @@ impl Coordinator {
                         false if self.local.shard().is_full() => Takes::Newer,
                         false => Takes::All,
                     },
-                    entries: entries(&bytes),
-                };
+                    entries: Entries(&bytes),
+                });
                 self.push(node, Lane::Bulk, call, &op)
             }
             Step::Fetch(partition) => self.fetch_next(node, call, partition),
@@ -442,7 +437,7 @@ impl Coordinator {
                 put_hash(&mut bytes, hash);
             }
         }
-        let hashes = hashes(&bytes);
+        let hashes = Hashes(&bytes);
         let op = PeerOp::Fetch { partition, hashes };
         self.push(node, Lane::Bulk, call, &op)
     }
@@ -462,7 +457,7 @@ impl Coordinator {
             }
         }
         self.charge(bytes.len());
-        for write in items(&bytes).iter() {
+        for write in Items(&bytes).iter() {
             let partition = KeyHash::of(write.key).partition();
             let is_retired = self.sync.retired.contains(partition);
             self.sync.counters.keys_handed_over += u64::from(is_retired);

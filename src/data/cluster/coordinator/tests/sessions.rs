@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::cluster::message::{
-    Items, Verdict, hashes, items, partition_digests, put_hash, put_partition_digests,
+    Hashes, Items, Verdict, partition_digests, put_hash, put_partition_digests,
 };
 use crate::cluster::replica::{HANDED_BYTES_MAX, HANDED_ITEMS_MAX, SCANNED_KEYS_MAX};
 use crate::cluster::retire::DROPPED_KEYS_MAX;
@@ -101,7 +101,7 @@ impl Traffic {
     fn count(&mut self, frame: &[u8], reply: &[u8]) {
         for body in Frames::new(frame).unwrap() {
             match PeerOp::decode(body.unwrap()).unwrap() {
-                PeerOp::Exchange { entries, .. } => self.entries += entries.iter().count(),
+                PeerOp::Exchange(op) => self.entries += op.entries.iter().count(),
                 PeerOp::Offer(_) => self.items += 1,
                 PeerOp::CompareMany { .. } | PeerOp::Compare { .. } | PeerOp::Fetch { .. } => {}
                 op => panic!("{op:?}"),
@@ -385,7 +385,7 @@ fn the_answer_to_a_fetch_says_whether_the_partition_is_held() {
     let mut frame = vec![FORMAT];
     let fetch = PeerOp::Fetch {
         partition: KeyHash::of(&key).partition(),
-        hashes: hashes(&bytes),
+        hashes: Hashes(&bytes),
     };
     fetch.encode(&mut frame);
     for held in [false, true] {
@@ -430,7 +430,7 @@ fn a_node_that_deals_with_nothing_is_not_asked_for_ever() {
                 let nothing = Answer::Fetched {
                     holding: true,
                     done: 0,
-                    items: items(&[]),
+                    items: Items(&[]),
                 };
                 nothing.encode(&mut reply);
             } else {
