@@ -280,6 +280,18 @@ impl Targets {
         &self.list[..self.len]
     }
 
+    /// Bitmask of all owners.
+    fn all(&self) -> u32 {
+        (1_u64 << self.len).wrapping_sub(1) as u32
+    }
+
+    /// The owners in a bitmask, each with its bit.
+    fn among(&self, whom: u32) -> impl Iterator<Item = (u32, NodeIx)> {
+        let owners = self.as_slice().iter().enumerate();
+        let owners = owners.map(|(position, &owner)| (1_u32 << position, owner));
+        owners.filter(move |(bit, _)| whom & bit != 0)
+    }
+
     /// The owners that serve reads, primary first.
     fn readers(&self) -> &[NodeIx] {
         &self.list[..self.reading.count_ones() as usize]
@@ -562,11 +574,7 @@ impl Coordinator {
             let ix = NodeIx(index as u16);
             if !view.reachable(ix) {
                 let link = &mut self.links[index];
-                let waiting: Vec<_> = [link.data.give_up(), link.bulk.give_up()]
-                    .into_iter()
-                    .flatten()
-                    .collect();
-                for frame in waiting {
+                for frame in link.data.give_up().into_iter().chain(link.bulk.give_up()) {
                     self.fail_frame(ix, &frame, now);
                 }
             } else {
@@ -821,12 +829,7 @@ impl Coordinator {
 
     /// The frame that [`Coordinator::poll`] returned last and that is not answered yet.
     pub fn in_flight(&self, node: NodeIx, lane: Lane) -> Option<Travelling<'_>> {
-        let link = self.links.get(node.index())?;
-        let outbox = match lane {
-            Lane::Data => &link.data,
-            Lane::Bulk => &link.bulk,
-        };
-        let frame = outbox.in_flight()?;
+        let frame = self.outbox(node, lane)?.in_flight()?;
         Some(Travelling {
             bytes: frame.bytes(),
             operations: frame.len(),
@@ -841,14 +844,15 @@ impl Coordinator {
 
     /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.
     pub fn retry_is_due(&self, node: NodeIx, lane: Lane) -> bool {
-        let Some(link) = self.links.get(node.index()) else {
-            return false;
-        };
-        let retry_at = match lane {
-            Lane::Data => link.data.retry_at(),
-            Lane::Bulk => link.bulk.retry_at(),
-        };
+        let retry_at = self.outbox(node, lane).and_then(Outbox::retry_at);
         retry_at.is_some_and(|at| at <= self.steady.now())
+    }
+
+    fn outbox(&self, node: NodeIx, lane: Lane) -> Option<&Outbox<Call>> {
+        self.links.get(node.index()).map(|link| match lane {
+            Lane::Data => &link.data,
+            Lane::Bulk => &link.bulk,
+        })
     }
 
     /// Handles a peer's response to a frame.
@@ -917,9 +921,7 @@ impl Coordinator {
                 }
             }
         }
-        if let Some(link) = self.links.get_mut(node.index()) {
-            link.lane(lane).recycle(frame);
-        }
+        self.links[node.index()].lane(lane).recycle(frame);
         self.go_on_with_changes(now);
     }
 
@@ -1067,18 +1069,12 @@ impl Coordinator {
         }
         let partition = command.hash.partition();
         let changes = matches!(command.action, Action::Change(..));
-        if self.view.fenced() && (changes || command.consistency != Consistency::One) {
-            let needed = command
-                .consistency
-                .needed(self.view.owners(partition).len());
-            self.counters.fenced += 1;
-            return Some(Outcome::TooFewOwners { reached: 0, needed });
-        }
-        if !self.view.knows_attributes() && command.action.needs_attributes() {
-            // Stored without its attributes, the value could be misread or escape invalidation.
-            let needed = command
-                .consistency
-                .needed(self.view.owners(partition).len());
+        let is_fenced = self.view.fenced() && (changes || command.consistency != Consistency::One);
+        // Stored without its attributes, a value could be misread or escape invalidation.
+        if is_fenced || !self.view.knows_attributes() && command.action.needs_attributes() {
+            self.counters.fenced += u64::from(is_fenced);
+            let owners = self.view.owners(partition).len();
+            let needed = command.consistency.needed(owners);
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
         match command.action {
@@ -1376,10 +1372,7 @@ impl Coordinator {
 
 #[inline]
 fn found(item: Option<ItemView<'_>>) -> Outcome<ValueView<'_>> {
-    match item {
-        Some(item) => Outcome::Found(item.into()),
-        None => Outcome::Missing,
-    }
+    item.map_or(Outcome::Missing, |item| Outcome::Found(item.into()))
 }
 
 #[cfg(test)]

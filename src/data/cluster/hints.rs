@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::message::{Frames, PeerOp, WriteOp};
+use super::message::{Items, WriteOp};
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, Version};
 use crate::mutation::{Mutation, planted};
@@ -64,11 +64,7 @@ struct Hint {
 
 impl Hint {
     fn write(&self) -> Option<WriteOp<'_>> {
-        let body = Frames::new(&self.encoded).ok()?.next()?.ok()?;
-        match PeerOp::decode(body).ok()? {
-            PeerOp::Apply(write) => Some(write),
-            _ => None,
-        }
+        Items(&self.encoded[1..]).iter().next()
     }
 
     fn charge(&self) -> usize {
@@ -262,17 +258,13 @@ impl Hints {
     }
 
     fn forget(&mut self, node: NodeIx, number: u64) -> bool {
-        let Some(kept) = self.nodes.get_mut(node.index()) else {
+        let kept = self.nodes.get_mut(node.index());
+        let Some(hint) = kept.and_then(|kept| kept.remove(number)) else {
             return false;
         };
-        match kept.remove(number) {
-            None => false,
-            Some(hint) => {
-                self.count -= 1;
-                self.bytes -= hint.charge();
-                true
-            }
-        }
+        self.count -= 1;
+        self.bytes -= hint.charge();
+        true
     }
 }
 

@@ -91,12 +91,6 @@ impl<C> Frame<C> {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Up,
-    Down { retry_at: SteadyMs },
-}
-
 /// The operations on their way to one peer.
 #[derive(Debug)]
 pub struct Outbox<C> {
@@ -104,7 +98,8 @@ pub struct Outbox<C> {
     queued_bytes: usize,
     in_flight: Option<Frame<C>>,
     sequence: u64,
-    state: State,
+    /// When to probe a peer that is down; `None` while it is up.
+    retry_at: Option<SteadyMs>,
     failures: u32,
     spare: Option<Frame<C>>,
     /// Frames sent, excluding probes.
@@ -120,7 +115,7 @@ impl<C> Default for Outbox<C> {
             queued_bytes: 0,
             in_flight: None,
             sequence: 0,
-            state: State::Up,
+            retry_at: None,
             failures: 0,
             spare: None,
             frames_sent: 0,
@@ -133,7 +128,7 @@ impl<C> Outbox<C> {
     /// Whether operations are accepted.
     #[inline]
     pub fn is_up(&self) -> bool {
-        self.state == State::Up
+        self.retry_at.is_none()
     }
 
     /// Whether nothing is queued or in flight.
@@ -183,16 +178,16 @@ impl<C> Outbox<C> {
         if self.in_flight.is_some() {
             return None;
         }
-        let frame = match self.state {
-            State::Up => {
+        let frame = match self.retry_at {
+            None => {
                 let frame = self.queue.pop_front()?;
                 self.queued_bytes -= frame.bytes.len() - 1;
                 self.frames_sent += 1;
                 self.operations_sent += frame.len() as u64;
                 frame
             }
-            State::Down { retry_at } if retry_at <= now => Frame::default(),
-            State::Down { .. } => return None,
+            Some(retry_at) if retry_at <= now => Frame::default(),
+            Some(_) => return None,
         };
         self.sequence += 1;
         let frame = self.in_flight.insert(frame);
@@ -201,37 +196,26 @@ impl<C> Outbox<C> {
 
     /// When [`Outbox::poll`] will return the next probe, if the peer is down.
     pub fn retry_at(&self) -> Option<SteadyMs> {
-        match self.state {
-            State::Down { retry_at } if self.in_flight.is_none() => Some(retry_at),
-            _ => None,
-        }
+        self.retry_at.filter(|_| self.in_flight.is_none())
     }
 
     /// Marks the peer up and returns the answered frame. `None` if it is no longer in flight.
     pub fn answered(&mut self, sequence: u64) -> Option<Frame<C>> {
-        if sequence != self.sequence {
-            return None;
-        }
-        let frame = self.in_flight.take()?;
-        self.state = State::Up;
+        let frame = self.in_flight.take_if(|_| sequence == self.sequence)?;
+        self.retry_at = None;
         self.failures = 0;
         Some(frame)
     }
 
     /// Marks the peer down. Returns the failed frame and all queued ones, for the caller to fail.
     pub fn failed(&mut self, sequence: u64, now: SteadyMs, rng: &mut Rng) -> Vec<Frame<C>> {
-        if sequence != self.sequence {
-            return Vec::new();
-        }
-        let Some(frame) = self.in_flight.take() else {
+        let Some(frame) = self.in_flight.take_if(|_| sequence == self.sequence) else {
             return Vec::new();
         };
         let backoff = (BACKOFF_MS_MIN << self.failures.min(16)).min(BACKOFF_MS_MAX);
         let jittered = backoff / 2 + rng.below(backoff as usize / 2 + 1) as u64;
         self.failures += 1;
-        self.state = State::Down {
-            retry_at: now.later(jittered),
-        };
+        self.retry_at = Some(now.later(jittered));
         let mut failed = vec![frame];
         failed.extend(self.queue.drain(..));
         self.queued_bytes = 0;
@@ -246,7 +230,7 @@ impl<C> Outbox<C> {
 
     /// Cancels the backoff when the peer is reported back.
     pub fn retry_now(&mut self, now: SteadyMs) {
-        if let State::Down { retry_at } = &mut self.state {
+        if let Some(retry_at) = &mut self.retry_at {
             *retry_at = now;
             self.failures = 0;
         }

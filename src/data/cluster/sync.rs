@@ -654,9 +654,7 @@ impl Coordinator {
             self.sync.counters.failed += 1;
             self.sync.last_failed = Some(node);
         } else {
-            if self.sync.last_failed == Some(node) {
-                self.sync.last_failed = None;
-            }
+            self.sync.last_failed.take_if(|failed| *failed == node);
             self.sync.counters.syncs += 1;
             self.sync.counters.clean += u64::from(moved == 0 && !skipped);
             self.sync.counters.last_ms = took;

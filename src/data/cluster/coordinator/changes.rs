@@ -163,6 +163,12 @@ impl ChangeWork {
         }
     }
 
+    /// Restarts the operation because the newest item's value is on another node.
+    fn again_with_values(&mut self) -> Step {
+        self.values = true;
+        self.again()
+    }
+
     /// The outcome on timeout.
     fn give_up(&self) -> Outcome<ValueView<'static>> {
         match self.written {
@@ -276,21 +282,9 @@ impl Coordinator {
         let Action::Change(condition, change) = &command.action else {
             return Outcome::Missing;
         };
-        let item = self.local.shard().peek(hash, key, now);
-        let present = item.map(|item| Present {
-            version: item.version,
-            value: item.value.bytes(),
-            attributes: item.attributes,
-            expires_at: item.expires_at,
-        });
-        let resident = || self.local.resident(hash, key);
-        let made = match self.is_untouched(command, resident, now) {
-            true => change.make(*condition, present),
-            false => Err(Unchanged::Unmet),
-        };
-        let made = match made {
+        let made = match self.make_here(command, *condition, change, now) {
             Ok(made) => made,
-            Err(unchanged) => return unchanged.outcome(present.map(|known| known.version)),
+            Err(unchanged) => return unchanged,
         };
         let version = self.local.stamp_conditional(now);
         let content = self.content(key, &made, now);
@@ -299,6 +293,29 @@ impl Coordinator {
             Ok(_) => change.outcome(version, made.number),
             Err(too_large) => Outcome::TooLarge(too_large),
         }
+    }
+
+    /// What a change would make of the local item, or the outcome if it would leave it unchanged.
+    fn make_here<'a>(
+        &self,
+        command: &Command<'_>,
+        condition: Condition,
+        change: &'a Change<ValueIn<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
+        let item = self.local.shard().peek(command.hash, command.key, now);
+        let present = item.map(|item| Present {
+            version: item.version,
+            value: item.value.bytes(),
+            attributes: item.attributes,
+            expires_at: item.expires_at,
+        });
+        let resident = || self.local.resident(command.hash, command.key);
+        let made = match self.is_untouched(command, resident, now) {
+            true => change.make(condition, present),
+            false => Err(Unchanged::Unmet),
+        };
+        made.map_err(|unchanged| unchanged.outcome(present.map(|known| known.version)))
     }
 
     fn content<'a>(&self, key: &[u8], made: &'a Made<'_>, now: UnixMs) -> Content<'a> {
@@ -427,11 +444,7 @@ impl Coordinator {
                     let asked = self.with_change(slot, |this, command, work| {
                         let begins = matches!(round, Round::Look | Round::Prepare);
                         // A possibly applied change gets twice the time, to learn its fate.
-                        let more_ms = if work.written {
-                            this.config.patience_ms
-                        } else {
-                            0
-                        };
+                        let more_ms = u64::from(work.written) * this.config.patience_ms;
                         if begins && this.steady.now() >= work.patience.later(more_ms) {
                             return Err(work.give_up());
                         }
@@ -452,19 +465,12 @@ impl Coordinator {
     fn withdraw(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
         let promised = std::mem::take(&mut work.promised);
         let (key, ballot) = (command.key, (work.ballot, self.local.origin()));
-        for (position, &owner) in work.targets.as_slice().iter().enumerate() {
-            if promised & 1 << position == 0 {
-                continue;
-            }
+        let op = PeerOp::Withdraw { key, ballot };
+        for (_, owner) in work.targets.among(promised) {
             if owner == self.view.me() {
                 self.promises.withdraw(command.hash, ballot);
             } else {
-                self.push(
-                    owner,
-                    Lane::Data,
-                    Call::Repair,
-                    &PeerOp::Withdraw { key, ballot },
-                );
+                self.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
     }
@@ -507,7 +513,7 @@ impl Coordinator {
         (work.held, work.same, work.absent) = (0, 0, 0);
         self.collected_bytes -= work.newest_bytes();
         work.newest = None;
-        work.unasked = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
+        work.unasked = work.targets.all();
         let mut first = work.unasked;
         if round == Round::Prepare {
             if work.queued {
@@ -553,11 +559,7 @@ impl Coordinator {
         if ballot.is_some() {
             work.promised |= whom;
         }
-        for (position, &owner) in targets.as_slice().iter().enumerate() {
-            let bit = 1 << position;
-            if whom & bit == 0 {
-                continue;
-            }
+        for (bit, owner) in targets.among(whom) {
             if bit == me {
                 if let Answer::Promised { sure, held, .. } = self.promise(hash, &op, now) {
                     self.note_told(work, owner, self.sync.holds(hash.partition()), sure, held);
@@ -595,10 +597,7 @@ impl Coordinator {
         };
         let stamp = (held.version, held.origin);
         let known = work.newest.as_ref().map(Best::stamp);
-        let fills = known == Some(stamp)
-            && matches!(held.body, HeldBody::Value(_))
-            && work.newest.as_ref().is_some_and(Best::is_elsewhere);
-        if known < Some(stamp) || fills {
+        if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
             self.collected_bytes -= work.newest_bytes();
             let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
             let mut newest = Best::from_held(&held, node, room);
@@ -681,7 +680,7 @@ impl Coordinator {
     }
 
     /// An item's value and attributes, if they are on this core.
-    fn value_of<'a>(
+    pub(super) fn value_of<'a>(
         &'a self,
         command: &Command<'_>,
         item: &'a Best,
@@ -769,41 +768,26 @@ impl Coordinator {
         newest: Option<&Best>,
         now: UnixMs,
     ) -> Option<Made<'static>> {
-        let newest = newest.filter(|newest| newest.is_visible(now));
-        let (value, attributes) = match newest {
-            Some(newest) => {
-                let (value, attributes) = self.value_of(command, newest, now)?;
-                (Some(value.to_vec()), attributes)
-            }
-            None => (None, Attributes::NONE),
+        let Some(newest) = newest.filter(|newest| newest.is_visible(now)) else {
+            return Some(Made::default());
         };
+        let (value, attributes) = self.value_of(command, newest, now)?;
         Some(Made {
-            value: value.map(Cow::Owned),
+            value: Some(Cow::Owned(value.to_vec())),
             attributes: Cow::Owned(attributes.bytes().to_vec()),
-            expires_at: newest.and_then(|newest| newest.expires_at),
+            expires_at: newest.expires_at,
             number: None,
         })
     }
 
     fn first_step(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> Step {
-        let (hash, key) = (command.hash, command.key);
+        let hash = command.hash;
         let Action::Change(condition, change) = &command.action else {
             return Step::Ask(Round::Look);
         };
         let is_owner = self.view.owns(hash.partition()) && self.sync.holds(hash.partition());
-        let item = self.local.shard().peek(hash, key, now);
-        let present = item.map(|item| Present {
-            version: item.version,
-            value: item.value.bytes(),
-            attributes: item.attributes,
-            expires_at: item.expires_at,
-        });
-        let resident = || self.local.resident(hash, key);
-        let fails = || {
-            let is_untouched = self.is_untouched(command, resident, now);
-            is_owner && (!is_untouched || change.make(*condition, present).is_err())
-        };
-        match work.written || fails() {
+        let fails = || self.make_here(command, *condition, change, now).is_err();
+        match work.written || is_owner && fails() {
             true => Step::Ask(Round::Look),
             false => Step::Ask(Round::Prepare),
         }
@@ -827,8 +811,7 @@ impl Coordinator {
             if is_here {
                 return Step::Found;
             }
-            work.values = true;
-            return work.again();
+            return work.again_with_values();
         }
         match self.make(command, newest, now) {
             Some(Err(unchanged)) => {
@@ -836,10 +819,7 @@ impl Coordinator {
                 Step::Done(unchanged.outcome(present.map(|newest| newest.version)))
             }
             Some(Ok(_)) => Step::Ask(Round::Prepare),
-            None => {
-                work.values = true;
-                work.again()
-            }
+            None => work.again_with_values(),
         }
     }
 
@@ -848,10 +828,8 @@ impl Coordinator {
     fn learn_fate(&self, command: &Command<'_>, work: &mut ChangeWork, now: UnixMs) -> Step {
         let own = (work.ballot, self.local.origin());
         let newest = work.newest.as_ref();
-        let (stamp, made_from) = match newest {
-            Some(newest) => (Some(newest.stamp()), newest.made_from),
-            None => (None, None),
-        };
+        let stamp = newest.map(Best::stamp);
+        let made_from = newest.and_then(|newest| newest.made_from);
         if stamp == Some(own) || made_from == Some(own) {
             return Step::Done(succeeded(command, work));
         }
@@ -900,10 +878,7 @@ impl Coordinator {
         };
         match made {
             Some(made) => self.have_accepted(slot, command, work, &made, now),
-            None => {
-                work.values = true;
-                work.again()
-            }
+            None => work.again_with_values(),
         }
     }
 
@@ -925,11 +900,10 @@ impl Coordinator {
         let write = WriteOp::of(&write);
         (work.number, work.expires_at) = (made.number, write.expires_at);
         self.ask(slot, command, work, Round::Accept, now);
-        let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
-        self.send_accept(slot, work, Some(made_from), &write, all, now);
+        self.send_accept(slot, work, Some(made_from), &write, work.targets.all(), now);
         match work.open {
             // No response is coming, for example because this node promised a newer ballot.
             0 => self.step_of_change(slot, command, work, now),
@@ -942,33 +916,26 @@ impl Coordinator {
         let Some(newest) = &work.newest else {
             return;
         };
-        let (value, attributes) = match newest.is_visible(now) {
-            // Deleted or expired: a tombstone keeps older values from reappearing.
-            false => (None, Vec::new()),
-            true => match self.value_of(command, newest, now) {
-                Some((value, attributes)) => (Some(value.to_vec()), attributes.bytes().to_vec()),
-                None => {
-                    // Look again, this time requesting the value.
-                    (work.values, work.heard) = (true, true);
-                    return;
-                }
-            },
+        let Some(copy) = self.renewed(command, Some(newest), now) else {
+            // Look again, this time requesting the value.
+            (work.values, work.heard) = (true, true);
+            return;
         };
         let write = WriteOp {
             key: command.key,
             version: newest.version,
             origin: newest.origin,
-            expires_at: match value {
+            expires_at: match copy.value {
                 Some(_) => newest.expires_at,
+                // Deleted or expired: a tombstone keeps older values from reappearing.
                 None => newest
                     .expires_at
                     .max(Some(self.local.tombstone_expiry(now))),
             },
-            value: value.as_deref(),
-            attributes: Attributes::of(&attributes),
+            value: copy.value.as_deref(),
+            attributes: Attributes::of(&copy.attributes),
         };
-        let all = (1_u64 << work.targets.len).wrapping_sub(1) as u32;
-        let others = all & !work.same;
+        let others = work.targets.all() & !work.same;
         self.send_accept(slot, work, None, &write, others, now);
     }
 
@@ -998,9 +965,8 @@ impl Coordinator {
             made_from,
             write: *write,
         };
-        for (position, &owner) in targets.as_slice().iter().enumerate() {
-            let bit = 1 << position;
-            if whom & bit & !me != 0 && self.push(owner, Lane::Data, call, &op) {
+        for (bit, owner) in targets.among(whom & !me) {
+            if self.push(owner, Lane::Data, call, &op) {
                 work.open |= bit;
             }
         }

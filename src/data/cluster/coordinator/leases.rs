@@ -12,7 +12,7 @@
 //! A hit costs nothing extra, and a miss one message. If an owner does not respond, the next is
 //! tried. While any node lacks lease support, these reads are served as plain reads.
 
-use super::reads::visible;
+use super::reads::{NOBODY, visible};
 use super::{Coordinator, Lane, Targets, Work, found};
 use crate::clock::UnixMs;
 use crate::cluster::leases::{LeaseAnswer, Leases};
@@ -93,12 +93,7 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let Command {
-            hash,
-            key,
-            consistency,
-            ..
-        } = *command;
+        let (hash, key, consistency) = (command.hash, command.key, command.consistency);
         let is_alone = self.answers_alone(hash.partition(), consistency);
         if !self.knows_leases() {
             return self.start_read(command, place, now);
@@ -328,8 +323,3 @@ impl Coordinator {
         Answer::Due { lease, held }.encode(reply);
     }
 }
-
-const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
-    reached: 0,
-    needed: 1,
-};

@@ -10,12 +10,17 @@ use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Found, Outcome};
-use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, ValueView};
 
 /// Per-core limit on value bytes buffered while waiting for other owners.
 pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
+
+/// The outcome of a read that needs one owner and reaches none.
+pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
+    reached: 0,
+    needed: 1,
+};
 
 /// A read that any one owner may answer.
 #[derive(Debug, Default)]
@@ -96,6 +101,13 @@ impl Best {
             && self.expires_at.is_none_or(|at| at > now)
     }
 
+    /// Whether `held` is newer, or is the same item with the value that is missing here.
+    pub(super) fn yields_to(&self, held: &Held<'_>) -> bool {
+        let stamp = (held.version, held.origin);
+        let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
+        self.stamp() < stamp || self.stamp() == stamp && fills
+    }
+
     pub(super) fn is_elsewhere(&self) -> bool {
         matches!(self.body, BestBody::At(_))
     }
@@ -127,8 +139,7 @@ impl Coordinator {
         self.counters.forward_get += 1;
         let call = self.next_call();
         let mut work = ForwardWork::default();
-        let partition = command.hash.partition();
-        if self.forward(partition, command.key, &mut work, call) {
+        if self.forward(command, &mut work, call) {
             self.wait(place, Work::Forward(work));
             return None;
         }
@@ -136,22 +147,13 @@ impl Coordinator {
             return Some(found(self.local.get(command.hash, command.key, now)));
         }
         self.counters.read_quorum_failures += 1;
-        Some(Outcome::TooFewOwners {
-            reached: 0,
-            needed: 1,
-        })
+        Some(NOBODY)
     }
 
     /// Asks the next owner: same zone first, suspect or draining last. False if none is left.
-    fn forward(
-        &mut self,
-        partition: PartitionId,
-        key: &[u8],
-        work: &mut ForwardWork,
-        call: Call,
-    ) -> bool {
-        let owners = Targets::of(&self.view, partition);
-        let me = self.view.me();
+    fn forward(&mut self, command: &Command<'_>, work: &mut ForwardWork, call: Call) -> bool {
+        let owners = Targets::of(&self.view, command.hash.partition());
+        let (me, key) = (self.view.me(), command.key);
         let turn_of = |view: &View, owner: NodeIx| match view.node(owner) {
             Some(node) if node.state == State::Alive && !node.draining => {
                 usize::from(!view.is_near(owner))
@@ -199,8 +201,7 @@ impl Coordinator {
             return;
         };
         let command = held.batch.command(index);
-        let partition = command.hash.partition();
-        let asked = self.forward(partition, command.key, &mut work, call);
+        let asked = self.forward(&command, &mut work, call);
         let knows = !asked && self.knows(&command, &work);
         self.batches[batch] = Some(held);
         self.pending[slot].work = Work::Forward(work);
@@ -370,19 +371,13 @@ impl Coordinator {
                 }
                 work.seen
                     .push((node, held.map(|held| (held.version, held.origin))));
-                if let Some(held) = &held {
-                    let stamp = (held.version, held.origin);
-                    let known = work.best.as_ref().map(Best::stamp);
-                    let fills = known == Some(stamp)
-                        && matches!(held.body, HeldBody::Value(_))
-                        && work.best.as_ref().is_some_and(Best::is_elsewhere);
-                    if known < Some(stamp) || fills {
-                        let before = work.best_bytes();
-                        let room =
-                            COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes - before);
-                        work.best = Some(Best::from_held(held, node, room));
-                        self.collected_bytes = self.collected_bytes - before + work.best_bytes();
-                    }
+                if let Some(held) = &held
+                    && work.best.as_ref().is_none_or(|best| best.yields_to(held))
+                {
+                    self.collected_bytes -= work.best_bytes();
+                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
+                    work.best = Some(Best::from_held(held, node, room));
+                    self.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(slot, now);
             }
@@ -513,21 +508,18 @@ impl Coordinator {
             return;
         }
         // A copy, because pushing needs the rest of self.
-        let local = match best.body {
-            BestBody::Local => match self.local.shard().peek(hash, key, now) {
-                Some(item) if (item.version, item.origin) == best.stamp() => {
-                    let attributes = item.attributes.bytes().to_vec();
-                    Some((item.value.bytes().to_vec(), attributes))
-                }
-                _ => return,
-            },
-            _ => None,
-        };
-        let (value, attributes) = match (&best.body, &local) {
-            (BestBody::Tombstone, _) => (None, &best.attributes),
-            (BestBody::Value(value), _) => (Some(value.as_slice()), &best.attributes),
-            (BestBody::Local, Some((value, attributes))) => (Some(value.as_slice()), attributes),
-            (BestBody::Local | BestBody::At(_) | BestBody::Gone, _) => return,
+        let copy;
+        let (value, attributes) = match &best.body {
+            BestBody::Tombstone => (None, &best.attributes),
+            BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
+            BestBody::Local => {
+                let Some((value, attributes)) = self.value_of(command, best, now) else {
+                    return;
+                };
+                copy = (value.to_vec(), attributes.bytes().to_vec());
+                (Some(copy.0.as_slice()), &copy.1)
+            }
+            BestBody::At(_) | BestBody::Gone => return,
         };
         let write = WriteOp {
             key,

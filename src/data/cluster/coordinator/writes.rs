@@ -76,34 +76,20 @@ impl WriteWork {
 
     /// Whether the level is met if all open owners succeed, plus the stale ones if `with_stale`.
     fn can_be_met(&self, with_stale: bool) -> bool {
-        let Answers {
-            stored,
-            held,
-            stale,
-            stale_held,
-            open,
-            ..
-        } = self.answers;
-        let (stale, stale_held) = if with_stale {
-            (stale, stale_held)
-        } else {
-            (0, 0)
-        };
-        let (stored, held) = (stored | stale | open, held | stale_held | open);
+        let answers = &self.answers;
+        let (mut stored, mut held) = (answers.stored | answers.open, answers.held | answers.open);
+        if with_stale {
+            stored |= answers.stale;
+            held |= answers.stale_held;
+        }
         self.targets.suffice(self.level, stored, held)
     }
 
     /// Whether enough owners have responded to know which version a restamp must exceed.
     fn is_answered(&self) -> bool {
-        let Answers {
-            stored,
-            held,
-            stale,
-            stale_held,
-            ..
-        } = self.answers;
-        self.targets
-            .suffice(self.level, stored | stale, held | stale_held)
+        let stored = self.answers.stored | self.answers.stale;
+        let held = self.answers.held | self.answers.stale_held;
+        self.targets.suffice(self.level, stored, held)
     }
 }
 
@@ -376,12 +362,7 @@ impl Coordinator {
         let Work::Write(work) = &mut self.pending[slot].work else {
             return;
         };
-        let Answers {
-            stored,
-            held,
-            refused,
-            ..
-        } = work.answers;
+        let Answers { stored, held, .. } = work.answers;
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
             let batch = self.batches[batch].as_ref();
@@ -395,7 +376,7 @@ impl Coordinator {
             work.restamps += 1;
             self.send_write_again(slot, now);
         } else if !work.can_be_met(!spent) {
-            if refused && self.steady.now() < work.patience {
+            if work.answers.refused && self.steady.now() < work.patience {
                 self.wait_for_rosters(slot);
                 return;
             }

@@ -16,7 +16,7 @@ use super::super::message::{
 };
 use super::super::replica::{HANDED_ITEMS_MAX, stored_write};
 use super::super::view::NodeIx;
-use super::{Session, SyncState};
+use super::Session;
 use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Digest, StoredItem};
@@ -358,15 +358,12 @@ impl Coordinator {
     /// Returns the first step not blocked by another peer's session, with its index. Blocked steps
     /// before it are reset to a comparison.
     fn next_step(&mut self, node: NodeIx) -> Option<(usize, Step)> {
-        let SyncState {
-            sessions, missing, ..
-        } = &mut self.sync;
         let Session {
             steps, fetching, ..
-        } = sessions.get_mut(node.index())?;
+        } = self.sync.sessions.get_mut(node.index())?;
         let at = steps.iter_mut().position(|step| {
             let partition = step.partition();
-            let missing = missing[partition.index()].as_ref();
+            let missing = self.sync.missing[partition.index()].as_ref();
             let waits = missing.is_some_and(|missing| missing.is_copied_from_another(node));
             if waits {
                 if matches!(step, Step::Fetch(_)) {

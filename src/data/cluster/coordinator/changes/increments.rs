@@ -45,27 +45,22 @@ impl Increments {
 
 impl Coordinator {
     /// The increments queued directly behind `first`.
-    fn followers(&self, first: &ChangeWork) -> Vec<Addition> {
-        let (Some((key, _)), Some(queue)) = (
-            &first.increments.addition,
-            self.turns.queues.get(&first.hash),
-        ) else {
-            return Vec::new();
-        };
-        let slots = queue.slots.iter().skip(1).take(FOLLOWERS_MAX);
-        let additions = slots.map_while(|&slot| {
+    fn followers(&self, first: &ChangeWork) -> impl Iterator<Item = Addition> {
+        let own = first.increments.addition.as_ref();
+        let queue = own.and_then(|_| self.turns.queues.get(&first.hash));
+        let slots = queue.into_iter().flat_map(|queue| &queue.slots);
+        slots.skip(1).take(FOLLOWERS_MAX).map_while(move |&slot| {
             let Work::Change(work) = &self.pending[slot].work else {
                 return None;
             };
-            let (other, addition) = work.increments.addition.as_ref()?;
+            let ((key, _), (other, addition)) = own.zip(work.increments.addition.as_ref())?;
             (other == key).then_some(*addition)
-        });
-        additions.collect()
+        })
     }
 
     /// Reserves the followers' versions. Call it before stamping the ballot.
     pub(super) fn stamp_for_followers(&mut self, work: &mut ChangeWork, now: UnixMs) {
-        let count = self.followers(work).len();
+        let count = self.followers(work).count();
         // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
         let first = (count > 0).then(|| self.local.stamp_conditional(now));
         let versions = std::iter::successors(first, |version| Some(version.next().conditional()));
@@ -83,7 +78,7 @@ impl Coordinator {
         mut made: Made<'a>,
         now: UnixMs,
     ) -> Made<'a> {
-        let followers = self.followers(work);
+        let followers: Vec<_> = self.followers(work).collect();
         let Increments { versions, sums, .. } = &mut work.increments;
         let old = work.newest.as_ref().map(|newest| newest.version);
         let versions = versions.iter().filter(|&&version| Some(version) > old);
