@@ -482,7 +482,7 @@ impl Membership {
     /// earlier one by gossip and exceeds it. Seeds that name this node are ignored. In every
     /// method, `now_ms` is the machine's boot clock.
     pub fn new(
-        config: Config,
+        mut config: Config,
         me: Identity,
         incarnation: u64,
         mut seeds: Vec<Seed>,
@@ -490,10 +490,7 @@ impl Membership {
     ) -> Self {
         seeds.retain(|seed| seed.id.as_ref() != Some(&me.id) && seed.address != me.peer_address);
         // A heartbeat of zero would stop the clock.
-        let config = Config {
-            heartbeat_ms: config.heartbeat_ms.max(1),
-            ..config
-        };
+        config.heartbeat_ms = config.heartbeat_ms.max(1);
         let me = Update {
             identity: me,
             ip: None,
@@ -641,12 +638,7 @@ impl Membership {
             self.ask_for_cluster(&message);
         }
         self.review(rng);
-        let Message {
-            from,
-            incarnation,
-            kind,
-            ..
-        } = message;
+        let Message { from, kind, .. } = message;
         if clears_differ && matches!(kind, Kind::Ack | Kind::GossipReply) {
             self.list_marks_to(&from.id);
         }
@@ -659,7 +651,7 @@ impl Membership {
                 let answer = self.compose_everything(Kind::GossipReply);
                 return Some(self.with_marks(clears_differ, answer));
             }
-            Kind::Ack if heard => self.take_ack(&from.id, incarnation),
+            Kind::Ack if heard => self.take_ack(&from.id, message.incarnation),
             Kind::PingRequest { target } => self.relay_ping(target, from.id),
             Kind::IndirectAck {
                 target,
@@ -746,13 +738,9 @@ impl Membership {
     fn advance(&mut self, now_ms: u64) {
         let on_time_ms = self.quiet_ms().unwrap_or_default() + self.lateness_allowed_ms();
         let stood_still_ms = now_ms.saturating_sub(self.clock.told().0);
-        let Config {
-            heartbeat_ms,
-            dead_grace_ms,
-            ..
-        } = self.config;
+        let dead_ms = later(0, self.config.heartbeat_ms, DEAD_HEARTBEATS);
         // A shorter stall cannot get this node removed.
-        if stood_still_ms >= (dead_grace_ms / 2).max(later(0, heartbeat_ms, DEAD_HEARTBEATS)) {
+        if stood_still_ms >= dead_ms.max(self.config.dead_grace_ms / 2) {
             self.stood_still();
         }
         let before_ms = self.now_ms;

@@ -286,13 +286,8 @@ impl Membership {
 
     pub(super) fn spread(&mut self, id: Arc<str>) {
         self.mark_changed();
-        self.rumors.insert(
-            id,
-            Rumor {
-                told: 0,
-                version: self.version,
-            },
-        );
+        let version = self.version;
+        self.rumors.insert(id, Rumor { told: 0, version });
     }
 
     pub(super) fn mark_changed(&mut self) {

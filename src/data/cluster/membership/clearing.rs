@@ -130,11 +130,11 @@ impl Membership {
             let known = self.cleared.marks.get(name).unwrap_or_default();
             version > known.version.max(self.cleared.everything)
         };
-        let names: Vec<_> = names.into_iter().filter(is_later).collect();
-        if names.is_empty() {
+        let names = names.into_iter().filter(is_later);
+        let marks: Vec<_> = names.map(|name| (name, mark)).collect();
+        if marks.is_empty() {
             return false;
         }
-        let marks: Vec<_> = names.into_iter().map(|name| (name, mark)).collect();
         for (name, mark) in &marks {
             self.add_mark(name.clone(), *mark);
         }
@@ -201,11 +201,8 @@ impl Membership {
         }
         let marks = &self.cleared.marks;
         let is_over = |mark: Mark| mark.until <= now;
-        let over = marks
-            .iter()
-            .map(|(_, mark)| mark)
-            .filter(|mark| is_over(*mark));
-        let last_over = over.map(|mark| mark.until).max();
+        let over = marks.iter().filter(|(_, mark)| is_over(*mark));
+        let last_over = over.map(|(_, mark)| mark.until).max();
         let is_behind = cores
             .removing_since
             .is_some_and(|since| now.0.saturating_sub(since.0) >= remember_ms / 4 * 3);
@@ -230,7 +227,7 @@ impl Membership {
         }
     }
 
-    fn cluster_time(&self) -> UnixMs {
+    pub(super) fn cluster_time(&self) -> UnixMs {
         self.time_at(self.clock.told().0)
     }
 

@@ -115,13 +115,10 @@ impl Membership {
     }
 
     fn is_met_for(&self, seed: &Seed, ms: u64) -> bool {
-        self.knows(seed, |member| {
+        let is_met = |member: &Member| {
             member.state == State::Alive && self.now_ms.saturating_sub(member.since_ms) >= ms
-        })
-    }
-
-    fn knows(&self, seed: &Seed, is_wanted: impl Fn(&Member) -> bool) -> bool {
-        self.find(seed, is_wanted).is_some()
+        };
+        self.find(seed, is_met).is_some()
     }
 
     /// Finds a seed's member by id, or else by address, if it satisfies `is_wanted`.

@@ -168,7 +168,7 @@ impl Membership {
             newest: self.newest_if_ahead(),
             digest: self.digest(),
             remembered_from: self.remembered_from(),
-            time: self.time_at(self.clock.told().0),
+            time: self.cluster_time(),
             wall: self.wall_at(self.clock.told().0),
             kind,
             updates,

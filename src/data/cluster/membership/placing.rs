@@ -518,19 +518,14 @@ impl Membership {
 
     /// A member's roster flags and zones, for an outgoing message.
     pub(super) fn places(&self, id: &str) -> Places {
-        let Placing {
-            base,
-            target,
-            stage,
-            ..
-        } = &self.placing;
+        let Placing { base, target, .. } = &self.placing;
         let is_me = *id == *self.me.identity.id;
         let (in_base, in_target) = (base.zone_of(id), target.zone_of(id));
         Places {
             marks: mark(BASE, in_base.is_some())
                 | mark(TARGET, in_target.is_some())
-                | mark(SWITCHED, is_me && *stage == Stage::Switched)
-                | mark(READY, is_me && *stage == Stage::Ready),
+                | mark(SWITCHED, is_me && self.stage() == Stage::Switched)
+                | mark(READY, is_me && self.stage() == Stage::Ready),
             base_zone: in_base.unwrap_or_default(),
             target_zone: in_target.unwrap_or_default(),
         }
@@ -560,12 +555,7 @@ impl Membership {
     /// Takes one rebalance step. Returns false if none is possible.
     fn go_on(&mut self) -> bool {
         let wanted = self.wanted();
-        let Placing {
-            epoch,
-            stage,
-            copying,
-            ..
-        } = self.placing;
+        let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
         let (base, target) = (self.placing.base.id, self.placing.target.id);
         match stage {
             Stage::Settled if wanted == *self.placing.base.members => return false,
@@ -625,35 +615,19 @@ impl Membership {
 
     /// Gossips this node's standing. Rebalance progress is included only once the cores apply it.
     fn publish(&mut self, rng: &mut Rng) {
-        let Placing {
-            epoch,
-            stage,
-            attempt,
-            version,
-            followed,
-            draining,
-            copying,
-            ..
-        } = self.placing;
-        let said = self.me.standing;
-        let leavers = self.leavers();
-        let mut standing = Standing {
-            draining,
-            leavers,
-            ..said
-        };
-        if followed.0 >= version {
-            standing = Standing {
-                epoch,
-                target: self.placing.target.id,
-                stage,
-                attempt,
-                holding: followed.1 && (copying != 0 || !stage.reads_old()),
-                copying,
-                ..standing
-            };
+        let (own, said) = (&self.placing, self.me.standing);
+        let mut standing = said;
+        standing.draining = own.draining;
+        standing.leavers = self.leavers();
+        if self.is_followed() {
+            standing.epoch = own.epoch;
+            standing.target = own.target.id;
+            standing.stage = own.stage;
+            standing.attempt = own.attempt;
+            standing.holding = own.followed.1 && (own.copying != 0 || !own.stage.reads_old());
+            standing.copying = own.copying;
         }
-        if standing == said && said.serves() || !said.serves() && followed.0 < version {
+        if standing == said && said.serves() || !said.serves() && !self.is_followed() {
             return;
         }
         standing.sequence += 1;
@@ -712,19 +686,13 @@ impl Membership {
     /// Whether every member added by the new roster is up and holds its future partitions.
     /// Advancing earlier would leave keys one owner short.
     fn newcomers_have_copied(&self) -> bool {
-        let Placing {
-            epoch,
-            base,
-            target,
-            copying,
-            ..
-        } = &self.placing;
+        let Placing { base, target, .. } = &self.placing;
         let has_copied = |member: &Placed| match self.others.get(&member.id) {
             Some(peer) => {
                 let Member {
                     state, standing, ..
                 } = &peer.member;
-                state.is_probed() && standing.has_copied(*epoch, target.id, *copying)
+                state.is_probed() && standing.has_copied(self.epoch(), target.id, self.copying())
             }
             None => member.id == self.me.identity.id,
         };
@@ -738,22 +706,15 @@ impl Membership {
     /// are still Joint. It also holds if a member of the old roster has a different target, and so
     /// never announced Ready either.
     fn may_turn(&self) -> bool {
-        let Placing {
-            epoch,
-            ref base,
-            ref target,
-            stage,
-            turned_here,
-            copying,
-            ..
-        } = self.placing;
+        let Placing { base, target, .. } = &self.placing;
+        let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
         let is_joint = |standing: &Standing| {
             standing.reached(epoch, target.id, Stage::Joint)
                 && standing.stage == Stage::Joint
                 && standing.copying == copying
         };
-        let never_ready =
-            stage == Stage::Joint && (turned_here || copying != 0 && self.all_needed(is_joint));
+        let never_ready = stage == Stage::Joint
+            && (self.placing.turned_here || copying != 0 && self.all_needed(is_joint));
         let turned = |member: &Member| {
             member.state.is_probed()
                 && base.contains(&member.identity.id)
@@ -788,15 +749,15 @@ impl Membership {
 
     /// A hash of this node's rosters, epoch and stage.
     pub(super) fn rosters(&self) -> u64 {
-        let Placing {
-            founding,
-            epoch,
-            ref base,
-            ref target,
-            stage,
-            ..
-        } = self.placing;
-        let parts = [founding.0, epoch, base.id.0, target.id.0, stage as u64];
+        let own = &self.placing;
+        let (base, target) = (own.base.id, own.target.id);
+        let parts = [
+            own.founding.0,
+            own.epoch,
+            base.0,
+            target.0,
+            own.stage as u64,
+        ];
         parts.iter().fold(0, |sum, part| splitmix64(sum ^ part))
     }
 

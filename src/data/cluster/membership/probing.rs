@@ -149,14 +149,10 @@ impl Membership {
             if is_slow && self.round.iter().any(is_asked) {
                 return;
             }
-            let Probe {
-                target,
-                progress: Progress::Pinged,
-            } = &self.round[index]
-            else {
+            if self.round[index].progress != Progress::Pinged {
                 continue;
-            };
-            let target = Arc::clone(target);
+            }
+            let target = Arc::clone(&self.round[index].target);
             let mut relays = self.ids_where(|state| state == State::Alive);
             relays.retain(|id| *id != target);
             rng.shuffle(&mut relays);
@@ -214,12 +210,8 @@ impl Membership {
     }
 
     pub(super) fn take_ack(&mut self, target: &Arc<str>, incarnation: u64) {
-        for probe in self
-            .round
-            .iter_mut()
-            .filter(|probe| probe.target == *target)
-        {
-            if probe.progress != Progress::Answered {
+        for probe in &mut self.round {
+            if probe.target == *target && probe.progress != Progress::Answered {
                 probe.progress = Progress::Answered;
                 self.counters.heartbeat_success += 1;
             }
@@ -241,16 +233,11 @@ impl Membership {
 
     pub(super) fn relay_ping(&mut self, target: Arc<str>, asker: Arc<str>) {
         if target == self.me.identity.id {
-            let incarnation = self.me.incarnation;
-            self.send(
-                &asker,
-                Kind::IndirectAck {
-                    target,
-                    incarnation,
-                },
-                None,
-            );
-            return;
+            let kind = Kind::IndirectAck {
+                target,
+                incarnation: self.me.incarnation,
+            };
+            return self.send(&asker, kind, None);
         }
         if !self.state_of(&target).is_some_and(State::is_placed) {
             return;

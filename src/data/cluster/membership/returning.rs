@@ -52,12 +52,9 @@ impl Membership {
     /// The state to save for the next start; `None` if this node's items would be unusable.
     pub fn checkpoint(&self, boot_id: u64) -> Option<Checkpoint> {
         let complete = self.remembered.former.or(self.cleared.complete)?;
-        let message = self.message(Kind::Away, Vec::new());
-        let message = Message {
-            // A node cut off until shutdown has no evidence that the horizon moved since.
-            remembered_from: message.remembered_from.min(complete),
-            ..message
-        };
+        let mut message = self.message(Kind::Away, Vec::new());
+        // A node cut off until shutdown has no evidence that the horizon moved since.
+        message.remembered_from = message.remembered_from.min(complete);
         Some(Checkpoint {
             boot_id,
             boot_ms: self.clock.told().0,
@@ -68,11 +65,7 @@ impl Membership {
 
     /// Resumes from a checkpoint. Call after setting the wall clock, before the first message.
     pub fn return_from(&mut self, boot_id: u64, boot_ms: u64, checkpoint: Checkpoint) {
-        let Checkpoint {
-            complete,
-            mut message,
-            ..
-        } = checkpoint;
+        let mut message = checkpoint.message;
         let away_ms = match checkpoint.boot_id == boot_id && boot_id != 0 {
             true => boot_ms.saturating_sub(checkpoint.boot_ms),
             false => self.wall_at(boot_ms).0.saturating_sub(message.wall.0),
@@ -86,7 +79,7 @@ impl Membership {
         self.hear_cleared(&message);
         self.remembered.from = message.remembered_from;
         // A standalone node cannot have missed a delete.
-        self.remembered.former = (!self.joined).then_some(complete);
+        self.remembered.former = (!self.joined).then_some(checkpoint.complete);
     }
 
     /// Whether the restored items predate the cluster's retention horizon.
@@ -96,7 +89,7 @@ impl Membership {
 
     /// The time since which the cluster remembers deletes and marks; 0 if unknown.
     pub(super) fn remembered_from(&self) -> UnixMs {
-        let moving = self.remembered_at(self.time_at(self.clock.told().0));
+        let moving = self.remembered_at(self.cluster_time());
         let moves = self.remembered.since.is_some_and(|since| since <= moving);
         match moves {
             true => moving.max(self.remembered.from),
@@ -129,7 +122,7 @@ impl Membership {
             return;
         }
         if self.remembered.since.is_none() {
-            let now = self.time_at(self.clock.told().0);
+            let now = self.cluster_time();
             self.remembered.since = Some(now);
             if self.remembered.from == UnixMs(0) {
                 self.remembered.from = self.remembered_at(now);
