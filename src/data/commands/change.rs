@@ -169,15 +169,7 @@ impl<V> Change<V> {
 
     /// Whether the change depends on the current value, not just its existence.
     pub fn needs_value(&self) -> bool {
-        match self {
-            Self::Put { .. } | Self::Delete => false,
-            Self::Append(_)
-            | Self::Prepend(_)
-            | Self::Add(_)
-            | Self::Touch { .. }
-            | Self::Stale { .. }
-            | Self::Decided(_) => true,
-        }
+        !matches!(self, Self::Put { .. } | Self::Delete)
     }
 
     /// Converts the values to another representation.
@@ -252,17 +244,11 @@ impl Change<ValueIn<'_>> {
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
             Self::Add(addition) => addition.make(present),
             Self::Decided(decides) => decides.decide(present),
-            Self::Touch { expires_at } => match present {
-                Some(known) => Ok(known.touched(*expires_at)),
-                None => Err(Unchanged::Unmet),
-            },
-            Self::Stale { expires_at: other } => match present {
-                Some(known) => {
-                    let attributes = known.attributes.made_stale();
-                    Ok(known.with(attributes, other.unwrap_or(expires_at)))
-                }
-                None => Err(Unchanged::Unmet),
-            },
+            Self::Touch { expires_at } => Ok(present.ok_or(Unchanged::Unmet)?.touched(*expires_at)),
+            Self::Stale { expires_at: other } => {
+                let known = present.ok_or(Unchanged::Unmet)?;
+                Ok(known.with(known.attributes.made_stale(), other.unwrap_or(expires_at)))
+            }
         }
     }
 }

@@ -317,11 +317,6 @@ struct Cells {
 }
 
 impl Cells {
-    /// The number of a free cell, if there is one.
-    fn take(&mut self) -> Option<u32> {
-        self.free.pop()
-    }
-
     fn extend(&mut self) {
         let first = (self.chunks.len() * CHUNK_CELLS) as u32;
         self.chunks
@@ -532,7 +527,7 @@ impl Copies {
         if grows {
             table.cells.extend();
         }
-        let Some(cell) = table.cells.take() else {
+        let Some(cell) = table.cells.free.pop() else {
             return;
         };
         table.cells[cell as usize].fill(&item, large, permit);

@@ -1,6 +1,5 @@
 //! Types for writing items to the slab and reading them. See [`super::block`] for the layout.
 
-use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -82,12 +81,6 @@ impl<'a> StoredItem<'a> {
         self.item.block.key()
     }
 
-    /// The top 48 bits of the key's hash; the low 16, which replicas do not compare, are 0.
-    #[inline]
-    pub fn kept_hash(self) -> KeyHash {
-        KeyHash(self.item.hash().0 & HASH_MASK)
-    }
-
     /// The metadata for last-writer-wins.
     #[inline]
     pub fn resident(self) -> Resident {
@@ -127,24 +120,13 @@ impl<'a> StoredItem<'a> {
     /// The item's contribution to its partition's digest.
     #[inline]
     pub fn digest(self) -> Digest {
-        let Resident {
-            version, origin, ..
-        } = self.item.resident();
+        let (version, origin) = (self.item.version(), self.item.origin());
         Digest::of(self.item.hash(), version, origin, self.is_tombstone())
     }
 
     #[inline]
     fn is_tombstone(self) -> bool {
         self.deleted.is_some() || self.item.is_tombstone()
-    }
-}
-
-impl fmt::Debug for StoredItem<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StoredItem")
-            .field("key", &self.key())
-            .field("resident", &self.resident())
-            .finish_non_exhaustive()
     }
 }
 

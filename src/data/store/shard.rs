@@ -387,18 +387,12 @@ impl Shard {
     /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
     /// that was read and its number of sampled reads.
     pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
-        let Self {
-            permits,
-            slab,
-            policy,
-            ..
-        } = self;
-        permits.sweep(|id, uses| {
-            if !slab[id].is_kept() {
-                policy.access(slab, id);
+        self.permits.sweep(|id, uses| {
+            if !self.slab[id].is_kept() {
+                self.policy.access(&mut self.slab, id);
             }
-            let item = &slab[id];
-            used(KeyHash::of(item.key()), item.key(), uses);
+            let item = &self.slab[id];
+            used(item.hash(), item.key(), uses);
         });
     }
 
@@ -752,9 +746,7 @@ impl Shard {
                     }
                     Fate::Kept | Fate::Forgotten => {}
                 }
-                self.unlist(id);
-                self.wheel.remove(&mut self.slab, id);
-                self.forget(id);
+                self.remove(id);
             }
             for (key, (item, until, kept)) in deleted {
                 // Do not purge another tombstone to make room for this one.
@@ -782,9 +774,7 @@ impl Shard {
     pub fn drop_step(&mut self, partition: PartitionId, steps_max: usize) -> usize {
         let ids: Vec<_> = self.partitions.ids(partition).take(steps_max).collect();
         for &id in &ids {
-            self.unlist(id);
-            self.wheel.remove(&mut self.slab, id);
-            self.forget(id);
+            self.remove(id);
         }
         self.tidy(ids.len());
         ids.len()
@@ -1015,6 +1005,11 @@ impl Shard {
             true => self.stats.tombstones_purged += 1,
             false => self.stats.unkept += 1,
         }
+        self.remove(id);
+    }
+
+    /// Takes an item out of its list and the wheel, and frees it.
+    fn remove(&mut self, id: ItemId) {
         self.unlist(id);
         self.wheel.remove(&mut self.slab, id);
         self.forget(id);

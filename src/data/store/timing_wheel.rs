@@ -157,12 +157,8 @@ impl Wheel {
     fn link(&mut self, slab: &mut Slab, id: ItemId, at: UnixMs) {
         // An already expired item goes into the current tick.
         let tick = (at.0 >> TICK_BITS).max(self.current);
-        let differing = tick ^ self.current;
-        let level = if differing == 0 {
-            0
-        } else {
-            (differing.ilog2() / SLOT_BITS) as usize
-        };
+        let highest_differing = (tick ^ self.current).checked_ilog2().unwrap_or(0);
+        let level = (highest_differing / SLOT_BITS) as usize;
         let slot = digit(tick, level);
         let next = self.first[level][slot];
         if let Some(next) = next.some() {

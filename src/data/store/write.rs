@@ -68,13 +68,6 @@ impl ValueIn<'_> {
             Self::Shared(bytes) => bytes,
         }
     }
-
-    fn len(&self) -> usize {
-        match self {
-            Self::Bytes(bytes) => bytes.len(),
-            Self::Shared(shared) => shared.len(),
-        }
-    }
 }
 
 /// The result of applying a write.
@@ -112,7 +105,7 @@ impl<'a> Write<'a> {
                 value,
                 attributes,
                 expires_at,
-            } => (value.len(), *attributes, expires_at.is_some()),
+            } => (value.bytes().len(), *attributes, expires_at.is_some()),
             Content::Tombstone { .. } => (0, Attributes::NONE, true),
         };
         let shared = value_len >= SHARED_VALUE_BYTES;
@@ -144,14 +137,9 @@ impl<'a> Write<'a> {
                 expires_at,
             } => {
                 let body = match value {
-                    ValueIn::Bytes(bytes) if bytes.len() >= SHARED_VALUE_BYTES => {
-                        Body::Shared(Arc::from(*bytes))
-                    }
-                    ValueIn::Bytes(bytes) => Body::Inline(bytes),
-                    ValueIn::Shared(shared) if shared.len() >= SHARED_VALUE_BYTES => {
-                        Body::Shared(Arc::clone(shared))
-                    }
-                    ValueIn::Shared(shared) => Body::Inline(shared),
+                    _ if value.bytes().len() < SHARED_VALUE_BYTES => Body::Inline(value.bytes()),
+                    ValueIn::Bytes(bytes) => Body::Shared(Arc::from(*bytes)),
+                    ValueIn::Shared(shared) => Body::Shared(Arc::clone(shared)),
                 };
                 (body, *attributes, *expires_at)
             }

@@ -478,7 +478,7 @@ impl Coordinator {
     ) -> [Digest; LEAVES] {
         let mut leaves = [Digest::default(); LEAVES];
         self.scan(partition, now, |item| {
-            let leaf = &mut leaves[leaf_of(item.kept_hash())];
+            let leaf = &mut leaves[leaf_of(KeyHash::of(item.key()))];
             *leaf = leaf.with(item.digest());
         });
         leaves
