@@ -3,6 +3,7 @@
 import schemathesis
 
 KEY_CHARACTERS_MAX = KEY_BYTES_MAX = 1024
+TAG_BYTES_MAX = 256
 
 
 @schemathesis.hook
@@ -12,6 +13,14 @@ def filter_path_parameters(context, path_parameters):
     if not isinstance(key, str) or len(key) > KEY_CHARACTERS_MAX:
         return True
     return len(key.encode(errors="surrogatepass")) <= KEY_BYTES_MAX
+
+
+def narrow_tags(body):
+    """A tag is bounded in bytes too. One with too many gets as many characters of one byte each."""
+    tags = body.get("tags") if isinstance(body, dict) else None
+    for index, tag in enumerate(tags if isinstance(tags, list) else []):
+        if isinstance(tag, str) and len(tag.encode(errors="surrogatepass")) > TAG_BYTES_MAX:
+            tags[index] = tag.encode("ascii", errors="replace").decode()
 
 
 @schemathesis.hook
@@ -24,3 +33,4 @@ def before_call(context, case, kwargs):
     query = case.query or {}
     if str(query.get("ttl", "0")).strip("0.hmsunµ") == "":
         query.pop("stale", None)
+    narrow_tags(case.body)

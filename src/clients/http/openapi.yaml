@@ -886,7 +886,7 @@ components:
         if_absent: { type: boolean, description: Write only if the key is missing. }
         tags: { type: array, maxItems: 10, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags on PUT." }
         keep: { type: boolean, description: As for PUT. }
-    Tag: { type: string, minLength: 1, maxLength: 64, pattern: '^[^, \t\n\f\r]([^,]*[^, \t\n\f\r])?$', description: "Up to 256 bytes of text, with no commas and no leading or trailing spaces.", examples: [ "user:42" ] }
+    Tag: { type: string, minLength: 1, maxLength: 256, pattern: '^[^, \t\n\f\r]([^,]*[^, \t\n\f\r])?$', description: "Up to 256 bytes in UTF-8, with no commas and no leading or trailing spaces.", examples: [ "user:42" ] }
     InvalidateRequest:
       description: Either tags or a prefix, in the given or default namespace. A namespace alone invalidates all its keys.
       type: object
