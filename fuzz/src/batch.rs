@@ -31,7 +31,7 @@ pub fn law(bytes: &[u8]) {
     };
     let mut request = Request::new(kind, Namespace::DEFAULT, body.to_vec(), Consistency::One);
     let mut fanout = Fanout::new(CoreCount::ONE);
-    let asked = request.ask(&mut fanout, CoreCount::ONE, ITEMS_MAX, NOW);
+    let asked = request.ask(&mut fanout, ITEMS_MAX, NOW);
     let batches = fanout.batch_count();
     let mut keys = Vec::new();
     for slot in 0..batches {

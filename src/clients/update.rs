@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::service::{self, Answer, Step};
 use crate::commands::change;
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
-use crate::hash::{CoreCount, KeyHash};
 use crate::server::pipeline::Format;
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
@@ -44,17 +43,15 @@ impl<T> Shared<T> {
 #[derive(Debug)]
 pub struct Update<D> {
     key: Box<[u8]>,
-    cores: CoreCount,
     /// The protocol's update logic.
     pub decides: Arc<D>,
     asked: Option<CommandId>,
 }
 
 impl<D: Decide> Update<D> {
-    pub fn new(key: &[u8], cores: CoreCount, decides: D) -> Self {
+    pub fn new(key: &[u8], decides: D) -> Self {
         Self {
             key: key.into(),
-            cores,
             decides: Arc::new(decides),
             asked: None,
         }
@@ -73,17 +70,11 @@ impl<F: Format, D: Decide> service::Job<F> for Update<D> {
         context: &Context<'_>,
     ) -> Step {
         let Some(asked) = self.asked else {
-            let hash = KeyHash::of(&self.key);
             let decides = Arc::clone(&self.decides) as Arc<dyn change::Decide>;
-            let command = Command {
-                hash,
-                key: &self.key,
-                action: Action::Change(Condition::Any, Change::Decided(decides)),
-                consistency: Consistency::Linearizable,
-            };
+            let action = Action::Change(Condition::Any, Change::Decided(decides));
+            let command = Command::new(&self.key, action, Consistency::Linearizable);
             pipeline.fanout.reset();
-            let core = hash.partition().core(self.cores);
-            self.asked = Some(pipeline.fanout.add(core, command));
+            self.asked = Some(pipeline.fanout.ask(command));
             return Step::Commands;
         };
         let outcome = pipeline.fanout.outcome(asked);

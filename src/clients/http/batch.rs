@@ -25,8 +25,7 @@ use super::render::{Base64Text, ItemFields};
 use crate::auth::{Identity, Scope};
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
-use crate::commands::{Action, Change, Command, CommandId, Condition, Fanout, Outcome};
-use crate::hash::{CoreCount, KeyHash};
+use crate::commands::{Action, Command, CommandId, Condition, Fanout, Outcome};
 use crate::http::Status;
 use crate::namespace::{self, Namespace};
 use crate::server::errors::WriteOutcome;
@@ -293,40 +292,77 @@ impl Request {
     pub fn ask(
         &mut self,
         fanout: &mut Fanout,
-        cores: CoreCount,
         items_max: usize,
         now: UnixMs,
     ) -> Result<Vec<Entry>, ApiError> {
-        replace_lone_surrogates(&mut self.body);
+        let mut text = std::mem::take(&mut self.body);
+        replace_lone_surrogates(&mut text);
         fanout.limit_copies(COPIES_BYTES_MAX);
-        let consistency = self.consistency;
-        let mut asking = Asking {
-            caller: self.caller.as_ref(),
-            scope: match self.kind {
-                Kind::Get => Scope::Read,
-                Kind::Put | Kind::Delete => Scope::Write,
-            },
-            namespace: self.namespace,
-            fanout,
-            cores,
-            consistency,
-        };
         if self.kind == Kind::Put {
             let expected = "{\"items\":[{\"key\",\"value\",…}]}";
-            let body: ItemsBody<'_> = parse(&mut self.body, items_max, expected)?;
+            let body: ItemsBody<'_> = parse(&mut text, items_max, expected)?;
             bound(body.items.len(), items_max)?;
             let item = |item: Option<Object<_>>| item.map_or_else(PutItem::default, |item| item.0);
             let items = body.items.into_iter().map(item);
-            return Ok(items.map(|item| asking.put(&item, now)).collect());
+            let put = |item: PutItem<'_>| {
+                let entry = self.put(&item, now, fanout);
+                // An error about the key comes before one about the rest of the item.
+                entry.unwrap_or_else(|error| self.one(item.key.0, 0, Err(error), fanout))
+            };
+            return Ok(items.map(put).collect());
         }
-        let body: KeysBody<'_> = parse(&mut self.body, items_max, "{\"keys\":[…]}")?;
+        let body: KeysBody<'_> = parse(&mut text, items_max, "{\"keys\":[…]}")?;
         bound(body.keys.len(), items_max)?;
         let action = || match self.kind {
             Kind::Get => Action::Get,
             _ => Action::Delete,
         };
-        let ask = |Text(key)| asking.one(key, 0, Ok(action()));
+        let ask = |Text(key)| self.one(key, 0, Ok(action()), fanout);
         Ok(body.keys.into_iter().map(ask).collect())
+    }
+
+    fn put(&self, item: &PutItem<'_>, now: UnixMs, fanout: &mut Fanout) -> Result<Entry, ApiError> {
+        let not_base64 = |_| ApiError::bad_request("the value is not valid base64");
+        let value = match item.value_encoding.0 {
+            "base64" => Cow::Owned(STANDARD.decode(item.value.0).map_err(not_base64)?),
+            _ => Cow::Borrowed(item.value.0.as_bytes()),
+        };
+        let tags = item.tags.iter().flatten().map(|Text(tag)| tag.as_bytes());
+        let attributes = match item.keep {
+            Some(true) => NewAttributes::default().kept(),
+            _ => NewAttributes::default(),
+        };
+        let attributes = with_tags(attributes, &self.namespace, tags)?;
+        let condition = item.condition()?;
+        let ttl_ms = u64::try_from(item.ttl_ms.map_or(0, |Whole(ttl_ms)| ttl_ms))
+            .map_err(|_| ApiError::bad_request("ttl_ms must be zero or more"))?;
+        let expires_at = expiry(ttl_ms, now);
+        let put = Action::put_if(condition, value_in(&value), attributes.to_put(), expires_at);
+        Ok(self.one(item.key.0, value.len(), Ok(put), fanout))
+    }
+
+    /// Adds the command of one item to `fanout`, or refuses the item.
+    fn one(
+        &self,
+        key: &str,
+        bytes: usize,
+        action: Result<Action<'_>, ApiError>,
+        fanout: &mut Fanout,
+    ) -> Entry {
+        let scope = match self.kind {
+            Kind::Get => Scope::Read,
+            Kind::Put | Kind::Delete => Scope::Write,
+        };
+        let asked = check_right(self.caller.as_ref(), scope, &self.namespace, key.as_bytes())
+            .and_then(|()| stored(&self.namespace, key.as_bytes()))
+            .and_then(|key| Ok(fanout.ask(Command::new(&key, action?, self.consistency))));
+        match asked {
+            Ok(command) => Entry::Asked { command, bytes },
+            Err(error) => Entry::Refused {
+                key: key.to_owned(),
+                error,
+            },
+        }
     }
 
     /// Writes the response; every batch of `fanout` must have returned.
@@ -440,87 +476,6 @@ impl Request {
             code: Some(error.code),
             outcome: error.outcome,
             ..self.done(key, false)
-        }
-    }
-}
-
-/// Adds the commands of one batch to a fanout.
-struct Asking<'a> {
-    caller: Option<&'a Identity>,
-    scope: Scope,
-    namespace: Namespace,
-    fanout: &'a mut Fanout,
-    cores: CoreCount,
-    consistency: Consistency,
-}
-
-impl Asking<'_> {
-    fn put(&mut self, item: &PutItem<'_>, now: UnixMs) -> Entry {
-        let (Text(key), Text(value)) = (item.key, item.value);
-        let decoded = match item.value_encoding.0 {
-            "base64" => match STANDARD.decode(value) {
-                Ok(bytes) => Cow::Owned(bytes),
-                Err(_) => {
-                    let error = ApiError::bad_request("the value is not valid base64");
-                    return self.one(key, 0, Err(error));
-                }
-            },
-            _ => Cow::Borrowed(value.as_bytes()),
-        };
-        let tags = item.tags.iter().flatten().map(|Text(tag)| tag.as_bytes());
-        let attributes = match item.keep {
-            Some(true) => NewAttributes::default().kept(),
-            _ => NewAttributes::default(),
-        };
-        let tagged = with_tags(attributes, &self.namespace, tags);
-        let attributes = tagged.as_ref().ok().and_then(NewAttributes::to_put);
-        let condition = tagged.as_ref().map_err(ApiError::clone);
-        let action = condition
-            .and_then(|_| item.condition())
-            .and_then(|condition| {
-                let ttl_ms = u64::try_from(item.ttl_ms.map_or(0, |Whole(ttl_ms)| ttl_ms));
-                let ttl_ms =
-                    ttl_ms.map_err(|_| ApiError::bad_request("ttl_ms must be zero or more"))?;
-                let (value, expires_at) = (value_in(&decoded), expiry(ttl_ms, now));
-                Ok(match condition {
-                    Condition::Any => Action::Put {
-                        value,
-                        attributes,
-                        expires_at,
-                    },
-                    condition => {
-                        let put = Change::Put {
-                            value,
-                            attributes,
-                            expires_at,
-                        };
-                        Action::Change(condition, put)
-                    }
-                })
-            });
-        self.one(key, decoded.len(), action)
-    }
-
-    fn one(&mut self, key: &str, bytes: usize, action: Result<Action<'_>, ApiError>) -> Entry {
-        let stored_key = check_right(self.caller, self.scope, &self.namespace, key.as_bytes())
-            .and_then(|()| stored(&self.namespace, key.as_bytes()));
-        match stored_key.and_then(|stored_key| Ok((stored_key, action?))) {
-            Err(error) => Entry::Refused {
-                key: key.to_owned(),
-                error,
-            },
-            Ok((stored_key, action)) => {
-                let hash = KeyHash::of(&stored_key);
-                let owner = hash.partition().core(self.cores);
-                let command = Command {
-                    hash,
-                    key: &stored_key,
-                    action,
-                    consistency: self.consistency,
-                };
-                let command = self.fanout.add(owner, command);
-                Entry::Asked { command, bytes }
-            }
         }
     }
 }

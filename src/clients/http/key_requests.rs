@@ -9,7 +9,7 @@ use super::router::Operation;
 use super::{Request, condition};
 use crate::auth::{Identity, Refusal, Scope};
 use crate::clock::UnixMs;
-use crate::commands::{Action, Addition, Beyond, Change, Consistency};
+use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
 use crate::duration::GoDuration;
 use crate::http::{Head, Query, fields, percent_decode, says_type};
 use crate::namespace::{NAME_BYTES_MAX, Namespace};
@@ -184,38 +184,29 @@ pub fn action<'r>(
         }
         Operation::GetKey => Ok((Action::Get, Body::Value)),
         Operation::HeadKey => Ok((Action::Get, Body::None)),
-        Operation::PutKey if !is_restricted => {
-            let (value, expires_at, body) = put(request, life, now);
-            let put = Action::Put {
-                value,
-                attributes: attributes.and_then(NewAttributes::to_put),
-                expires_at,
+        Operation::PutKey => {
+            let condition = match is_restricted {
+                true => condition::of_write(request)?,
+                false => Condition::Any,
             };
-            Ok((put, body))
+            let (bytes, ttl_ms) = (request.body.len(), life.ttl_ms);
+            let expires_at = expiry(ttl_ms.saturating_add(life.stale_ms), now);
+            let attributes = attributes.and_then(NewAttributes::to_put);
+            let put = Action::put_if(condition, value_in(&request.body), attributes, expires_at);
+            Ok((put, Body::Stored { bytes, ttl_ms }))
         }
         Operation::DeleteKey if !is_restricted => Ok((Action::Delete, Body::Deleted)),
-        _ => change(operation, request, life, attributes, now),
+        _ => change(operation, request, now),
     }
 }
 
-/// Like [`action`], for conditional writes and read-modify-writes.
+/// Like [`action`], for conditional deletes and read-modify-writes.
 fn change<'r>(
     operation: Operation,
     request: &'r Request<'_>,
-    life: Life,
-    attributes: Option<&'r NewAttributes>,
     now: UnixMs,
 ) -> Result<(Action<'r>, Body), ApiError> {
     let (change, body) = match operation {
-        Operation::PutKey => {
-            let (value, expires_at, body) = put(request, life, now);
-            let put = Change::Put {
-                value,
-                attributes: attributes.and_then(NewAttributes::to_put),
-                expires_at,
-            };
-            (put, body)
-        }
         Operation::TouchKey => {
             let ttl_ms = ttl_of(request)?
                 .ok_or_else(|| ApiError::bad_request("missing ttl; use ttl=0 for no expiry"))?;
@@ -228,18 +219,6 @@ fn change<'r>(
         _ => (Change::Delete, Body::Deleted),
     };
     Ok((Action::Change(condition::of_write(request)?, change), body))
-}
-
-fn put<'r>(
-    request: &'r Request<'_>,
-    life: Life,
-    now: UnixMs,
-) -> (ValueIn<'r>, Option<UnixMs>, Body) {
-    let Life { ttl_ms, stale_ms } = life;
-    let bytes = request.body.len();
-    let body = Body::Stored { bytes, ttl_ms };
-    let expires_at = expiry(ttl_ms.saturating_add(stale_ms), now);
-    (value_in(&request.body), expires_at, body)
 }
 
 /// Parses the parameters of `/add`. By default it adds 1 to an `i64`; a missing key counts as 0.

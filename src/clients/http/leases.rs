@@ -5,7 +5,6 @@ use super::render::Body;
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Command, Consistency, Found};
-use crate::hash::KeyHash;
 use crate::http::{Head, Query};
 use crate::server::ApiError;
 use crate::server::response::as_text;
@@ -106,12 +105,7 @@ pub struct Request {
 
 impl Request {
     pub fn command(&self) -> Command<'_> {
-        Command {
-            hash: KeyHash::of(&self.key),
-            key: &self.key,
-            action: Action::Lease(self.asked.ask),
-            consistency: self.consistency,
-        }
+        Command::new(&self.key, Action::Lease(self.asked.ask), self.consistency)
     }
 }
 

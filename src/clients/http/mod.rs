@@ -37,7 +37,6 @@ use super::execute;
 use crate::auth::Scope;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
-use crate::hash::KeyHash;
 use crate::http::{Head, Status};
 use crate::namespace::Namespace;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
@@ -173,19 +172,13 @@ fn respond_on_key(
     let plain_key = key_requests::decode(raw_key)?;
     key_requests::check_right(caller, scope, namespace, &plain_key)?;
     let key = &*key_requests::stored(namespace, &plain_key)?;
-    let hash = KeyHash::of(key);
     let format = HttpFormat {
         body: Body::Value,
         form: request.form,
         is_conditional: false,
     };
     if key_requests::is_plain_get(operation, head) {
-        let command = Command {
-            hash,
-            key,
-            action: Action::Get,
-            consistency,
-        };
+        let command = Command::new(key, Action::Get, consistency);
         execute(&command, format, cluster, pipeline, context);
         return Ok(None);
     }
@@ -199,12 +192,7 @@ fn respond_on_key(
     if !namespace_ttls.is_empty() {
         body = body.with_ttl(|ttl_ms| namespace_ttls.of(key, ttl_ms));
     }
-    let mut command = Command {
-        hash,
-        key,
-        action,
-        consistency,
-    };
+    let mut command = Command::new(key, action, consistency);
     if operation == Operation::GetKey
         && let Some(asked) = leases::asked(head.query)?
     {

@@ -40,7 +40,6 @@ use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
-use crate::hash::KeyHash;
 use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::connection::Limits;
@@ -341,12 +340,7 @@ pub fn run(
                 format.error(&ApiError::draining(), &mut pipeline.responses);
                 return None;
             }
-            let command = Command {
-                hash: KeyHash::of(&key),
-                key: &key,
-                action,
-                consistency,
-            };
+            let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
             None
         }
@@ -356,10 +350,7 @@ pub fn run(
                 .error(&ApiError::draining(), &mut pipeline.responses);
             None
         }
-        Work::Revise(revise) => {
-            let update = Update::new(&key, cluster.config().cores, revise);
-            Some(Job::Update(Box::new(update)))
-        }
+        Work::Revise(revise) => Some(Job::Update(Box::new(Update::new(&key, revise)))),
     }
 }
 

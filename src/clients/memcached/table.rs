@@ -63,11 +63,7 @@ pub fn work<'a>(
         }
         Verb::Debug | Verb::Refuse => return Work::Command(Action::Get, format),
         Verb::Set if request.cas.is_none() => {
-            let put = Action::Put {
-                value: value_in(value),
-                attributes: attributes(),
-                expires_at,
-            };
+            let put = Action::put_if(Condition::Any, value_in(value), attributes(), expires_at);
             return Work::Command(put, format);
         }
         // With `noreply`, there is no need to find out whether the key existed.

@@ -18,7 +18,6 @@ use crate::clients::http::batch::ITEM_BYTES;
 use crate::clients::update::Update;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};
-use crate::hash::KeyHash;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 
@@ -550,16 +549,11 @@ impl Call<'_, '_> {
     #[inline]
     pub fn run(self, action: Action<'_>, reply: Reply) -> Called {
         let key = &*self.session.stored(self.args.get(1))?;
-        let hash = KeyHash::of(key);
-        let command = KeyCommand {
-            hash,
-            key,
-            consistency: match action {
-                Action::Get | Action::Lease(_) => self.read_level(),
-                _ => self.write_level(),
-            },
-            action,
+        let consistency = match action.reads() {
+            true => self.read_level(),
+            false => self.write_level(),
         };
+        let command = KeyCommand::new(key, action, consistency);
         let resp = self.session.resp;
         let format = RedisFormat { reply, resp };
         execute(&command, format, self.cluster, self.pipeline, self.context);
@@ -600,8 +594,7 @@ impl Call<'_, '_> {
     /// Creates the job that runs `work` atomically on `key`, given in stored form.
     pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
         let (moment, resp) = (Moment::of(self.context), self.session.resp);
-        let cores = self.cluster.config().cores;
-        Update::new(key, cores, Plan::new(work, moment, resp))
+        Update::new(key, Plan::new(work, moment, resp))
     }
 }
 

@@ -200,23 +200,8 @@ fn put<'a>(
     let reply = Reply::Stored(value.len() as u32);
     let has_looked = condition != Condition::Any || moment.has_looked;
     let attributes = put_attributes(value, expires_at, has_looked).map(ValueIn::Bytes);
-    let value = value_in(value);
-    let action = match condition {
-        Condition::Any => Action::Put {
-            value,
-            attributes,
-            expires_at,
-        },
-        _ => {
-            let put = Change::Put {
-                value,
-                attributes,
-                expires_at,
-            };
-            Action::Change(condition, put)
-        }
-    };
-    Effect::Action(action, reply)
+    let put = Action::put_if(condition, value_in(value), attributes, expires_at);
+    Effect::Action(put, reply)
 }
 
 /// Protects a value from eviction if it looks like a lock: it is short, expires, and is written by
@@ -280,29 +265,16 @@ pub fn setlease(call: Call<'_, '_>) -> Called {
         attributes = attributes.with_fresh_until(until);
         expires_at = Some(UnixMs(until.0.saturating_add(stale_ms)));
     }
-    let value = args.get(3);
-    let put = Change::Put {
-        value: value_in(value),
-        attributes: attributes.to_put(),
-        expires_at,
-    };
-    let reply = Reply::Stored(value.len() as u32);
-    call.run(Action::Change(Condition::Lease(token), put), reply)
+    let (condition, value) = (Condition::Lease(token), args.get(3));
+    let put = Action::put_if(condition, value_in(value), attributes.to_put(), expires_at);
+    call.run(put, Reply::Stored(value.len() as u32))
 }
 
 /// SETNX and MSETNX
 pub fn setnx<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
     let value = args.get(2);
-    let put = Change::Put {
-        value: value_in(value),
-        attributes: None,
-        expires_at: None,
-    };
-    let reply = Reply::IsStored(value.len() as u32);
-    Ok(Effect::Action(
-        Action::Change(Condition::Absent, put),
-        reply,
-    ))
+    let put = Action::put_if(Condition::Absent, value_in(value), None, None);
+    Ok(Effect::Action(put, Reply::IsStored(value.len() as u32)))
 }
 
 /// DEL and UNLINK

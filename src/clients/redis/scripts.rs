@@ -28,8 +28,7 @@ use crate::clients::execute;
 use crate::clients::http::key_requests::value_in;
 use crate::clients::service::{Job as _, Step};
 use crate::clients::update::Update;
-use crate::commands::{Action, Command, CommandId, Consistency, Outcome};
-use crate::hash::{CoreCount, KeyHash};
+use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
 use crate::store::ValueView;
@@ -129,7 +128,6 @@ fn push(value: &Value, resp: Resp, out: &mut Vec<u8>) {
 pub struct Work {
     /// The script's SHA-1 in hexadecimal.
     hash: Vec<u8>,
-    cores: CoreCount,
     stage: Stage,
     /// The pending command that reads or stores the script's source.
     asked: Option<CommandId>,
@@ -166,7 +164,7 @@ pub fn eval(call: Call<'_, '_>) -> Called {
     let script = Script::parse(text)?;
     let ToRun { key, args, .. } = to_run(&call)?;
     let update = call.update(&key, KeyWork::Script(script, args));
-    start(&call, hash_of(text), Stage::Runs(update, Some(text.into())))
+    start(hash_of(text), Stage::Runs(update, Some(text.into())))
 }
 
 /// EVALSHA
@@ -176,7 +174,7 @@ pub fn evalsha(call: Call<'_, '_>) -> Called {
         return Err(no_script());
     }
     let stage = Stage::LooksUp(Consistency::One, to_run(&call)?);
-    start(&call, hash.to_vec(), stage)
+    start(hash.to_vec(), stage)
 }
 
 fn no_script() -> Error {
@@ -197,10 +195,9 @@ fn to_run(call: &Call<'_, '_>) -> Result<ToRun, Error> {
     })
 }
 
-fn start(call: &Call<'_, '_>, hash: Vec<u8>, stage: Stage) -> Called {
+fn start(hash: Vec<u8>, stage: Stage) -> Called {
     let work = Work {
         hash,
-        cores: call.cluster.config().cores,
         stage,
         asked: None,
     };
@@ -219,19 +216,14 @@ pub fn script(call: Call<'_, '_>) -> Called {
                 text: text.into(),
                 loads: true,
             };
-            start(&call, hash_of(text), stage)
+            start(hash_of(text), stage)
         }
         b"EXISTS" if args.len() > 2 => {
             call.check_keys(args.len() - 2)?;
             push_array(&mut call.pipeline.responses.bytes, args.len() - 2);
             for hash in args.from(2) {
                 let key = script_key(&hash[..hash.len().min(HASH_DIGITS)]);
-                let command = Command {
-                    hash: KeyHash::of(&key),
-                    key: &key,
-                    action: Action::Get,
-                    consistency: Consistency::Quorum,
-                };
+                let command = Command::new(&key, Action::Get, Consistency::Quorum);
                 let format = RedisFormat {
                     reply: Reply::IsThere,
                     resp: call.session.resp,
@@ -278,7 +270,7 @@ impl Work {
             Stage::LooksUp(level, to_run) => {
                 let Some(asked) = asked else {
                     pipeline.fanout.reset();
-                    self.ask(Action::Get, level, pipeline);
+                    self.ask(Action::Get, level, &mut pipeline.fanout);
                     self.stage = Stage::LooksUp(level, to_run);
                     return Ok(Step::Commands);
                 };
@@ -292,7 +284,7 @@ impl Work {
                 };
                 let ToRun { key, args, resp } = to_run;
                 let plan = Plan::new(KeyWork::Script(script, args), Moment::of(context), resp);
-                self.stage = Stage::Runs(Update::new(&key, self.cores, plan), None);
+                self.stage = Stage::Runs(Update::new(&key, plan), None);
                 self.go_on(pipeline, context)
             }
             Stage::Runs(mut update, text) => {
@@ -300,7 +292,7 @@ impl Work {
                 if !matches!(step, Step::Done) {
                     // Add the lookup only now, because `update.step` resets the fanout.
                     if text.is_some() {
-                        self.ask(Action::Get, Consistency::One, pipeline);
+                        self.ask(Action::Get, Consistency::One, &mut pipeline.fanout);
                     }
                     self.stage = Stage::Runs(update, text);
                     return Ok(step);
@@ -317,12 +309,8 @@ impl Work {
             Stage::Keeps { text, loads } => {
                 let Some(asked) = asked else {
                     pipeline.fanout.reset();
-                    let put = Action::Put {
-                        value: value_in(&text),
-                        attributes: None,
-                        expires_at: None,
-                    };
-                    self.ask(put, Consistency::Quorum, pipeline);
+                    let put = Action::put_if(Condition::Any, value_in(&text), None, None);
+                    self.ask(put, Consistency::Quorum, &mut pipeline.fanout);
                     self.stage = Stage::Keeps { text, loads };
                     return Ok(Step::Commands);
                 };
@@ -340,22 +328,9 @@ impl Work {
     }
 
     /// Adds a command on the item that stores the script's source.
-    fn ask(
-        &mut self,
-        action: Action<'_>,
-        level: Consistency,
-        pipeline: &mut Pipeline<RedisFormat>,
-    ) {
+    fn ask(&mut self, action: Action<'_>, level: Consistency, fanout: &mut Fanout) {
         let key = script_key(&self.hash);
-        let hash = KeyHash::of(&key);
-        let command = Command {
-            hash,
-            key: &key,
-            action,
-            consistency: level,
-        };
-        let core = hash.partition().core(self.cores);
-        self.asked = Some(pipeline.fanout.add(core, command));
+        self.asked = Some(fanout.ask(Command::new(&key, action, level)));
     }
 }
 

@@ -16,7 +16,7 @@ use crate::clients::http::key_requests::{self, value_in};
 use crate::clients::service::Step;
 use crate::clients::{execute, expect};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
-use crate::hash::{CoreCount, KeyHash};
+use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::Pipeline;
 use crate::store::PREFETCHED_MAX;
@@ -131,7 +131,6 @@ fn work(call: Call<'_, '_>, counts: Count) -> Called {
             Count::Existing => call.read_level(),
             Count::Deleted | Count::Stored => call.write_level(),
         },
-        cores: call.cluster.config().cores,
         asked: Vec::new(),
     };
     Ok(Some(Job::Several(work)))
@@ -144,7 +143,6 @@ pub struct Work {
     pub counts: Count,
     database: Namespace,
     consistency: Consistency,
-    cores: CoreCount,
     asked: Vec<CommandId>,
 }
 
@@ -194,15 +192,8 @@ impl Work {
                 },
             };
             let key = self.database.stored(args.get(index));
-            let hash = KeyHash::of(&key);
-            let command = Command {
-                hash,
-                key: &key,
-                action,
-                consistency: self.consistency,
-            };
-            let core = hash.partition().core(self.cores);
-            self.asked.push(pipeline.fanout.add(core, command));
+            let command = Command::new(&key, action, self.consistency);
+            self.asked.push(pipeline.fanout.ask(command));
         }
     }
 }

@@ -294,6 +294,7 @@ pub struct CommandId {
 /// when it returns, read the outcomes, then reset.
 #[derive(Debug)]
 pub struct Fanout {
+    cores: CoreCount,
     /// For each core, the batch that takes its next command.
     open: Vec<Option<u32>>,
     batches: Vec<Option<Box<Batch>>>,
@@ -327,6 +328,7 @@ impl Fanout {
     /// Creates a fanout whose batches charge copied values to `budget`.
     pub fn within(cores: CoreCount, budget: Arc<CopyBudget>) -> Self {
         Self {
+            cores,
             open: vec![None; cores.get()],
             batches: Vec::new(),
             spare: Vec::new(),
@@ -410,6 +412,11 @@ impl Fanout {
     pub fn round(&self, first: usize) -> Range<usize> {
         let next = self.rounds.iter().find(|&&next| next > first);
         first..next.copied().unwrap_or(self.batches.len())
+    }
+
+    /// Adds a command for the core that owns its key.
+    pub fn ask(&mut self, command: Command<'_>) -> CommandId {
+        self.copy(command.hash.partition().core(self.cores), &command)
     }
 
     /// Adds a command for `core`.

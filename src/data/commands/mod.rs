@@ -33,6 +33,18 @@ pub struct Command<'a> {
     pub consistency: Consistency,
 }
 
+impl<'a> Command<'a> {
+    #[inline]
+    pub fn new(key: &'a [u8], action: Action<'a>, consistency: Consistency) -> Self {
+        Self {
+            hash: KeyHash::of(key),
+            key,
+            action,
+            consistency,
+        }
+    }
+}
+
 /// A [`KeyAction`] whose values come straight from the request.
 pub type Action<'a> = KeyAction<ValueIn<'a>>;
 
@@ -55,6 +67,29 @@ pub enum KeyAction<V> {
 }
 
 impl<V> KeyAction<V> {
+    /// A plain put for [`Condition::Any`], otherwise a conditional one.
+    #[inline]
+    pub fn put_if(
+        condition: Condition,
+        value: V,
+        attributes: Option<V>,
+        expires_at: Option<UnixMs>,
+    ) -> Self {
+        if condition == Condition::Any {
+            return Self::Put {
+                value,
+                attributes,
+                expires_at,
+            };
+        }
+        let put = Change::Put {
+            value,
+            attributes,
+            expires_at,
+        };
+        Self::Change(condition, put)
+    }
+
     #[inline]
     pub fn reads(&self) -> bool {
         matches!(self, Self::Get | Self::Lease(_))

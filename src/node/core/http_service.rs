@@ -214,7 +214,7 @@ impl Core {
         let (started, now) = self.meter.now();
         let piece = self.meter.begin_lightly(Work::Jobs);
         let items_max = self.node.settings.batch_limit;
-        let asked = request.ask(&mut pipeline.fanout, self.cores, items_max, now);
+        let asked = request.ask(&mut pipeline.fanout, items_max, now);
         self.meter.end(piece);
         let entries = match asked {
             Ok(entries) => entries,
