@@ -6,7 +6,9 @@ use serde::Serialize;
 
 use crate::auth::Refusal;
 use crate::clock::Version;
+use crate::commands::Outcome;
 use crate::http::{RequestError, Status};
+use crate::store::ValueView;
 
 /// More about an error, for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -67,6 +69,11 @@ impl ApiError {
     /// 400
     pub fn bad_request(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Status::BadRequest, "BAD_REQUEST", message)
+    }
+
+    /// 403
+    fn forbidden(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(Status::Forbidden, "FORBIDDEN", message)
     }
 
     /// 404
@@ -150,19 +157,13 @@ impl ApiError {
     /// The response to a request that was not admitted.
     pub fn refused(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::Forbidden(scope) => Self::new(
-                Status::Forbidden,
-                "FORBIDDEN",
-                format!("this identity lacks the scope {}", scope.name()),
-            ),
-            Refusal::ForbiddenHere(scope) => Self::new(
-                Status::Forbidden,
-                "FORBIDDEN",
-                format!(
-                    "this identity has the scope {} for other keys only",
-                    scope.name()
-                ),
-            ),
+            Refusal::Forbidden(scope) => {
+                Self::forbidden(format!("this identity lacks the scope {}", scope.name()))
+            }
+            Refusal::ForbiddenHere(scope) => Self::forbidden(format!(
+                "this identity has the scope {} for other keys only",
+                scope.name()
+            )),
             Refusal::Busy => {
                 Self::unavailable("credentials cannot be verified at the moment; try again")
             }
@@ -184,11 +185,7 @@ impl ApiError {
 
     /// 403
     pub fn cross_site() -> Self {
-        Self::new(
-            Status::Forbidden,
-            "FORBIDDEN",
-            "a page of another site sent this write: it needs a bearer token",
-        )
+        Self::forbidden("a page of another site sent this write: it needs a bearer token")
     }
 
     /// Whether the error is about the caller, and not about the request.
@@ -196,8 +193,36 @@ impl ApiError {
         matches!(self.status, Status::Unauthorized | Status::Forbidden)
     }
 
+    /// The error for the outcome of a command that failed. `is_plain_write` marks a write without a
+    /// condition, which may survive on the owners that took it.
+    pub fn of(failed: &Outcome<ValueView<'_>>, is_plain_write: bool) -> Self {
+        match *failed {
+            Outcome::TooLarge(why) => Self::too_large(why.to_string()),
+            Outcome::Unmet { present } => Self::precondition_failed(present),
+            Outcome::NotANumber => Self::new(
+                Status::Conflict,
+                "CONFLICT",
+                "the key holds no whole number, or the result would be out of bounds; nothing was changed",
+            ),
+            // The pipeline read too many bytes at once. The client can retry.
+            Outcome::OverRequestLimit => Self::unavailable("too many bytes in one pipelined batch"),
+            Outcome::OverBudget => Self::over_budget(),
+            Outcome::TooFewOwners { reached, needed } => {
+                Self::too_few_owners(is_plain_write, reached, needed)
+            }
+            Outcome::Joining => Self::joining(),
+            // Nobody knows whether a conditional write was made.
+            _ => Self {
+                outcome: Some(WriteOutcome::Unknown),
+                ..Self::unavailable(
+                    "too few owners answered to tell whether this was written: it may have been, or may yet be",
+                )
+            },
+        }
+    }
+
     /// 503
-    pub fn too_few_owners(writes: bool, reached: usize, needed: usize) -> Self {
+    fn too_few_owners(writes: bool, reached: usize, needed: usize) -> Self {
         let message = if writes {
             format!(
                 "not acknowledged: when too few owners were left, {reached} of the {needed} \
@@ -213,7 +238,7 @@ impl ApiError {
     }
 
     /// 412
-    pub fn precondition_failed(present: Option<Version>) -> Self {
+    fn precondition_failed(present: Option<Version>) -> Self {
         let message = match present {
             Some(version) => format!(
                 "the key holds version {}; nothing was changed",
@@ -226,25 +251,6 @@ impl ApiError {
                 version: present.map(Version::get),
             }),
             ..Self::new(Status::PreconditionFailed, "PRECONDITION_FAILED", message)
-        }
-    }
-
-    /// 409
-    pub fn not_a_number() -> Self {
-        Self::new(
-            Status::Conflict,
-            "CONFLICT",
-            "the key holds no whole number, or the result would be out of bounds; nothing was changed",
-        )
-    }
-
-    /// 503: nobody knows whether a conditional write was made.
-    pub fn unknown() -> Self {
-        Self {
-            outcome: Some(WriteOutcome::Unknown),
-            ..Self::unavailable(
-                "too few owners answered to tell whether this was written: it may have been, or may yet be",
-            )
         }
     }
 

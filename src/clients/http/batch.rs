@@ -439,23 +439,13 @@ impl Request {
                 owners,
                 ..self.done(key, true)
             },
-            Outcome::TooLarge(why) => self.failed(key, ApiError::too_large(why.to_string())),
-            Outcome::TooFewOwners { reached, needed } => {
-                let writes = self.kind != Kind::Get;
-                self.failed(key, ApiError::too_few_owners(writes, reached, needed))
-            }
-            Outcome::Joining => self.failed(key, ApiError::joining()),
             Outcome::Unmet { present } => ItemResult {
                 version: present.map(Version::get),
-                ..self.failed(key, ApiError::precondition_failed(present))
+                ..self.failed(key, ApiError::of(&outcome, false))
             },
-            Outcome::Unknown => self.failed(key, ApiError::unknown()),
-            // Cannot occur: batches have no counter or lease commands.
-            Outcome::NotANumber | Outcome::Counted { .. } | Outcome::Due { .. } => {
-                self.failed(key, ApiError::not_a_number())
-            }
             Outcome::OverRequestLimit => return Err(response_too_large()),
             Outcome::OverBudget => return Err(ApiError::over_budget()),
+            _ => self.failed(key, ApiError::of(&outcome, self.kind != Kind::Get)),
         })
     }
 

@@ -138,17 +138,10 @@ impl HttpFormat {
     ) {
         match (self.body, outcome) {
             (body, Outcome::Found(found)) => item(body, &mut writer, key, &found, None),
-            (_, Outcome::Missing) => writer.error(&ApiError::not_found("key not found")),
-            (_, Outcome::Due { lease, found: None }) => due(&mut writer, lease),
-            (
-                body,
-                Outcome::Due {
-                    lease,
-                    found: Some(found),
-                },
-            ) => {
-                item(body, &mut writer, key, &found, lease);
-            }
+            (body, Outcome::Due { lease, found }) => match found {
+                Some(found) => item(body, &mut writer, key, &found, lease),
+                None => due(&mut writer, lease),
+            },
             (body, Outcome::Stored(version)) => {
                 written(&mut writer, key, Some(version), |out| {
                     let (done, bytes, ttl_ms) = match body {
@@ -182,31 +175,14 @@ impl HttpFormat {
                     out.extend_from_slice(b",\"deleted\":true");
                 });
             }
-            (Body::Touched { .. }, Outcome::Unmet { present: None }) => {
+            (_, Outcome::Missing) | (Body::Touched { .. }, Outcome::Unmet { present: None }) => {
                 writer.error(&ApiError::not_found("key not found"));
             }
-            (_, Outcome::Unmet { present }) => {
-                writer.error(&ApiError::precondition_failed(present));
-            }
-            (_, Outcome::NotANumber) => writer.error(&ApiError::not_a_number()),
-            (_, Outcome::Unknown) => writer.error(&ApiError::unknown()),
-            (_, Outcome::TooLarge(too_large)) => {
-                writer.error(&ApiError::too_large(too_large.to_string()));
-            }
-            // The pipeline read too many bytes at once. The client can retry.
-            (_, Outcome::OverRequestLimit) => writer.error(&ApiError::unavailable(
-                "too many bytes in one pipelined batch",
-            )),
-            (_, Outcome::TooFewOwners { reached, needed }) => {
-                let writes = self.operation() != Operation::Get && !self.is_conditional;
-                let error = ApiError::too_few_owners(writes, reached, needed);
-                writer.error(&match self.is_conditional {
-                    true => error.with_nothing_written(),
-                    false => error,
-                });
+            (_, Outcome::TooFewOwners { .. }) if self.is_conditional => {
+                writer.error(&ApiError::of(&outcome, false).with_nothing_written());
             }
             (_, Outcome::OverBudget) => writer.over_budget(),
-            (_, Outcome::Joining) => writer.error(&ApiError::joining()),
+            _ => writer.error(&ApiError::of(&outcome, self.operation() != Operation::Get)),
         }
     }
 }

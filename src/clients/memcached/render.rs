@@ -13,6 +13,7 @@ use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 
 const TOO_LARGE: &str = "SERVER_ERROR object too large for cache";
+const NOT_A_NUMBER: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value";
 
 /// How the outcome of a command is written.
 #[derive(Clone, Copy, Debug)]
@@ -142,8 +143,7 @@ impl MemcachedFormat {
         if let ValueView::Bytes(bytes) = value
             && !responses.has_room_for(bytes.len())
         {
-            responses.over_budget += 1;
-            return self.error(&ApiError::over_budget(), responses);
+            return self.failed(&Outcome::OverBudget, responses);
         }
         let length = value.bytes().len() as u64;
         let out = &mut responses.bytes;
@@ -308,28 +308,14 @@ impl MemcachedFormat {
 
     /// Writes the error for a failed command or an unknown outcome.
     #[cold]
-    fn failed<V>(self, outcome: &Outcome<V>, responses: &mut Responses) {
+    fn failed(self, outcome: &Outcome<ValueView<'_>>, responses: &mut Responses) {
         let writes = self.operation() != Operation::Get && !self.is_conditional;
-        let error = match outcome {
-            Outcome::TooLarge(_) => return self.line(TOO_LARGE, responses),
-            Outcome::NotANumber => {
-                let error = "CLIENT_ERROR cannot increment or decrement non-numeric value";
-                return self.line(error, responses);
-            }
-            Outcome::OverBudget => {
-                responses.over_budget += 1;
-                ApiError::over_budget()
-            }
-            Outcome::OverRequestLimit => {
-                ApiError::unavailable("too many bytes in one pipelined batch")
-            }
-            Outcome::TooFewOwners { reached, needed } => {
-                ApiError::too_few_owners(writes, *reached, *needed)
-            }
-            Outcome::Joining => ApiError::joining(),
-            _ => ApiError::unknown(),
-        };
-        self.error(&error, responses);
+        responses.over_budget += u64::from(matches!(outcome, Outcome::OverBudget));
+        match outcome {
+            Outcome::TooLarge(_) => self.line(TOO_LARGE, responses),
+            Outcome::NotANumber => self.line(NOT_A_NUMBER, responses),
+            _ => self.error(&ApiError::of(outcome, writes), responses),
+        }
     }
 
     #[cold]

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use crate::commands::Outcome;
 use crate::http::{push_line, push_number};
 use crate::server::ApiError;
+use crate::store::ValueView;
 
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +62,8 @@ impl Error {
     }
 
     /// The error for a failed outcome, or `None`. `is_plain` marks an unconditional write.
-    pub fn of<V>(outcome: &Outcome<V>, is_plain: bool) -> Option<Self> {
+    pub fn of(outcome: &Outcome<ValueView<'_>>, is_plain: bool) -> Option<Self> {
+        let error = || ApiError::of(outcome, is_plain);
         Some(match outcome {
             Outcome::Missing
             | Outcome::Found(_)
@@ -70,30 +72,22 @@ impl Error {
             | Outcome::Deleted(_)
             | Outcome::Counted { .. }
             | Outcome::Unmet { .. } => return None,
-            Outcome::TooLarge(why) => Self::new(why.to_string()),
             Outcome::NotANumber => Self::not_an_integer(),
-            Outcome::Unknown => Self::coded("UNKNOWN", ApiError::unknown().message),
+            Outcome::Unknown => Self::coded("UNKNOWN", error().message),
             Outcome::OverRequestLimit => {
                 Self::new("the requested values exceed the total size limit; request fewer keys")
             }
-            Outcome::OverBudget => ApiError::over_budget().into(),
-            Outcome::TooFewOwners { reached, needed } => {
-                let error = ApiError::too_few_owners(is_plain, *reached, *needed);
-                Self::coded("NOREPLICAS", error.message)
-            }
+            Outcome::TooLarge(_) | Outcome::OverBudget => error().into(),
+            Outcome::TooFewOwners { .. } => Self::coded("NOREPLICAS", error().message),
             Outcome::Joining => Self::joining(),
         })
     }
 
     /// Adds a warning that a multi-key write may have been partly applied.
     #[must_use]
-    pub fn of_some_keys(mut self) -> Self {
-        self.message = format!(
-            "{}; other keys in this request may have been changed",
-            self.message
-        )
-        .into();
-        self
+    pub fn of_some_keys(self) -> Self {
+        let warning = "; other keys in this request may have been changed";
+        Self::coded(self.code, self.message + warning)
     }
 
     pub fn write(&self, out: &mut Vec<u8>) {
