@@ -7,13 +7,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::service::{self, Answer, Step};
+use super::service::Step;
 use crate::commands::change;
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
-use crate::server::pipeline::Format;
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
-use crate::telemetry::latency::Operation;
 
 /// Computes a key's new value, and writes the response.
 pub trait Decide: change::Decide + 'static {
@@ -56,19 +54,9 @@ impl<D: Decide> Update<D> {
             asked: None,
         }
     }
-}
 
-impl<F: Format, D: Decide> service::Job<F> for Update<D> {
-    fn operation(&self) -> Operation {
-        Operation::Put
-    }
-
-    fn step(
-        &mut self,
-        pipeline: &mut Pipeline<F>,
-        _: Option<Answer>,
-        context: &Context<'_>,
-    ) -> Step {
+    /// See [`Job::step`](super::service::Job::step).
+    pub fn step<F>(&mut self, pipeline: &mut Pipeline<F>, context: &Context<'_>) -> Step {
         let Some(asked) = self.asked else {
             let decides = Arc::clone(&self.decides) as Arc<dyn change::Decide>;
             let action = Action::Change(Condition::Any, Change::Decided(decides));

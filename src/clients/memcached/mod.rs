@@ -72,7 +72,7 @@ pub enum Job {
 impl service::Job<MemcachedFormat> for Job {
     fn operation(&self) -> Operation {
         match self {
-            Self::Update(update) => service::Job::<MemcachedFormat>::operation(&**update),
+            Self::Update(_) => Operation::Put,
             Self::Flush { .. } => Operation::Delete,
         }
     }
@@ -84,7 +84,7 @@ impl service::Job<MemcachedFormat> for Job {
         context: &Context<'_>,
     ) -> Step {
         let noreply = match self {
-            Self::Update(update) => return update.step(pipeline, answer, context),
+            Self::Update(update) => return update.step(pipeline, context),
             Self::Flush { noreply } => *noreply,
         };
         let out = &mut pipeline.responses.bytes;

@@ -54,7 +54,8 @@ pub struct Work {
     /// The number of partitions per round.
     partitions: usize,
     resp: Resp,
-    weight: usize,
+    /// Estimated memory use in bytes.
+    pub weight: usize,
 }
 
 /// KEYS
@@ -180,53 +181,39 @@ pub fn clear(
     database: Option<Namespace>,
     answer: Option<Answer>,
     pipeline: &mut Pipeline<RedisFormat>,
-) -> Step {
-    let out = &mut pipeline.responses.bytes;
-    match answer {
-        Some(Answer::Cleared(Ok(_))) => out.extend_from_slice(OK),
-        Some(Answer::Cleared(Err(why))) => {
-            let code = match why {
-                NotCleared::Joining => "LOADING",
-                NotCleared::Draining => "READONLY",
-                NotCleared::Busy => "TRYAGAIN",
-                NotCleared::OldRelease | NotCleared::TooMany => "ERR",
-            };
-            Error::coded(code, why.to_string()).write(out);
-        }
-        _ => return Step::Clear(database),
+) -> Result<Step, Error> {
+    let Some(Answer::Cleared(cleared)) = answer else {
+        return Ok(Step::Clear(database));
+    };
+    if let Err(why) = cleared {
+        let code = match why {
+            NotCleared::Joining => "LOADING",
+            NotCleared::Draining => "READONLY",
+            NotCleared::Busy => "TRYAGAIN",
+            NotCleared::OldRelease | NotCleared::TooMany => "ERR",
+        };
+        return Err(Error::coded(code, why.to_string()));
     }
-    Step::Done
+    pipeline.responses.bytes.extend_from_slice(OK);
+    Ok(Step::Done)
 }
 
 impl Work {
-    /// Estimated memory use in bytes.
-    pub fn weight(&self) -> usize {
-        self.weight
-    }
-
     /// See [`Job::step`](crate::clients::service::Job::step).
     pub fn step(
         &mut self,
         pipeline: &mut Pipeline<RedisFormat>,
         answer: Option<Answer>,
         context: &Context<'_>,
-    ) -> Step {
-        let goes_on = match answer {
-            Some(Answer::Keys(found)) => self.take(found, pipeline, context),
-            _ => Ok(true),
-        };
-        match goes_on {
-            Ok(true) => {
-                let end = (self.next + self.partitions).min(PARTITION_COUNT);
-                let request = list::Request::of_partitions(self.next..end, &self.pattern);
-                Step::Keys(request.within(self.database))
-            }
-            Ok(false) => Step::Done,
-            Err(error) => {
-                error.write(&mut pipeline.responses.bytes);
-                Step::Done
-            }
+    ) -> Result<Step, Error> {
+        if let Some(Answer::Keys(found)) = answer
+            && !self.take(found, pipeline, context)?
+        {
+            return Ok(Step::Done);
         }
+        let end = (self.next + self.partitions).min(PARTITION_COUNT);
+        let request = list::Request::of_partitions(self.next..end, &self.pattern);
+        Ok(Step::Keys(request.within(self.database)))
     }
 
     /// Processes the keys of one round. Returns whether another round is needed.

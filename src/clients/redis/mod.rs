@@ -64,7 +64,7 @@ impl service::Job<RedisFormat> for Job {
     fn operation(&self) -> Operation {
         match self {
             Self::Change(_) | Self::Script(_) => Operation::Put,
-            Self::Several(work) => work.counts.operation(),
+            Self::Several(work) => work.kind.operation(),
             Self::Keys(_) => Operation::List,
             Self::Clear(_) => Operation::BatchDelete,
         }
@@ -75,7 +75,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Change(update) => update.decides.weight(),
             Self::Script(work) => work.weight(),
             Self::Several(work) => work.weight(),
-            Self::Keys(work) => work.weight(),
+            Self::Keys(work) => work.weight,
             Self::Clear(_) => 0,
         }
     }
@@ -86,12 +86,16 @@ impl service::Job<RedisFormat> for Job {
         answer: Option<Answer>,
         context: &Context<'_>,
     ) -> Step {
-        match self {
-            Self::Change(update) => update.step(pipeline, answer, context),
+        let step = match self {
+            Self::Change(update) => Ok(update.step(pipeline, context)),
             Self::Script(work) => work.step(pipeline, context),
             Self::Several(work) => work.step(pipeline),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(database) => keyspace::clear(*database, answer, pipeline),
-        }
+        };
+        step.unwrap_or_else(|error| {
+            error.write(&mut pipeline.responses.bytes);
+            Step::Done
+        })
     }
 }

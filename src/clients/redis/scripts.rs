@@ -26,7 +26,7 @@ use super::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null, 
 use super::{Job, keyspace};
 use crate::clients::execute;
 use crate::clients::http::key_requests::value_in;
-use crate::clients::service::{Job as _, Step};
+use crate::clients::service::Step;
 use crate::clients::update::Update;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::namespace::Namespace;
@@ -253,14 +253,7 @@ impl Work {
     }
 
     /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>, context: &Context<'_>) -> Step {
-        self.go_on(pipeline, context).unwrap_or_else(|error| {
-            error.write(&mut pipeline.responses.bytes);
-            Step::Done
-        })
-    }
-
-    fn go_on(
+    pub fn step(
         &mut self,
         pipeline: &mut Pipeline<RedisFormat>,
         context: &Context<'_>,
@@ -278,17 +271,17 @@ impl Work {
                     Outcome::Found(found) => Script::parse(found.value.bytes())?,
                     Outcome::Missing if level == Consistency::One => {
                         self.stage = Stage::LooksUp(Consistency::Quorum, to_run);
-                        return self.go_on(pipeline, context);
+                        return self.step(pipeline, context);
                     }
                     failed => return Err(Error::of(&failed, true).unwrap_or_else(no_script)),
                 };
                 let ToRun { key, args, resp } = to_run;
                 let plan = Plan::new(KeyWork::Script(script, args), Moment::of(context), resp);
                 self.stage = Stage::Runs(Update::new(&key, plan), None);
-                self.go_on(pipeline, context)
+                self.step(pipeline, context)
             }
             Stage::Runs(mut update, text) => {
-                let step = update.step(pipeline, None, context);
+                let step = update.step(pipeline, context);
                 if !matches!(step, Step::Done) {
                     // Add the lookup only now, because `update.step` resets the fanout.
                     if text.is_some() {
@@ -302,7 +295,7 @@ impl Work {
                     None => Ok(Step::Done),
                     Some(text) => {
                         self.stage = Stage::Keeps { text, loads: false };
-                        self.go_on(pipeline, context)
+                        self.step(pipeline, context)
                     }
                 }
             }

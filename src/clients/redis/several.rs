@@ -11,7 +11,7 @@ use super::commands::{Call, Called};
 use super::parser::OwnedArgs;
 use super::render::{RedisFormat, Reply};
 use super::reply::{Error, OK, push_array, push_integer};
-use crate::clients::http::batch::ITEM_BYTES;
+use crate::clients::http::batch::{ITEM_BYTES, Kind};
 use crate::clients::http::key_requests::{self, value_in};
 use crate::clients::service::Step;
 use crate::clients::{execute, expect};
@@ -20,36 +20,9 @@ use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::Pipeline;
 use crate::store::PREFETCHED_MAX;
-use crate::telemetry::latency::Operation;
 
-/// What the reply counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Count {
-    /// Keys that exist.
-    Existing,
-    /// Keys that were deleted.
-    Deleted,
-    /// Nothing: the reply is OK or an error.
-    Stored,
-}
-
-impl Count {
-    /// The label for latency metrics.
-    pub fn operation(self) -> Operation {
-        match self {
-            Self::Existing => Operation::BatchGet,
-            Self::Deleted => Operation::BatchDelete,
-            Self::Stored => Operation::BatchPut,
-        }
-    }
-
-    /// The number of arguments per key.
-    fn step(self) -> usize {
-        match self {
-            Self::Stored => 2,
-            _ => 1,
-        }
-    }
+fn arguments_per_key(kind: Kind) -> usize {
+    if kind == Kind::Put { 2 } else { 1 }
 }
 
 /// MGET
@@ -97,7 +70,7 @@ pub fn mset(call: Call<'_, '_>) -> Called {
     if call.args.len().is_multiple_of(2) {
         return Err(Error::new("wrong number of arguments for 'mset' command"));
     }
-    work(call, Count::Stored)
+    work(call, Kind::Put)
 }
 
 /// MSETNX of several keys
@@ -109,27 +82,27 @@ pub fn msetnx(_: Call<'_, '_>) -> Called {
 
 /// DEL and UNLINK of several keys
 pub fn delete(call: Call<'_, '_>) -> Called {
-    work(call, Count::Deleted)
+    work(call, Kind::Delete)
 }
 
 /// EXISTS and TOUCH of several keys
 pub fn exists(call: Call<'_, '_>) -> Called {
-    work(call, Count::Existing)
+    work(call, Kind::Get)
 }
 
-fn work(call: Call<'_, '_>, counts: Count) -> Called {
-    let keys = call.args.from(1).step_by(counts.step());
+fn work(call: Call<'_, '_>, kind: Kind) -> Called {
+    let keys = call.args.from(1).step_by(arguments_per_key(kind));
     call.check_keys(keys.clone().count())?;
     for key in keys {
         call.session.stored(key)?;
     }
     let work = Work {
         args: OwnedArgs::new(call.args),
-        counts,
+        kind,
         database: call.session.database,
-        consistency: match counts {
-            Count::Existing => call.read_level(),
-            Count::Deleted | Count::Stored => call.write_level(),
+        consistency: match kind {
+            Kind::Get => call.read_level(),
+            Kind::Delete | Kind::Put => call.write_level(),
         },
         asked: Vec::new(),
     };
@@ -140,7 +113,7 @@ fn work(call: Call<'_, '_>, counts: Count) -> Called {
 #[derive(Debug)]
 pub struct Work {
     args: OwnedArgs,
-    pub counts: Count,
+    pub kind: Kind,
     database: Namespace,
     consistency: Consistency,
     asked: Vec<CommandId>,
@@ -149,43 +122,43 @@ pub struct Work {
 impl Work {
     /// Estimated memory use: the request, its copy in the fanout, and the overhead per key.
     pub fn weight(&self) -> usize {
-        let keys = self.args.get().len() / self.counts.step();
+        let keys = self.args.get().len() / arguments_per_key(self.kind);
         2 * self.args.held() + keys * ITEM_BYTES
     }
 
     /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Step {
+    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Result<Step, Error> {
         if self.asked.is_empty() {
             pipeline.fanout.reset();
             self.ask(pipeline);
-            return Step::Commands;
+            return Ok(Step::Commands);
         }
         let mut count = 0;
-        let mut failed = None;
         for &asked in &self.asked {
             let Some((_, outcome)) = pipeline.fanout.outcome(asked) else {
                 continue;
             };
-            failed = failed.or_else(|| Error::of(&outcome, self.counts == Count::Stored));
+            match Error::of(&outcome, self.kind == Kind::Put) {
+                Some(error) if self.kind == Kind::Get => return Err(error),
+                Some(error) => return Err(error.of_some_keys()),
+                None => {}
+            }
             count += i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
         }
-        let out = &mut pipeline.responses.bytes;
-        match (failed, self.counts) {
-            (Some(error), Count::Existing) => error.write(out),
-            (Some(error), _) => error.of_some_keys().write(out),
-            (None, Count::Stored) => out.extend_from_slice(OK),
-            (None, _) => push_integer(out, count),
+        match self.kind {
+            Kind::Put => pipeline.responses.bytes.extend_from_slice(OK),
+            Kind::Get | Kind::Delete => push_integer(&mut pipeline.responses.bytes, count),
         }
-        Step::Done
+        Ok(Step::Done)
     }
 
     fn ask(&mut self, pipeline: &mut Pipeline<RedisFormat>) {
         let args = self.args.get();
-        for index in (1..args.len()).step_by(self.counts.step()) {
-            let action = match self.counts {
-                Count::Existing => Action::Get,
-                Count::Deleted => Action::Change(Condition::Present, Change::Delete),
-                Count::Stored => Action::Put {
+        for index in (1..args.len()).step_by(arguments_per_key(self.kind)) {
+            let action = match self.kind {
+                Kind::Get => Action::Get,
+                Kind::Delete => Action::Change(Condition::Present, Change::Delete),
+                Kind::Put => Action::Put {
                     value: value_in(args.get(index + 1)),
                     attributes: None,
                     expires_at: None,
