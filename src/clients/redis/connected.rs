@@ -5,8 +5,7 @@ use super::connection::Session;
 use super::login::{Hello, client_name};
 use super::one_key::integer;
 use super::reply::{
-    Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_map, push_null,
-    push_word,
+    Error, OK, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_word,
 };
 use crate::clients::http::glob::KeyFilter;
 use crate::clients::http::list;
@@ -22,6 +21,12 @@ const CONNECTION_ID: i64 = 1;
 /// The number of databases. It matches Redis's default and is not a technical limit.
 const DATABASES: u32 = 16;
 
+/// Writes one entry of a map.
+fn push_pair(out: &mut Vec<u8>, name: &str, value: &str) {
+    push_bulk(out, name.as_bytes());
+    push_bulk(out, value.as_bytes());
+}
+
 /// HELLO. Any credentials have already been verified.
 pub fn hello(call: Call<'_, '_>) -> Called {
     let session = call.session;
@@ -33,15 +38,10 @@ pub fn hello(call: Call<'_, '_>) -> Called {
     session.resp = resp;
     let out = &mut call.pipeline.responses.bytes;
     push_map(out, 7, resp);
-    for (name, value) in [
-        ("server", "hypercache"),
-        ("version", REDIS_VERSION),
-        ("mode", "standalone"),
-        ("role", "master"),
-    ] {
-        push_bulk(out, name.as_bytes());
-        push_bulk(out, value.as_bytes());
-    }
+    push_pair(out, "server", "hypercache");
+    push_pair(out, "version", REDIS_VERSION);
+    push_pair(out, "mode", "standalone");
+    push_pair(out, "role", "master");
     push_bulk(out, b"proto");
     push_integer(out, resp.number());
     push_bulk(out, b"id");
@@ -143,102 +143,65 @@ pub fn acl(call: Call<'_, '_>) -> Called {
     Ok(None)
 }
 
-/// INFO
+/// INFO, with the field names that Redis monitors expect.
 pub fn info(call: Call<'_, '_>) -> Called {
-    let asked = call.args.from(1);
-    let is_asked = |section: &str| {
-        let groups = ["all", "default", "everything", section];
-        let is_one = |name: &[u8]| {
-            groups
-                .iter()
-                .any(|group| name.eq_ignore_ascii_case(group.as_bytes()))
-        };
-        call.args.len() == 1 || asked.clone().any(is_one)
-    };
-    let mut text = String::new();
-    for (section, fields) in sections(&call) {
-        if is_asked(section) {
-            text.push_str(&format!("# {section}\r\n"));
-            for (name, value) in fields {
-                text.push_str(&format!("{name}:{value}\r\n"));
-            }
-            text.push_str("\r\n");
-        }
-    }
-    push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
-    Ok(None)
-}
-
-/// This node's INFO sections, with the field names that Redis monitors expect.
-fn sections(call: &Call<'_, '_>) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     let settings = call.context.settings;
     let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
         call.counters.iter().map(|core| cell(core).get()).sum()
     };
-    let count = |cell| sum(cell).to_string();
     let uptime_s = (call.uptime)().as_secs();
     let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
-    let told = str::to_owned;
-    vec![
-        (
-            "Server",
-            vec![
-                ("redis_version", told(REDIS_VERSION)),
-                ("redis_mode", told("standalone")),
-                ("arch_bits", usize::BITS.to_string()),
-                ("process_id", std::process::id().to_string()),
-                ("uptime_in_seconds", uptime_s.to_string()),
-                ("uptime_in_days", (uptime_s / (24 * 60 * 60)).to_string()),
-                ("hypercache_version", told(env!("CARGO_PKG_VERSION"))),
-                ("hypercache_node", settings.node_id.clone()),
-            ],
-        ),
-        (
-            "Clients",
-            vec![
-                ("connected_clients", count(|core| &core.connections_open)),
-                ("maxclients", settings.connections.to_string()),
-                // There is no BLPOP or the like. `redis-cli --stat` needs the field.
-                ("blocked_clients", "0".to_owned()),
-            ],
-        ),
-        (
-            "Memory",
-            vec![
-                ("used_memory", count(|core| &core.bytes)),
-                ("maxmemory_policy", settings.eviction.to_string()),
-            ],
-        ),
-        ("Persistence", vec![("loading", told("0"))]),
-        (
-            "Stats",
-            vec![
-                (
-                    "total_connections_received",
-                    count(|core| &core.connections_accepted),
-                ),
-                (
-                    "rejected_connections",
-                    count(|core| &core.connections_refused),
-                ),
-                ("total_commands_processed", count(|core| &core.requests)),
-                ("expired_keys", count(|core| &core.expired)),
-                ("evicted_keys", count(|core| &core.evicted)),
-                ("keyspace_hits", count(|core| &core.hits)),
-                ("keyspace_misses", misses.to_string()),
-            ],
-        ),
-        (
-            "Replication",
-            vec![("role", told("master")), ("connected_slaves", told("0"))],
-        ),
-        ("Cluster", vec![("cluster_enabled", told("0"))]),
+    let accepted = sum(|core| &core.connections_accepted);
+    let refused = sum(|core| &core.connections_refused);
+    let lines: &[&str] = &[
+        "# Server",
+        &format!("redis_version:{REDIS_VERSION}"),
+        "redis_mode:standalone",
+        &format!("arch_bits:{}", usize::BITS),
+        &format!("process_id:{}", std::process::id()),
+        &format!("uptime_in_seconds:{uptime_s}"),
+        &format!("uptime_in_days:{}", uptime_s / (24 * 60 * 60)),
+        concat!("hypercache_version:", env!("CARGO_PKG_VERSION")),
+        &format!("hypercache_node:{}", settings.node_id),
+        "# Clients",
+        &format!("connected_clients:{}", sum(|core| &core.connections_open)),
+        &format!("maxclients:{}", settings.connections),
+        // There is no BLPOP or the like. `redis-cli --stat` needs the field.
+        "blocked_clients:0",
+        "# Memory",
+        &format!("used_memory:{}", sum(|core| &core.bytes)),
+        &format!("maxmemory_policy:{}", settings.eviction),
+        "# Persistence",
+        "loading:0",
+        "# Stats",
+        &format!("total_connections_received:{accepted}"),
+        &format!("rejected_connections:{refused}"),
+        &format!("total_commands_processed:{}", sum(|core| &core.requests)),
+        &format!("expired_keys:{}", sum(|core| &core.expired)),
+        &format!("evicted_keys:{}", sum(|core| &core.evicted)),
+        &format!("keyspace_hits:{}", sum(|core| &core.hits)),
+        &format!("keyspace_misses:{misses}"),
+        "# Replication",
+        "role:master",
+        "connected_slaves:0",
+        "# Cluster",
+        "cluster_enabled:0",
+        "# Keyspace",
         // `db0` counts this node's items in all databases. An `avg_ttl` of 0 means unknown.
-        (
-            "Keyspace",
-            vec![("db0", format!("keys={},avg_ttl=0", sum(|core| &core.items)))],
-        ),
-    ]
+        &format!("db0:keys={},avg_ttl=0", sum(|core| &core.items)),
+    ];
+    let is_named = |group: &str| {
+        let mut names = call.args.from(1);
+        names.any(|name| name.eq_ignore_ascii_case(group.as_bytes()))
+    };
+    let is_all = call.args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
+    let text: String = lines
+        .chunk_by(|_, next| !next.starts_with('#'))
+        .filter(|section| is_all || is_named(section[0].trim_start_matches("# ")))
+        .map(|section| section.join("\r\n") + "\r\n\r\n")
+        .collect();
+    push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
+    Ok(None)
 }
 
 /// CONFIG
@@ -266,10 +229,7 @@ pub fn config(call: Call<'_, '_>) -> Called {
     let told = parameters.iter().filter(|(name, _)| is_asked(name));
     let out = &mut call.pipeline.responses.bytes;
     push_map(out, told.clone().count(), call.session.resp);
-    for (name, value) in told {
-        push_bulk(out, name.as_bytes());
-        push_bulk(out, value.as_bytes());
-    }
+    told.for_each(|(name, value)| push_pair(out, name, value));
     Ok(None)
 }
 
@@ -325,15 +285,11 @@ fn push_command(out: &mut Vec<u8>, command: &commands::Command) {
     push_array(out, 6);
     push_bulk(out, command.name.as_bytes());
     push_integer(out, arity);
-    push_length(out, b'*', 1);
-    push_word(
-        out,
-        if command.writes() {
-            "write"
-        } else {
-            "readonly"
-        },
-    );
+    push_array(out, 1);
+    match command.writes() {
+        true => push_word(out, "write"),
+        false => push_word(out, "readonly"),
+    }
     for place in keys {
         push_integer(out, place);
     }
@@ -343,20 +299,15 @@ fn push_command(out: &mut Vec<u8>, command: &commands::Command) {
 fn push_docs(out: &mut Vec<u8>, command: &commands::Command, resp: Resp) {
     push_bulk(out, command.name.as_bytes());
     push_map(out, 4, resp);
-    for (name, text) in [
-        ("summary", "As in Redis; docs/clients.md says what differs"),
-        ("since", "-"),
-        ("group", "hypercache"),
-    ] {
-        push_bulk(out, name.as_bytes());
-        push_bulk(out, text.as_bytes());
-    }
+    let summary = "As in Redis; docs/clients.md says what differs";
+    push_pair(out, "summary", summary);
+    push_pair(out, "since", "-");
+    push_pair(out, "group", "hypercache");
     push_bulk(out, b"arguments");
     push_array(out, command.arguments().count());
     for argument in command.arguments() {
         push_map(out, 2, resp);
-        for text in ["name", argument, "type", "string"] {
-            push_bulk(out, text.as_bytes());
-        }
+        push_pair(out, "name", argument);
+        push_pair(out, "type", "string");
     }
 }
