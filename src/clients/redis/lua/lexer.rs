@@ -2,7 +2,7 @@
 
 use memchr::memmem;
 
-use super::unserved;
+use super::{unserved, unsupported};
 use crate::clients::redis::reply::Error;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -52,9 +52,7 @@ pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
             b'0'..=b'9' => {
                 let (digits, rest) =
                     split_while(rest, |byte| byte.is_ascii_digit() || byte == b'.');
-                let number = std::str::from_utf8(digits).ok();
-                let number = number.and_then(|digits| digits.parse().ok());
-                let number = number.ok_or_else(|| unserved("malformed number"))?;
+                let number = number(digits).ok_or_else(|| unserved("malformed number"))?;
                 (Token::Number(number), rest)
             }
             b'"' | b'\'' => until_quote(&rest[1..], first)?,
@@ -65,15 +63,17 @@ pub fn tokens(text: &[u8]) -> Result<Vec<Token<'_>>, Error> {
             _ => {
                 let mut symbols = SYMBOLS.iter();
                 let symbol = symbols.find(|symbol| rest.starts_with(symbol.as_bytes()));
-                let symbol = symbol.ok_or_else(|| {
-                    unserved(format!("'{}' is not supported", first.escape_ascii()))
-                })?;
+                let symbol = symbol.ok_or_else(|| unsupported(&[first]))?;
                 (Token::Symbol(symbol), &rest[symbol.len()..])
             }
         };
         tokens.push(token);
     }
     Ok(tokens)
+}
+
+fn number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
+    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// Splits `text` at the first byte that fails `is_such`.
@@ -93,27 +93,18 @@ fn until_quote(text: &[u8], quote: u8) -> Result<(Token<'_>, &[u8]), Error> {
     let mut content = Vec::new();
     let mut rest = text;
     loop {
-        let (&byte, behind) = rest
-            .split_first()
-            .ok_or_else(|| unserved("a quote is not closed"))?;
-        rest = behind;
-        match byte {
-            _ if byte == quote => return Ok((Token::Text(content), rest)),
+        let byte = rest.split_off_first();
+        match *byte.ok_or_else(|| unserved("a quote is not closed"))? {
+            byte if byte == quote => return Ok((Token::Text(content), rest)),
             b'\\' => {
-                let digits = rest
-                    .iter()
-                    .take(3)
-                    .take_while(|byte| byte.is_ascii_digit())
-                    .count();
-                let number = rest[..digits]
-                    .iter()
-                    .fold(0, |number, digit| 10 * number + u32::from(digit - b'0'));
-                let (byte, length) = match (digits, rest.first()) {
-                    (1.., _) => (u8::try_from(number).ok(), digits),
-                    (_, Some(b'n')) => (Some(b'\n'), 1),
-                    (_, Some(b'r')) => (Some(b'\r'), 1),
-                    (_, Some(b't')) => (Some(b'\t'), 1),
-                    (_, Some(&byte @ (b'\\' | b'"' | b'\'' | b'\n'))) => (Some(byte), 1),
+                let (digits, _) =
+                    split_while(&rest[..rest.len().min(3)], |byte| byte.is_ascii_digit());
+                let (byte, length) = match rest.first() {
+                    Some(b'0'..=b'9') => (number(digits), digits.len()),
+                    Some(b'n') => (Some(b'\n'), 1),
+                    Some(b'r') => (Some(b'\r'), 1),
+                    Some(b't') => (Some(b'\t'), 1),
+                    Some(&byte @ (b'\\' | b'"' | b'\'' | b'\n')) => (Some(byte), 1),
                     _ => (None, 0),
                 };
                 content.push(byte.ok_or_else(|| unserved("invalid escape sequence"))?);

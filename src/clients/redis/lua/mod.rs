@@ -25,6 +25,11 @@ fn unserved(why: impl std::fmt::Display) -> Error {
     Error::new(format!("cannot run script: {why}"))
 }
 
+/// The error for a word or a symbol outside the subset.
+fn unsupported(text: &[u8]) -> Error {
+    unserved(format!("'{}' is not supported", text.escape_ascii()))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

@@ -1,7 +1,9 @@
 //! Parses tokens into a [`Script`].
 
+use std::cmp::Ordering;
+
 use super::lexer::{Token, tokens};
-use super::unserved;
+use super::{unserved, unsupported};
 use crate::clients::redis::commands;
 use crate::clients::redis::reply::Error;
 
@@ -71,22 +73,15 @@ pub enum Expression {
 }
 
 /// A binary operator.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub enum Operator {
     Or,
     And,
     Equal,
     Unequal,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
+    Comparison(fn(Ordering) -> bool),
     Join,
-    Plus,
-    Minus,
-    Times,
-    By,
-    Modulo,
+    Arithmetic(fn(f64, f64) -> f64),
 }
 
 /// The precedence of unary operators.
@@ -100,16 +95,16 @@ impl Operator {
             Token::Name(b"and") => (Self::And, 2),
             Token::Symbol("==") => (Self::Equal, 3),
             Token::Symbol("~=") => (Self::Unequal, 3),
-            Token::Symbol("<") => (Self::Less, 3),
-            Token::Symbol("<=") => (Self::LessOrEqual, 3),
-            Token::Symbol(">") => (Self::Greater, 3),
-            Token::Symbol(">=") => (Self::GreaterOrEqual, 3),
+            Token::Symbol("<") => (Self::Comparison(Ordering::is_lt), 3),
+            Token::Symbol("<=") => (Self::Comparison(Ordering::is_le), 3),
+            Token::Symbol(">") => (Self::Comparison(Ordering::is_gt), 3),
+            Token::Symbol(">=") => (Self::Comparison(Ordering::is_ge), 3),
             Token::Symbol("..") => (Self::Join, 4),
-            Token::Symbol("+") => (Self::Plus, 5),
-            Token::Symbol("-") => (Self::Minus, 5),
-            Token::Symbol("*") => (Self::Times, 6),
-            Token::Symbol("/") => (Self::By, 6),
-            Token::Symbol("%") => (Self::Modulo, 6),
+            Token::Symbol("+") => (Self::Arithmetic(|a, b| a + b), 5),
+            Token::Symbol("-") => (Self::Arithmetic(|a, b| a - b), 5),
+            Token::Symbol("*") => (Self::Arithmetic(|a, b| a * b), 6),
+            Token::Symbol("/") => (Self::Arithmetic(|a, b| a / b), 6),
+            Token::Symbol("%") => (Self::Arithmetic(|a, b| a - (a / b).floor() * b), 6),
             _ => return None,
         })
     }
@@ -286,10 +281,7 @@ impl<'t> Parser<'t> {
         if let Some(Token::Name(word @ (b"while" | b"repeat" | b"do" | b"function" | b"break"))) =
             self.peek()
         {
-            return Err(unserved(format!(
-                "'{}' is not supported",
-                word.escape_ascii()
-            )));
+            return Err(unsupported(word));
         }
         match self.operand()? {
             call @ Expression::Call(..) => Ok(Statement::Call(call)),
@@ -305,14 +297,11 @@ impl<'t> Parser<'t> {
         let name = self.name()?;
         self.functions.push(name);
         self.expect("(")?;
-        let parameters = match self.takes(")") {
-            true => Vec::new(),
-            false => {
-                let parameters = self.names()?;
-                self.expect(")")?;
-                parameters
-            }
-        };
+        let mut parameters = Vec::new();
+        if !self.takes(")") {
+            parameters = self.names()?;
+            self.expect(")")?;
+        }
         let body = self.block()?;
         self.expect("end")?;
         Ok(Statement::Function(name.into(), parameters, body))
@@ -320,13 +309,10 @@ impl<'t> Parser<'t> {
 
     fn conditions(&mut self) -> Result<Statement, Error> {
         let mut branches = Vec::new();
-        loop {
+        while branches.is_empty() || self.takes("elseif") {
             let condition = self.expression(0)?;
             self.expect("then")?;
             branches.push((condition, self.block()?));
-            if !self.takes("elseif") {
-                break;
-            }
         }
         let otherwise = match self.takes("else") {
             true => self.block()?,
@@ -460,10 +446,7 @@ impl<'t> Parser<'t> {
         }
         match path.len() == name.len() {
             true => Ok(Expression::Variable(name.into())),
-            false => Err(unserved(format!(
-                "'{}' is not supported",
-                path.escape_ascii()
-            ))),
+            false => Err(unsupported(&path)),
         }
     }
 }

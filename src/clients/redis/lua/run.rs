@@ -72,6 +72,12 @@ impl Value {
         }
     }
 
+    /// The same for arithmetic, which fails on other values.
+    fn operand(&self) -> Result<f64, Error> {
+        self.number()
+            .ok_or_else(|| unserved("arithmetic on a non-numeric value"))
+    }
+
     /// Coerces a string or number to a string.
     fn to_text(&self) -> Option<Rc<[u8]>> {
         match self {
@@ -153,12 +159,18 @@ impl<'s, 'c> Run<'s, 'c> {
         self.variables.push((name.as_bytes(), value));
     }
 
-    /// Declares a script's own variable, enforcing [`NAMES_MAX`].
-    fn declare(&mut self, name: &'s [u8], value: Value) -> Result<(), Error> {
-        if self.variables.len() >= NAMES_MAX {
+    /// Declares a script's own variables, enforcing [`NAMES_MAX`]. Those without a value are nil.
+    fn declare(
+        &mut self,
+        names: &'s [Name],
+        values: impl IntoIterator<Item = Value>,
+    ) -> Result<(), Error> {
+        if self.variables.len() + names.len() > NAMES_MAX {
             return Err(unserved("it has too many variables"));
         }
-        self.variables.push((name, value));
+        let values = values.into_iter().chain(std::iter::repeat(Value::Nil));
+        let names = names.iter().map(|name| &**name);
+        self.variables.extend(names.zip(values));
         Ok(())
     }
 
@@ -197,11 +209,8 @@ impl<'s, 'c> Run<'s, 'c> {
         self.work(0)?;
         match statement {
             Statement::Local(names, values) => {
-                let mut values = self.values(values)?.into_iter();
-                for name in names {
-                    let value = values.next().unwrap_or(Value::Nil);
-                    self.declare(name, value)?;
-                }
+                let values = self.values(values)?;
+                self.declare(names, values)?;
             }
             Statement::Assign(name, value) => {
                 let value = self.value(value)?;
@@ -231,12 +240,8 @@ impl<'s, 'c> Run<'s, 'c> {
             Statement::Call(call) => {
                 self.value(call)?;
             }
-            Statement::Return(value) => {
-                let value = value
-                    .as_ref()
-                    .map_or(Ok(Value::Nil), |value| self.value(value));
-                return value.map(Some);
-            }
+            Statement::Return(None) => return Ok(Some(Value::Nil)),
+            Statement::Return(Some(value)) => return self.value(value).map(Some),
         }
         Ok(None)
     }
@@ -273,10 +278,7 @@ impl<'s, 'c> Run<'s, 'c> {
                 // `ipairs` stops at the first nil.
                 break;
             }
-            let mut values = [Value::Number(place), item.unwrap_or(Value::Nil)].into_iter();
-            for name in names {
-                self.declare(name, values.next().unwrap_or(Value::Nil))?;
-            }
+            self.declare(names, [Value::Number(place), item.unwrap_or(Value::Nil)])?;
             let returned = self.block(body)?;
             self.variables.truncate(seen);
             if returned.is_some() {
@@ -324,11 +326,6 @@ impl<'s, 'c> Run<'s, 'c> {
 
     fn value(&mut self, expression: &'s Expression) -> Result<Value, Error> {
         self.work(0)?;
-        let number = |value: Value| {
-            value
-                .number()
-                .ok_or_else(|| unserved("arithmetic on a non-numeric value"))
-        };
         Ok(match expression {
             Expression::Nil => Value::Nil,
             Expression::Boolean(is_so) => Value::Boolean(*is_so),
@@ -362,7 +359,7 @@ impl<'s, 'c> Run<'s, 'c> {
             }
             Expression::Call(name, arguments) => self.call(name, arguments)?,
             Expression::Not(value) => Value::Boolean(!self.value(value)?.holds()),
-            Expression::Minus(value) => Value::Number(-number(self.value(value)?)?),
+            Expression::Minus(value) => Value::Number(-self.value(value)?.operand()?),
             Expression::Length(value) => match self.value(value)? {
                 Value::Text(text) => Value::Number(text.len() as f64),
                 Value::List(items) => Value::Number(items.len() as f64),
@@ -378,47 +375,32 @@ impl<'s, 'c> Run<'s, 'c> {
             },
             Expression::Binary(operator, left, right) => {
                 let (left, right) = (self.value(left)?, self.value(right)?);
-                if let (Value::Text(left), Value::Text(right)) = (&left, &right) {
-                    self.work(left.len().min(right.len()))?;
-                }
-                let is_ordered =
-                    |operator: fn(&[u8], &[u8]) -> bool, of_numbers: fn(&f64, &f64) -> bool| match (
-                        &left, &right,
-                    ) {
-                        (Value::Number(left), Value::Number(right)) => {
-                            Ok(Value::Boolean(of_numbers(left, right)))
-                        }
-                        (Value::Text(left), Value::Text(right)) => {
-                            Ok(Value::Boolean(operator(left, right)))
-                        }
-                        _ => Err(unserved("comparison requires two numbers or two strings")),
-                    };
-                match operator {
-                    Operator::Equal => Value::Boolean(left == right),
-                    Operator::Unequal => Value::Boolean(left != right),
-                    Operator::Less => is_ordered(|a, b| a < b, |a, b| a < b)?,
-                    Operator::LessOrEqual => is_ordered(|a, b| a <= b, |a, b| a <= b)?,
-                    Operator::Greater => is_ordered(|a, b| a > b, |a, b| a > b)?,
-                    Operator::GreaterOrEqual => is_ordered(|a, b| a >= b, |a, b| a >= b)?,
-                    Operator::Join => {
-                        let (Some(left), Some(right)) = (left.to_text(), right.to_text()) else {
-                            return Err(unserved("'..' expects strings or numbers"));
-                        };
-                        self.work(left.len() + right.len())?;
-                        Value::text(&[&*left, &*right].concat())
-                    }
-                    _ => {
-                        let (left, right) = (number(left)?, number(right)?);
-                        Value::Number(match operator {
-                            Operator::Plus => left + right,
-                            Operator::Minus => left - right,
-                            Operator::Times => left * right,
-                            Operator::By => left / right,
-                            _ => left - (left / right).floor() * right,
-                        })
-                    }
-                }
+                self.apply(*operator, &left, &right)?
             }
+        })
+    }
+
+    /// Applies an operator other than `and` and `or`, which may leave out their second operand.
+    fn apply(&mut self, operator: Operator, left: &Value, right: &Value) -> Result<Value, Error> {
+        if let (Value::Text(left), Value::Text(right)) = (left, right) {
+            self.work(left.len().min(right.len()))?;
+        }
+        Ok(match operator {
+            Operator::Arithmetic(of) => Value::Number(of(left.operand()?, right.operand()?)),
+            Operator::Comparison(holds) => Value::Boolean(match (left, right) {
+                (Value::Number(a), Value::Number(b)) => a.partial_cmp(b).is_some_and(holds),
+                (Value::Text(a), Value::Text(b)) => holds(a.cmp(b)),
+                _ => return Err(unserved("comparison requires two numbers or two strings")),
+            }),
+            Operator::Join => {
+                let (Some(left), Some(right)) = (left.to_text(), right.to_text()) else {
+                    return Err(unserved("'..' expects strings or numbers"));
+                };
+                self.work(left.len() + right.len())?;
+                Value::text(&[&*left, &*right].concat())
+            }
+            Operator::Unequal => Value::Boolean(left != right),
+            _ => Value::Boolean(left == right),
         })
     }
 
@@ -454,14 +436,10 @@ impl<'s, 'c> Run<'s, 'c> {
                 Value::Text(word) => Value::Status(word),
                 _ => return Err(unserved("redis.status_reply expects a string")),
             },
-            b"tonumber"
-                if arguments
-                    .get(1)
-                    .is_some_and(|base| base.number() != Some(10.0)) =>
-            {
-                return Err(unserved("tonumber supports only base 10"));
-            }
-            b"tonumber" => first.number().map_or(Value::Nil, Value::Number),
+            b"tonumber" => match arguments.get(1).map(Value::number) {
+                None | Some(Some(10.0)) => first.number().map_or(Value::Nil, Value::Number),
+                _ => return Err(unserved("tonumber supports only base 10")),
+            },
             b"tostring" => match (first.to_text(), &first) {
                 (Some(text), _) => Value::Text(text),
                 (None, Value::List(_) | Value::Status(_)) => Value::text(b"table"),
@@ -472,16 +450,11 @@ impl<'s, 'c> Run<'s, 'c> {
                     .to_text()
                     .ok_or_else(|| unserved("string.sub expects a string"))?;
                 let place = |index: usize, or: f64| {
-                    let place = arguments
-                        .get(index)
-                        .map_or(Some(or), Value::number)
-                        .unwrap_or(or);
-                    // Negative positions count from the end.
-                    (if place < 0.0 {
-                        text.len() as f64 + place + 1.0
-                    } else {
-                        place
-                    }) as usize
+                    match arguments.get(index).and_then(Value::number).unwrap_or(or) {
+                        // Negative positions count from the end.
+                        place if place < 0.0 => (text.len() as f64 + place + 1.0) as usize,
+                        place => place as usize,
+                    }
                 };
                 let (start, end) = (place(1, 1.0).max(1) - 1, place(2, -1.0).min(text.len()));
                 self.work(end.saturating_sub(start))?;
@@ -497,16 +470,10 @@ impl<'s, 'c> Run<'s, 'c> {
 
     /// Calls a function that the script defined.
     fn call_own(&mut self, name: &[u8], arguments: Vec<Value>) -> Result<Value, Error> {
-        let index = self
-            .functions
-            .iter()
-            .rposition(|function| function.name == name);
-        let index = index.ok_or_else(|| {
-            unserved(format!(
-                "unsupported use of function '{}'",
-                name.escape_ascii()
-            ))
-        })?;
+        let Some(index) = self.functions.iter().rposition(|known| known.name == name) else {
+            let name = name.escape_ascii();
+            return Err(unserved(format!("unsupported use of function '{name}'")));
+        };
         let function = self.functions[index];
         if self.calls == CALLS_MAX {
             return Err(unserved("call depth limit exceeded"));
@@ -515,10 +482,7 @@ impl<'s, 'c> Run<'s, 'c> {
         // Lexical scoping: hide the variables and functions declared after this function.
         let hidden_functions = self.functions.split_off(index + 1);
         let hidden = self.variables.split_off(function.sees);
-        let mut arguments = arguments.into_iter();
-        for parameter in function.parameters {
-            self.declare(parameter, arguments.next().unwrap_or(Value::Nil))?;
-        }
+        self.declare(function.parameters, arguments)?;
         let returned = self.block(function.body)?;
         self.variables.truncate(function.sees);
         self.variables.extend(hidden);
