@@ -58,12 +58,24 @@ pub struct Plan {
 impl Decide for Plan {
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let version = present.map(|known| known.version);
-        let mut draft = Draft::new(present, self.moment, self.resp);
+        let mut draft = Draft {
+            present,
+            made: None,
+            bytes_left: COPIED_BYTES_MAX + self.moment.value_bytes_max as usize * VALUES_MAX,
+            moment: self.moment,
+            // Scripts read replies in RESP2, whatever their client speaks.
+            resp: match self.work {
+                Work::Script(..) => Resp::V2,
+                _ => self.resp,
+            },
+        };
         let reply = &mut *self.reply.get();
         reply.clear();
         let done = match &self.work {
             Work::Command(args) => draft.request(args.get(), reply),
-            Work::Script(script, args) => scripts::run(script, args.get(), &mut draft, reply),
+            Work::Script(script, args) => {
+                scripts::run(script, args.get(), &mut draft, self.resp, reply)
+            }
             Work::Watch(seen) => {
                 *seen.get() = Some(version);
                 reply.extend_from_slice(OK);
@@ -131,19 +143,6 @@ pub struct Draft<'a> {
     bytes_left: usize,
     moment: Moment,
     resp: Resp,
-}
-
-impl<'a> Draft<'a> {
-    fn new(present: Option<Present<'a>>, moment: Moment, resp: Resp) -> Self {
-        let values = moment.value_bytes_max as usize * VALUES_MAX;
-        Self {
-            present,
-            made: None,
-            bytes_left: COPIED_BYTES_MAX + values,
-            moment,
-            resp,
-        }
-    }
 }
 
 impl Draft<'_> {
@@ -258,24 +257,6 @@ impl Draft<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Runs a command for a script and returns its reply, always in RESP2.
-    ///
-    /// # Errors
-    ///
-    /// As [`Draft::request`].
-    pub fn request_of_script(&mut self, args: Args<'_>) -> Result<Vec<u8>, Error> {
-        let mut reply = Vec::new();
-        let resp = std::mem::replace(&mut self.resp, Resp::V2);
-        let done = self.request(args, &mut reply);
-        self.resp = resp;
-        done.map(|()| reply)
-    }
-
-    /// The client's protocol version.
-    pub fn resp(&self) -> Resp {
-        self.resp
     }
 }
 

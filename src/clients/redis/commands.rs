@@ -157,18 +157,15 @@ const fn writes(syntax: &'static str, keys: Keys, respond: Respond) -> Command {
 }
 
 const fn admins(syntax: &'static str, respond: Respond) -> Command {
-    let run = Run::Alone(respond);
-    command(syntax, Some(Scope::Admin), NoKeys, run)
+    command(syntax, Some(Scope::Admin), NoKeys, Run::Alone(respond))
 }
 
 const fn reads_key(syntax: &'static str, translate: Translate) -> Command {
-    let run = Run::OnKey(translate);
-    command(syntax, Some(Scope::Read), One, run)
+    command(syntax, Some(Scope::Read), One, Run::OnKey(translate))
 }
 
 const fn writes_key(syntax: &'static str, translate: Translate) -> Command {
-    let run = Run::OnKey(translate);
-    command(syntax, Some(Scope::Write), One, run)
+    command(syntax, Some(Scope::Write), One, Run::OnKey(translate))
 }
 
 const fn read_modify_write(syntax: &'static str, decide: Decide) -> Command {
@@ -227,10 +224,12 @@ impl Command {
         match self.run {
             Run::Alone(respond) => respond(call),
             Run::OnKeys(_, respond) if !self.has_one_key(call.args) => respond(call),
-            Run::ReadModifyWrite(decide) => call.have(Effect::Decided(decide)),
+            Run::ReadModifyWrite(_) => call.read_modify_write(),
             Run::OnKey(translate) | Run::OnKeys(translate, _) => {
-                let effect = translate(call.args, &Moment::of(call.context))?;
-                call.have(effect)
+                match translate(call.args, &Moment::of(call.context))? {
+                    Effect::Action(action, reply) => call.run(action, reply),
+                    Effect::Decided(_) => call.read_modify_write(),
+                }
             }
         }
     }
@@ -531,16 +530,6 @@ impl Call<'_, '_> {
             .unwrap_or(settings.write_consistency)
     }
 
-    /// Reads the key. `reply` selects what to return.
-    ///
-    /// # Errors
-    ///
-    /// For a bad key.
-    #[inline]
-    pub fn read(self, reply: Reply) -> Called {
-        self.run(Action::Get, reply)
-    }
-
     /// Runs an action on the key.
     ///
     /// # Errors
@@ -560,17 +549,11 @@ impl Call<'_, '_> {
         Ok(None)
     }
 
-    /// Executes an action directly, or returns a job for a read-modify-write.
-    #[inline]
-    fn have(self, effect: Effect<'_>) -> Called {
-        match effect {
-            Effect::Action(action, reply) => self.run(action, reply),
-            Effect::Decided(_) => {
-                let key = self.session.stored(self.args.get(1))?;
-                let work = Work::Command(OwnedArgs::new(self.args));
-                Ok(Some(Job::Change(self.update(&key, work))))
-            }
-        }
+    /// Returns the job that runs the request atomically on its key.
+    fn read_modify_write(self) -> Called {
+        let key = self.session.stored(self.args.get(1))?;
+        let work = Work::Command(OwnedArgs::new(self.args));
+        Ok(Some(Job::Change(self.update(&key, work))))
     }
 
     /// Checks the key count of a multi-key request.

@@ -70,6 +70,15 @@ impl Session {
         Ok(key_requests::stored(&self.database, key)?)
     }
 
+    /// Replies with an error. Inside MULTI, this also makes EXEC abort.
+    #[cold]
+    fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_refused = true;
+        }
+        error.write(&mut pipeline.responses.bytes);
+    }
+
     fn held(&self) -> usize {
         let queues = self.queue.iter().chain(&self.running);
         let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
@@ -161,17 +170,6 @@ impl Connection {
         };
         self.session.refuse(&error, pipeline);
         Handled::Done(self.parser.pass_over())
-    }
-}
-
-impl Session {
-    /// Replies with an error. Inside MULTI, this also makes EXEC abort.
-    #[cold]
-    fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
-        if let Some(queue) = &mut self.queue {
-            queue.is_refused = true;
-        }
-        error.write(&mut pipeline.responses.bytes);
     }
 }
 

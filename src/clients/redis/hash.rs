@@ -13,6 +13,7 @@ use super::one_key::integer;
 use super::parser::Args;
 use super::render::Reply;
 use super::reply::{Error, OK, Resp, push_array, push_bulk, push_integer, push_null};
+use crate::commands::Action;
 
 /// The maximum header length after `absexp=`. Two 20-digit numbers fit.
 const TIMES_BYTES_MAX: usize = 64;
@@ -121,17 +122,14 @@ pub fn get(call: Call<'_, '_>) -> Called {
         5 if is_asked(&names) => Fields::All,
         _ => return Err(unserved()),
     };
-    call.read(Reply::Entry(fields))
+    call.run(Action::Get, Reply::Entry(fields))
 }
 
 /// Writes the requested fields, or nulls if the key is missing.
 pub fn push(value: Option<&[u8]>, asked: Fields, resp: Resp, out: &mut Vec<u8>) {
-    let entry = value
-        .map(|value| Entry::of(value).ok_or_else(wrong_type))
-        .transpose();
-    let entry = match entry {
-        Err(error) => return error.write(out),
-        Ok(entry) => entry.map(|entry| [entry.absexp, entry.sldexp, entry.data]),
+    let entry = match value.map(Entry::of) {
+        Some(None) => return wrong_type().write(out),
+        entry => entry.flatten(),
     };
     let places = match asked {
         Fields::Times => 0..2,
@@ -143,7 +141,7 @@ pub fn push(value: Option<&[u8]>, asked: Fields, resp: Resp, out: &mut Vec<u8>) 
     }
     for place in places {
         match entry {
-            Some(fields) => push_bulk(out, fields[place]),
+            Some(entry) => push_bulk(out, [entry.absexp, entry.sldexp, entry.data][place]),
             None => push_null(out, resp),
         }
     }

@@ -332,22 +332,12 @@ pub fn append<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
     Ok(Effect::Action(append, Reply::Number))
 }
 
-/// The signed amount that INCR, INCRBY, DECR or DECRBY adds.
-fn addend(args: Args<'_>) -> Result<i64, Error> {
-    let by = if args.len() > 2 {
-        integer(args.get(2))?
-    } else {
-        1
-    };
-    match args.get(0).first() {
-        Some(b'D' | b'd') => by.checked_neg().ok_or_else(Error::not_an_integer),
-        _ => Ok(by),
-    }
-}
-
 /// INCR, INCRBY, DECR and DECRBY
 pub fn add<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
-    let by = addend(args)?;
+    let mut by = args.from(2).next().map_or(Ok(1), integer)?;
+    if let [b'D' | b'd', ..] = args.get(0) {
+        by = by.checked_neg().ok_or_else(Error::not_an_integer)?;
+    }
     let addition = Addition {
         by: by.into(),
         min: i64::MIN.into(),
@@ -387,17 +377,13 @@ pub fn expiry(args: Args<'_>, moment: &Moment) -> Result<UnixMs, Error> {
 
 /// OBJECT
 pub fn object(call: Call<'_, '_>) -> Called {
-    let what = call.args.get(1).to_ascii_uppercase();
-    let reply = match what.as_slice() {
-        b"ENCODING" => Reply::Encoding,
-        b"FREQ" | b"IDLETIME" | b"REFCOUNT" => {
-            return Err(Error::new(
-                "per-key usage statistics are not available; the management API lists hot keys",
-            ));
-        }
-        _ => return Err(Error::new("only OBJECT ENCODING key is supported")),
-    };
-    about(call, reply)
+    match call.args.get(1).to_ascii_uppercase().as_slice() {
+        b"ENCODING" => about(call, Reply::Encoding),
+        b"FREQ" | b"IDLETIME" | b"REFCOUNT" => Err(Error::new(
+            "per-key usage statistics are not available; the management API lists hot keys",
+        )),
+        _ => Err(Error::new("only OBJECT ENCODING key is supported")),
+    }
 }
 
 /// MEMORY
@@ -411,5 +397,5 @@ pub fn memory(call: Call<'_, '_>) -> Called {
 /// Reads the key that follows a subcommand.
 fn about(mut call: Call<'_, '_>, reply: Reply) -> Called {
     call.args = call.args.without(1);
-    call.read(reply)
+    call.run(Action::Get, reply)
 }

@@ -11,8 +11,6 @@
 //! Limits: [`ARGUMENTS_MAX`], [`NAME_BYTES_MAX`], [`INLINE_BYTES_MAX`] and the total request size.
 //! An oversized request can be [skipped](Parser::pass_over), because arguments are length-prefixed.
 
-use std::fmt;
-
 /// How many arguments a request may have, its name included.
 pub const ARGUMENTS_MAX: usize = 1 << 16;
 
@@ -146,40 +144,23 @@ enum Rest {
 }
 
 /// A protocol error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// An array length is invalid or too large.
+    #[error("invalid multibulk length, not 0 to {ARGUMENTS_MAX}")]
     ArrayLength,
-    /// A bulk string length is invalid or too large.
+    #[error("invalid bulk length")]
     ArgumentLength,
-    /// An argument starts with this byte instead of `$`.
+    #[error("expected '$', got '{}'", .0.escape_ascii())]
     NoBulkString(u8),
-    /// An argument is not followed by CRLF.
+    #[error("expected CRLF after bulk string")]
     NoLineEnd,
-    /// An inline request exceeds [`INLINE_BYTES_MAX`].
+    /// See [`INLINE_BYTES_MAX`].
+    #[error("inline request is too long")]
     TooLong,
-    /// A quoted inline argument is unclosed or contains a backslash.
+    #[error("unbalanced quotes in request, or a backslash in them")]
     Quotes,
-    /// The client sent HTTP.
+    #[error("this port speaks the protocol of Redis, not HTTP")]
     Http,
-}
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ArrayLength => {
-                write!(f, "invalid multibulk length, not 0 to {ARGUMENTS_MAX}")
-            }
-            Self::ArgumentLength => f.write_str("invalid bulk length"),
-            Self::NoBulkString(byte) => {
-                write!(f, "expected '$', got '{}'", byte.escape_ascii())
-            }
-            Self::NoLineEnd => f.write_str("expected CRLF after bulk string"),
-            Self::TooLong => f.write_str("inline request is too long"),
-            Self::Quotes => f.write_str("unbalanced quotes in request, or a backslash in them"),
-            Self::Http => f.write_str("this port speaks the protocol of Redis, not HTTP"),
-        }
-    }
 }
 
 /// Parses one request at a time.

@@ -57,16 +57,17 @@ pub fn run(
     script: &Script,
     args: Args<'_>,
     draft: &mut Draft<'_>,
+    resp: Resp,
     reply: &mut Vec<u8>,
 ) -> Result<(), Error> {
-    let resp = draft.resp();
     let (keys, args) = (number_of_keys(args.get(0))?, args.without(1));
     let texts = |args: Args<'_>| Value::list(args.from(0).map(Value::text));
     let mut call = |parts: &[Rc<[u8]>]| {
         if parts.get(1).is_none_or(|key| **key != *args.get(0)) {
             return Err(Error::new("a script may access only KEYS[1]"));
         }
-        let reply = draft.request_of_script(OwnedArgs::of(parts).get())?;
+        let mut reply = Vec::new();
+        draft.request(OwnedArgs::of(parts).get(), &mut reply)?;
         Ok(value_of(&reply))
     };
     let mut run = Run::new(&mut call);
