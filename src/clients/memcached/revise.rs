@@ -1,7 +1,6 @@
 //! Updates that return item data: `gat`, `gats`, `mg` with a new TTL, and `ma` that returns or sets
 //! the TTL.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::render::MemcachedFormat;
@@ -24,100 +23,60 @@ pub struct Revise {
     expires_at: Option<Option<UnixMs>>,
     /// How to reply.
     pub format: MemcachedFormat,
-    decided: Shared<Decided>,
+    decided: Shared<Option<Revised>>,
 }
 
-/// The most recent decision, saved for the reply.
-#[derive(Debug, Default)]
-enum Decided {
-    /// Not decided yet.
-    #[default]
-    Nothing,
-    /// The new item.
-    Made {
-        value: Arc<[u8]>,
-        attributes: Box<[u8]>,
-        expires_at: Option<UnixMs>,
-        old_expires_at: Option<UnixMs>,
-    },
-    /// The item is unchanged.
-    Not(Unchanged),
+/// The item that the most recent decision made, saved for the reply.
+#[derive(Debug)]
+struct Revised {
+    value: Arc<[u8]>,
+    attributes: Box<[u8]>,
+    /// The expiry to report, which may be the one before the change.
+    expires_at: Option<UnixMs>,
 }
 
 impl Revise {
-    /// Changes an item's expiry.
-    pub fn touch(expires_at: Option<UnixMs>, format: MemcachedFormat) -> Self {
-        Self {
-            condition: Condition::Present,
-            addition: None,
-            expires_at: Some(expires_at),
-            format,
-            decided: Shared::default(),
-        }
-    }
-
-    /// Adds to a counter, and optionally changes its expiry.
-    pub fn add(
+    pub fn new(
         condition: Condition,
-        addition: Addition,
+        addition: Option<Addition>,
         expires_at: Option<Option<UnixMs>>,
         format: MemcachedFormat,
     ) -> Self {
         Self {
             condition,
-            addition: Some(addition),
+            addition,
             expires_at,
-            ..Self::touch(None, format)
-        }
-    }
-
-    fn make(&self, present: Option<Present<'_>>) -> Decided {
-        let (value, attributes, expires_at) = match (self.addition, present) {
-            (None, None) => return Decided::Not(Unchanged::Unmet),
-            (None, Some(known)) => {
-                let attributes = known.attributes.for_another_life().get().bytes().into();
-                (Arc::from(known.value), attributes, known.expires_at)
-            }
-            (Some(addition), _) => {
-                let change = Change::<ValueIn<'_>>::Add(addition);
-                match change.make(self.condition, present) {
-                    Ok(made) => {
-                        let value = Arc::from(made.value.unwrap_or_default());
-                        (value, made.attributes.into(), made.expires_at)
-                    }
-                    Err(why) => return Decided::Not(why),
-                }
-            }
-        };
-        Decided::Made {
-            value,
-            attributes,
-            expires_at: self.expires_at.unwrap_or(expires_at),
-            old_expires_at: expires_at,
+            format,
+            decided: Shared::default(),
         }
     }
 }
 
 impl Decide for Revise {
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
-        let decided = self.make(present);
-        let made = match &decided {
-            Decided::Made {
-                value,
-                attributes,
-                expires_at,
-                ..
-            } => Ok(Made {
-                value: Some(Cow::Owned(value.to_vec())),
-                attributes: Cow::Owned(attributes.to_vec()),
-                expires_at: *expires_at,
-                number: None,
-            }),
-            Decided::Not(why) => Err(*why),
-            Decided::Nothing => Err(Unchanged::Unmet),
+        let mut decided = self.decided.get();
+        *decided = None;
+        let mut made = match (self.addition, present) {
+            (None, None) => return Err(Unchanged::Unmet),
+            (None, Some(known)) => known.touched(known.expires_at),
+            (Some(addition), _) => {
+                let change = Change::<ValueIn<'_>>::Add(addition);
+                change.make(self.condition, present)?.into_owned()
+            }
         };
-        *self.decided.get() = decided;
-        made
+        let old_expires_at = made.expires_at;
+        made.expires_at = self.expires_at.unwrap_or(old_expires_at);
+        // Without a number the outcome is `Stored`, which `reply` turns into the item.
+        made.number = None;
+        *decided = Some(Revised {
+            value: made.value.as_deref().unwrap_or_default().into(),
+            attributes: Box::from(&*made.attributes),
+            expires_at: match self.format.style {
+                Style::Meta(meta) if meta.with_old_ttl => old_expires_at,
+                _ => made.expires_at,
+            },
+        });
+        Ok(made)
     }
 }
 
@@ -131,27 +90,16 @@ impl update::Decide for Revise {
     ) {
         let decided = self.decided.get();
         let outcome = match (&*decided, outcome) {
-            (
-                Decided::Made {
-                    value,
-                    attributes,
-                    expires_at,
-                    old_expires_at,
+            (Some(item), Outcome::Stored(version)) => Outcome::Found(Found {
+                value: match item.value.len() {
+                    SHARED_VALUE_BYTES.. => ValueView::Shared(&item.value),
+                    _ => ValueView::Bytes(&item.value),
                 },
-                Outcome::Stored(version),
-            ) => Outcome::Found(Found {
-                value: match value.len() {
-                    SHARED_VALUE_BYTES.. => ValueView::Shared(value),
-                    _ => ValueView::Bytes(value),
-                },
-                attributes: Some(ValueView::Bytes(attributes)),
+                attributes: Some(ValueView::Bytes(&item.attributes)),
                 version,
                 // A placeholder: no reply includes the origin.
                 origin: Origin(0),
-                expires_at: match self.format.style {
-                    Style::Meta(meta) if meta.with_old_ttl => *old_expires_at,
-                    _ => *expires_at,
-                },
+                expires_at: item.expires_at,
             }),
             // Touching an absent key is an ordinary miss.
             (_, Outcome::Unmet { .. }) if self.addition.is_none() => Outcome::Missing,

@@ -37,12 +37,10 @@ pub fn work<'a>(
     };
     let Some(value) = value else {
         format.verb = Verb::Refuse;
-        let is_replaced = request.verb == Verb::Set && request.cas.is_none();
-        // Delete the old value, so that the client does not keep reading it after a failed `set`.
-        let action = if is_replaced {
-            Action::Delete
-        } else {
-            Action::Get
+        let action = match (request.verb, request.cas) {
+            // Delete the old value, so that the client does not keep reading it after a failed `set`.
+            (Verb::Set, None) => Action::Delete,
+            _ => Action::Get,
         };
         return Work::Command(action, format);
     };
@@ -54,7 +52,7 @@ pub fn work<'a>(
         attributes: attributes(),
         expires_at,
     };
-    let condition = |otherwise| request.cas.map_or(otherwise, version_is);
+    let present = || request.cas.map_or(Condition::Present, version_is);
     let returns = |flags: &[u8]| matches!(request.style, Style::Meta(meta) if meta.returns(flags));
     let (condition, change) = match request.verb {
         Verb::Get if given.is_none() => {
@@ -71,7 +69,7 @@ pub fn work<'a>(
             return Work::Command(Action::Delete, format);
         }
         // Even an `mg` that asks for no data needs the item, to report whether it is stale.
-        Verb::Get => return Work::Revise(Revise::touch(expires_at, format)),
+        Verb::Get => return Work::Revise(Revise::new(present(), None, Some(expires_at), format)),
         Verb::Touch => (Condition::Present, Change::Touch { expires_at }),
         Verb::Add => (Condition::Absent, put()),
         Verb::Replace if request.cas.is_none() => (Condition::Present, put()),
@@ -79,29 +77,22 @@ pub fn work<'a>(
             format.verb = Verb::Set;
             // A lease holder sends its token as the CAS value, to check that the key is unchanged.
             let lease = request.cas.and_then(LeaseToken::from_number);
-            let present = condition(Condition::Present);
-            (lease.map_or(present, Condition::Lease), put())
+            (lease.map_or_else(present, Condition::Lease), put())
         }
-        Verb::Clear => (condition(Condition::Present), put()),
+        Verb::Clear => (present(), put()),
         Verb::Invalidate => {
             let expires_at = given.map(|_| expires_at);
-            let stale = Change::Stale { expires_at };
-            (condition(Condition::Present), stale)
+            (present(), Change::Stale { expires_at })
         }
-        Verb::Append => (
-            condition(Condition::Present),
-            Change::Append(value_in(value)),
-        ),
-        Verb::Prepend => (
-            condition(Condition::Present),
-            Change::Prepend(value_in(value)),
-        ),
-        Verb::Delete => (condition(Condition::Present), Change::Delete),
+        Verb::Append => (present(), Change::Append(value_in(value))),
+        Verb::Prepend => (present(), Change::Prepend(value_in(value))),
+        Verb::Delete => (present(), Change::Delete),
         Verb::Increment | Verb::Decrement => {
-            let (condition, addition) = (condition(Condition::Any), addition(request, context));
+            let condition = request.cas.map_or(Condition::Any, version_is);
+            let addition = addition(request, context);
             if given.is_some() || returns(b"t") {
                 let expires_at = given.map(|_| expires_at);
-                return Work::Revise(Revise::add(condition, addition, expires_at, format));
+                return Work::Revise(Revise::new(condition, Some(addition), expires_at, format));
             }
             (condition, Change::Add(addition))
         }
