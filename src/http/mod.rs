@@ -17,6 +17,6 @@ pub use request::{
 };
 pub use response::{
     CALENDAR_END_S, CONTINUE, Connection, HttpDate, ResponseHead, Status, push_line, push_number,
-    write_ok_json, write_ok_octets, write_ok_with,
+    push_signed, write_ok_json, write_ok_octets, write_ok_with,
 };
 pub use uri::{BadEscape, Query, is_loopback, local_port, percent_decode};

@@ -135,10 +135,18 @@ pub fn push_number(out: &mut Vec<u8>, number: u64) {
     push_line(out, b"", number, b"");
 }
 
+#[inline]
+pub fn push_signed(out: &mut Vec<u8>, number: i64) {
+    if number < 0 {
+        out.push(b'-');
+    }
+    push_number(out, number.unsigned_abs());
+}
+
 /// Room for a number and what stands around it.
 const LINE_BYTES: usize = 24;
 
-/// The same between two short texts.
+/// Appends a number between two short texts.
 #[inline]
 pub fn push_line<const A: usize, const B: usize>(
     out: &mut Vec<u8>,

@@ -18,8 +18,16 @@ pub struct MetaFlags {
 impl MetaFlags {
     #[inline]
     pub fn of(verb: Verb) -> Self {
+        // P and L are hints for proxies.
+        let taken = match verb {
+            Verb::Get => const { bits(b"bcfkNOqRstvTPL") },
+            Verb::Set => const { bits(b"bcCFkMOqsTPL") },
+            Verb::Delete => const { bits(b"bCIkOqTxPL") },
+            Verb::Debug => const { bits(b"bPL") },
+            _ => const { bits(b"bcCDJkMNOqtTvPL") },
+        };
         Self {
-            taken: taken_by(verb),
+            taken,
             seen: 0,
             meta: Meta::default(),
         }
@@ -143,22 +151,6 @@ fn mode(verb: Verb, mode: &[u8]) -> Result<Verb, &'static str> {
         (_, b"D" | b"-") => Verb::Decrement,
         _ => return Err("CLIENT_ERROR invalid mode for ma M token"),
     })
-}
-
-/// The flags that a meta command accepts. P and L are hints for proxies.
-const fn taken_by(verb: Verb) -> u64 {
-    const GET: u64 = bits(b"bcfkNOqRstvTPL");
-    const SET: u64 = bits(b"bcCFkMOqsTPL");
-    const DELETE: u64 = bits(b"bCIkOqTxPL");
-    const ARITHMETIC: u64 = bits(b"bcCDJkMNOqtTvPL");
-    const DEBUG: u64 = bits(b"bPL");
-    match verb {
-        Verb::Get => GET,
-        Verb::Set => SET,
-        Verb::Delete => DELETE,
-        Verb::Debug => DEBUG,
-        _ => ARITHMETIC,
-    }
 }
 
 const fn bits(flags: &[u8]) -> u64 {

@@ -39,7 +39,7 @@ use super::update::Update;
 use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command};
+use crate::commands::Command;
 use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::connection::Limits;
@@ -51,7 +51,6 @@ pub use render::MemcachedFormat;
 use render::{error_line, push_line};
 use request::{KeyRequest, Other, Parsed, Request};
 use revise::Revise;
-use stats::Counted;
 use table::Work;
 
 /// The response to a connection over the node's limit.
@@ -165,11 +164,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Request::Other { other, noreply } => {
                 service.with_cluster(state, pipeline, |_, pipeline, context| {
                     let before = pipeline.responses.bytes.len();
-                    let counted = Counted {
-                        uptime: service.uptime(),
-                        cores: service.counters(),
-                    };
-                    respond(*other, &counted, pipeline, context);
+                    respond(*other, service, pipeline, context);
                     if *noreply {
                         pipeline.responses.bytes.truncate(before);
                     }
@@ -214,36 +209,30 @@ impl Connection {
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
         let received_bytes = received.len();
-        let why = match why {
-            Unparsed::Long(why) => {
-                // An unauthorized client must not make the node buffer a long list of keys.
-                let is_touching = received.starts_with(b"gat");
-                let scope = if is_touching {
-                    Scope::Write
-                } else {
-                    Scope::Read
-                };
-                let shown = self.authorization.as_deref();
-                match service.admit(state, shown, Some(scope), |_, _| true) {
-                    Ok(None) => {}
-                    Ok(Some(next)) => return Handled::Not(next),
-                    Err(error) => {
-                        pipeline.closes = true;
-                        push_line(&mut pipeline.responses.bytes, &error_line(&error));
-                        return Handled::Done(received_bytes);
-                    }
+        // An unauthorized client must not make the node buffer a long list of keys.
+        if let Unparsed::Long(_) = why {
+            let scope = match received.starts_with(b"gat") {
+                true => Scope::Write,
+                false => Scope::Read,
+            };
+            let shown = self.authorization.as_deref();
+            match service.admit(state, shown, Some(scope), |_, _| true) {
+                Ok(None) => {}
+                Ok(Some(next)) => return Handled::Not(next),
+                Err(error) => {
+                    pipeline.closes = true;
+                    push_line(&mut pipeline.responses.bytes, &error_line(&error));
+                    return Handled::Done(received_bytes);
                 }
-                why.map_or(Unparsed::Incomplete, Unparsed::Lost)
             }
-            why => why,
-        };
+        }
         let (error, len) = match why {
-            Unparsed::Incomplete | Unparsed::Long(_) => {
+            Unparsed::Incomplete | Unparsed::Long(None) => {
                 self.parser.wait(received_bytes);
                 return Handled::Part(received_bytes + 1);
             }
             Unparsed::Refused(error, len) => (error, len),
-            Unparsed::Lost(error) => {
+            Unparsed::Lost(error) | Unparsed::Long(Some(error)) => {
                 pipeline.closes = true;
                 (error, received_bytes)
             }
@@ -330,35 +319,30 @@ pub fn run(
     let attributes = (request.client_flags != 0)
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
     match table::work(request, value, attributes.as_ref(), context) {
-        Work::Command(action, format) => {
-            let (writes, consistency) = match action {
-                Action::Get | Action::Lease(_) => (false, settings.read_consistency),
-                _ => (true, settings.write_consistency),
+        Work::Command(action, format) if action.reads() || !context.draining => {
+            let consistency = match action.reads() {
+                true => settings.read_consistency,
+                false => settings.write_consistency,
             };
             let consistency = settings.memcached_consistency.unwrap_or(consistency);
-            if writes && context.draining {
-                format.error(&ApiError::draining(), &mut pipeline.responses);
-                return None;
-            }
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
-            None
         }
-        Work::Revise(revise) if context.draining => {
-            revise
-                .format
-                .error(&ApiError::draining(), &mut pipeline.responses);
-            None
+        Work::Revise(revise) if !context.draining => {
+            return Some(Job::Update(Box::new(Update::new(&key, revise))));
         }
-        Work::Revise(revise) => Some(Job::Update(Box::new(Update::new(&key, revise)))),
+        Work::Command(_, format) | Work::Revise(Revise { format, .. }) => {
+            format.error(&ApiError::draining(), &mut pipeline.responses);
+        }
     }
+    None
 }
 
 /// Responds to a request without a key.
 #[cold]
 fn respond(
     other: Other<'_>,
-    counted: &Counted<'_>,
+    service: &impl KeyService,
     pipeline: &mut Pipeline<MemcachedFormat>,
     context: &Context<'_>,
 ) {
@@ -370,7 +354,7 @@ fn respond(
         Other::Verbosity => push_line(out, "OK"),
         // `Job::Flush` writes the reply.
         Other::FlushAll => {}
-        Other::Stats(of) => counted.write(of, context, out),
+        Other::Stats(of) => stats::write(of, service, context, out),
         Other::Quit => pipeline.closes = true,
     }
 }

@@ -41,6 +41,8 @@ pub enum Unparsed {
 
 const MALFORMED: &str = "CLIENT_ERROR bad command line format";
 const TOO_LONG: &str = "CLIENT_ERROR line too long";
+const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
+const BAD_DELTA: &str = "CLIENT_ERROR invalid numeric delta argument";
 const NO_COMMAND: &str = "ERROR";
 
 /// The magic byte of the binary protocol, which memcached has deprecated.
@@ -88,16 +90,16 @@ impl Parser {
             b"mg" => line.meta(Verb::Get),
             b"ms" => line.meta(Verb::Set),
             b"get" => return self.retrieve(line, Retrieval::default()),
-            b"set" => line.store(Verb::Set),
+            b"set" => line.store(Verb::Set, false),
             b"gets" | b"gat" | b"gats" => return self.retrieve_with_more(line),
             b"md" => line.meta(Verb::Delete),
             b"ma" => line.meta(Verb::Increment),
             b"me" => line.meta(Verb::Debug),
-            b"add" => line.store(Verb::Add),
-            b"replace" => line.store(Verb::Replace),
-            b"append" => line.store(Verb::Append),
-            b"prepend" => line.store(Verb::Prepend),
-            b"cas" => line.store_cas(),
+            b"add" => line.store(Verb::Add, false),
+            b"replace" => line.store(Verb::Replace, false),
+            b"append" => line.store(Verb::Append, false),
+            b"prepend" => line.store(Verb::Prepend, false),
+            b"cas" => line.store(Verb::Set, true),
             b"delete" => line.on_key(Verb::Delete),
             b"incr" => line.on_key(Verb::Increment),
             b"decr" => line.on_key(Verb::Decrement),
@@ -157,8 +159,7 @@ impl Parser {
         if command.starts_with(b"gat") {
             exptime = signed(line.word()?);
             if exptime.is_none() {
-                let error = "CLIENT_ERROR invalid exptime argument";
-                return Err(Unparsed::Refused(error, self.find_end(&line)?));
+                return Err(Unparsed::Refused(BAD_EXPTIME, self.find_end(&line)?));
             }
         }
         self.retrieve(line, Retrieval { with_cas, exptime })
@@ -253,16 +254,8 @@ impl<'a> Line<'a> {
     /// Reads the remaining words and strips a trailing `noreply`, unless it is among the first
     /// `needed` words.
     fn words(&mut self, needed: usize) -> Result<Words<'a>, Unparsed> {
-        let mut words = Words {
-            words: [&[]; WORDS_MAX],
-            count: 0,
-            noreply: false,
-        };
-        loop {
-            let word = self.word()?;
-            if word.is_empty() {
-                break;
-            }
+        let mut words = Words::default();
+        while let word @ [_, ..] = self.word()? {
             words.words[words.count.min(WORDS_MAX - 1)] = word;
             words.count += 1;
         }
@@ -273,37 +266,16 @@ impl<'a> Line<'a> {
         Ok(words)
     }
 
-    /// `set` and the other storage commands: `KEY FLAGS EXPTIME BYTES [noreply]`.
-    fn store(&mut self, verb: Verb) -> Result<Request<'a>, Unparsed> {
+    /// `set` and the other storage commands: `KEY FLAGS EXPTIME BYTES [CAS] [noreply]`.
+    fn store(&mut self, verb: Verb, with_cas: bool) -> Result<Request<'a>, Unparsed> {
         let words = self.words(1)?;
-        match *words.as_slice() {
-            [key, flags, exptime, bytes] => {
-                self.stored(verb, [key, flags, exptime, bytes], None, words.noreply)
-            }
+        let noreply = words.noreply;
+        let ([key, flags, exptime, bytes], cas) = match words.as_slice().split_first_chunk() {
+            Some((first, [])) if !with_cas => (*first, None),
+            Some((first, [cas])) if with_cas => (*first, Some(*cas)),
             // A value of unknown length may follow.
-            _ => Err(Unparsed::Lost(NO_COMMAND)),
-        }
-    }
-
-    /// `cas KEY FLAGS EXPTIME BYTES CAS [noreply]`.
-    fn store_cas(&mut self) -> Result<Request<'a>, Unparsed> {
-        let words = self.words(1)?;
-        match *words.as_slice() {
-            [key, flags, exptime, bytes, cas] => {
-                let words_before = [key, flags, exptime, bytes];
-                self.stored(Verb::Set, words_before, Some(cas), words.noreply)
-            }
-            _ => Err(Unparsed::Lost(NO_COMMAND)),
-        }
-    }
-
-    fn stored(
-        &self,
-        verb: Verb,
-        [key, flags, exptime, bytes]: [&'a [u8]; 4],
-        cas: Option<&[u8]>,
-        noreply: bool,
-    ) -> Result<Request<'a>, Unparsed> {
+            _ => return Err(Unparsed::Lost(NO_COMMAND)),
+        };
         let value_bytes = value_bytes(bytes)?;
         let refused = |error| {
             let error = if noreply { "" } else { error };
@@ -343,16 +315,10 @@ impl<'a> Line<'a> {
         check_key(key).map_err(refused)?;
         let mut request = KeyRequest::new(key, verb, Style::text(words.noreply));
         match (verb, argument) {
-            (Verb::Touch, Some(exptime)) => {
-                request.exptime = signed(exptime);
-                if request.exptime.is_none() {
-                    return Err(refused("CLIENT_ERROR invalid exptime argument"));
-                }
+            (Verb::Touch, Some(time)) => {
+                request.exptime = Some(signed(time).ok_or_else(|| refused(BAD_EXPTIME))?)
             }
-            (_, Some(delta)) => match unsigned(delta) {
-                Some(delta) => request.delta = delta,
-                None => return Err(refused("CLIENT_ERROR invalid numeric delta argument")),
-            },
+            (_, Some(by)) => request.delta = unsigned(by).ok_or_else(|| refused(BAD_DELTA))?,
             _ => {}
         }
         Ok(Request::Key(request))
@@ -423,6 +389,7 @@ impl<'a> Line<'a> {
 }
 
 /// The words after the command name. Every command needs fewer than [`WORDS_MAX`].
+#[derive(Default)]
 struct Words<'a> {
     words: [&'a [u8]; WORDS_MAX],
     /// The number of words, including any that did not fit.

@@ -2,10 +2,10 @@
 
 use super::prefetch;
 use super::request::Verb;
-use super::style::{Place, Style, push_key, push_signed};
+use super::style::{Meta, Place, Style, push_key};
 use crate::clock::UnixMs;
 use crate::commands::{Found, LeaseToken, Outcome};
-use crate::http::push_number;
+use crate::http::{push_number, push_signed};
 use crate::namespace;
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Responses};
@@ -166,9 +166,7 @@ impl MemcachedFormat {
                     Place::Only | Place::Last => b"\r\nEND\r\n",
                 });
             }
-            Style::Meta(_) if self.verb == Verb::Debug => {
-                self.debug(key, found, &mut responses.bytes, now);
-            }
+            Style::Meta(meta) if self.verb == Verb::Debug => debug(meta, key, found, out, now),
             Style::Meta(meta) if meta.is_quiet && self.operation() != Operation::Get => {}
             Style::Meta(meta) => {
                 match meta.with_value {
@@ -290,22 +288,6 @@ impl MemcachedFormat {
         }
     }
 
-    /// Writes the item's metadata for `me`.
-    fn debug(self, key: &[u8], found: &Found<ValueView<'_>>, out: &mut Vec<u8>, now: UnixMs) {
-        let Style::Meta(meta) = self.style else {
-            return;
-        };
-        out.extend_from_slice(b"ME ");
-        push_key(out, key, meta.is_base64);
-        out.extend_from_slice(b" exp=");
-        push_signed(out, seconds_left(found.expires_at, now));
-        out.extend_from_slice(b" cas=");
-        push_number(out, found.version.get());
-        out.extend_from_slice(b" size=");
-        push_number(out, found.value.bytes().len() as u64);
-        out.extend_from_slice(b"\r\n");
-    }
-
     /// Writes the error for a failed command or an unknown outcome.
     #[cold]
     fn failed(self, outcome: &Outcome<ValueView<'_>>, responses: &mut Responses) {
@@ -341,6 +323,19 @@ impl MemcachedFormat {
     }
 }
 
+/// Writes the item's metadata for `me`.
+fn debug(meta: Meta, key: &[u8], found: &Found<ValueView<'_>>, out: &mut Vec<u8>, now: UnixMs) {
+    out.extend_from_slice(b"ME ");
+    push_key(out, key, meta.is_base64);
+    out.extend_from_slice(b" exp=");
+    push_signed(out, seconds_left(found.expires_at, now));
+    out.extend_from_slice(b" cas=");
+    push_number(out, found.version.get());
+    out.extend_from_slice(b" size=");
+    push_number(out, found.value.bytes().len() as u64);
+    out.extend_from_slice(b"\r\n");
+}
+
 /// Formats an error as a `CLIENT_ERROR` or `SERVER_ERROR` line.
 pub fn error_line(error: &ApiError) -> String {
     let whose = match (error.status as u16) < 500 {
@@ -364,7 +359,7 @@ fn seconds_left(expires_at: Option<UnixMs>, now: UnixMs) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::style::{Meta, Opaque, Text};
+    use super::super::style::{Opaque, Text};
     use super::*;
     use crate::clock::{Origin, Version};
     use crate::cluster::View;

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::http::push_number;
+use crate::http::push_signed;
 
 /// The protocol and options of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,12 +159,4 @@ pub fn push_key(out: &mut Vec<u8>, key: &[u8], is_base64: bool) {
         true => out.extend_from_slice(STANDARD.encode(key).as_bytes()),
         false => out.extend_from_slice(key),
     }
-}
-
-#[inline]
-pub fn push_signed(out: &mut Vec<u8>, number: i64) {
-    if number < 0 {
-        out.push(b'-');
-    }
-    push_number(out, number.unsigned_abs());
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::commands::Outcome;
-use crate::http::{push_line, push_number};
+use crate::http::{push_line, push_signed};
 use crate::server::ApiError;
 use crate::store::ValueView;
 
@@ -124,10 +124,7 @@ pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
 #[inline]
 pub fn push_integer(out: &mut Vec<u8>, number: i64) {
     out.push(b':');
-    if number < 0 {
-        out.push(b'-');
-    }
-    push_number(out, number.unsigned_abs());
+    push_signed(out, number);
     out.extend_from_slice(b"\r\n");
 }
 
