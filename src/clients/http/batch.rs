@@ -21,7 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::key_requests::{check_right, expiry, stored, value_in, with_tags};
 use super::owners::OwnerIds;
-use super::render::{Base64Text, ItemFields};
+use super::render::ItemFields;
 use crate::auth::{Identity, Scope};
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
@@ -118,22 +118,19 @@ struct ItemsBody<'a> {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct PutItem<'a> {
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     key: Text<'a>,
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     value: Text<'a>,
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     value_encoding: Text<'a>,
-    #[serde(default)]
     ttl_ms: Option<Whole>,
-    #[serde(default)]
     if_version: Option<Whole>,
-    #[serde(default)]
     if_absent: Option<bool>,
-    #[serde(borrow, default)]
+    #[serde(borrow)]
     tags: Option<Vec<Text<'a>>>,
-    #[serde(default)]
     keep: Option<bool>,
 }
 
@@ -421,11 +418,7 @@ impl Request {
         Ok(match outcome {
             Outcome::Missing => self.done(key, false),
             Outcome::Found(found) => ItemResult {
-                value: Some(Value {
-                    value: Base64Text(found.value.bytes()),
-                    value_encoding: "base64",
-                    item: ItemFields::of(&found, context),
-                }),
+                value: Some(ItemFields::of(&found, context)),
                 owners,
                 ..self.done(key, true)
             },
@@ -590,7 +583,7 @@ struct ItemResult<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted: Option<bool>,
     #[serde(flatten)]
-    value: Option<Value<'a>>,
+    value: Option<ItemFields<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -604,14 +597,6 @@ struct ItemResult<'a> {
     /// The version written, or the current version if the precondition failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
-}
-
-#[derive(Serialize)]
-struct Value<'a> {
-    value: Base64Text<'a>,
-    value_encoding: &'static str,
-    #[serde(flatten)]
-    item: ItemFields<'a>,
 }
 
 #[cfg(test)]

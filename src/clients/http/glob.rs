@@ -178,14 +178,11 @@ impl Pattern {
             let Some((after_star, mut untaken)) = retry else {
                 return false;
             };
-            match untaken.next() {
-                None | Some(SLASH) => return false,
-                Some(_) => {
-                    retry = Some((after_star, untaken));
-                    part = after_star;
-                    text = untaken;
-                }
+            if let None | Some(SLASH) = untaken.next() {
+                return false;
             }
+            retry = Some((after_star, untaken));
+            (part, text) = (after_star, untaken);
         }
     }
 }
@@ -217,47 +214,37 @@ const SLASH: Char = b'/' as Char;
 
 /// Parses a character class after its `[`.
 fn class(chars: &mut Chars<'_>) -> Result<Part, BadPattern> {
-    let mut ahead = *chars;
-    let negated = ahead.next() == Some(NOT);
-    if negated {
-        *chars = ahead;
-    }
+    let negated = chars.takes(NOT);
     let mut ranges = Vec::new();
-    loop {
-        let mut ahead = *chars;
-        if ahead.next() == Some(CLOSE) && !ranges.is_empty() {
-            *chars = ahead;
-            return Ok(Part::Class { negated, ranges });
-        }
+    while ranges.is_empty() || !chars.takes(CLOSE) {
         let low = class_char(chars)?;
-        let mut ahead = *chars;
-        let high = if ahead.next() == Some(DASH) {
-            *chars = ahead;
-            class_char(chars)?
-        } else {
-            low
-        };
-        ranges.push((low, high));
+        ranges.push(match chars.takes(DASH) {
+            true => (low, class_char(chars)?),
+            false => (low, low),
+        });
     }
+    Ok(Part::Class { negated, ranges })
 }
 
 fn class_char(chars: &mut Chars<'_>) -> Result<Char, BadPattern> {
-    let char = match chars.next() {
-        None | Some(DASH | CLOSE) => return Err(BadPattern),
-        Some(ESCAPE) => chars.next().ok_or(BadPattern)?,
-        Some(char) => char,
-    };
-    // The closing `]` must still follow.
-    if chars.0.is_empty() {
-        Err(BadPattern)
-    } else {
-        Ok(char)
+    match chars.next() {
+        None | Some(DASH | CLOSE) => Err(BadPattern),
+        Some(ESCAPE) => chars.next().ok_or(BadPattern),
+        Some(char) => Ok(char),
     }
 }
 
 /// The characters of a byte string.
 #[derive(Clone, Copy)]
 struct Chars<'a>(&'a [u8]);
+
+impl Chars<'_> {
+    /// Consumes the next character if it is `expected`.
+    fn takes(&mut self, expected: Char) -> bool {
+        let mut ahead = *self;
+        ahead.next() == Some(expected) && self.next().is_some()
+    }
+}
 
 impl Iterator for Chars<'_> {
     type Item = Char;

@@ -228,12 +228,9 @@ fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
             return Ok(None);
         };
         let text = as_text(&value);
-        let number: Option<i64> = text.parse().ok();
-        number
-            .map(|number| Some(i128::from(number)))
-            .ok_or_else(|| {
-                ApiError::bad_request(format!("{name} {text:?} is not a 64-bit integer"))
-            })
+        let refuse = |_| ApiError::bad_request(format!("{name} {text:?} is not a 64-bit integer"));
+        let number: i64 = text.parse().map_err(refuse)?;
+        Ok::<_, ApiError>(Some(i128::from(number)))
     };
     let by = number("by")?.unwrap_or(1);
     Ok(Addition {
@@ -247,12 +244,8 @@ fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
 }
 
 fn ttl_of(request: &Request<'_>) -> Result<Option<u64>, ApiError> {
-    match request.head.query {
-        None => Ok(None),
-        query => Query::first(query, b"ttl")
-            .map(|value| ttl_ms(&value))
-            .transpose(),
-    }
+    let value = Query::first(request.head.query, b"ttl");
+    value.map(|value| duration_ms("ttl", &value)).transpose()
 }
 
 /// The consistency level from `X-Cache-Consistency`, or the configured default.
@@ -417,11 +410,6 @@ pub fn expiry(ttl_ms: u64, now: UnixMs) -> Option<UnixMs> {
     (ttl_ms > 0).then(|| UnixMs(now.0.saturating_add(ttl_ms)))
 }
 
-/// The `ttl` parameter in milliseconds, rounded up; 0 when empty or zero.
-fn ttl_ms(value: &[u8]) -> Result<u64, ApiError> {
-    duration_ms("ttl", value)
-}
-
 /// Parses the duration parameter `name` as milliseconds, rounded up; 0 when empty.
 ///
 /// # Errors
@@ -458,16 +446,16 @@ mod tests {
 
     #[test]
     fn a_ttl_is_rounded_up_to_whole_milliseconds() {
-        assert_eq!(ttl_ms(b"1h30m").unwrap(), 5_400_000);
-        assert_eq!(ttl_ms(b"1ns").unwrap(), 1);
-        assert_eq!(ttl_ms(b"0").unwrap(), 0);
-        assert_eq!(ttl_ms(b"").unwrap(), 0);
+        assert_eq!(duration_ms("ttl", b"1h30m").unwrap(), 5_400_000);
+        assert_eq!(duration_ms("ttl", b"1ns").unwrap(), 1);
+        assert_eq!(duration_ms("ttl", b"0").unwrap(), 0);
+        assert_eq!(duration_ms("ttl", b"").unwrap(), 0);
     }
 
     #[test]
     fn a_ttl_that_is_refused_is_named() {
         for bad in ["-1s", "soon", "10"] {
-            let error = ttl_ms(bad.as_bytes()).unwrap_err();
+            let error = duration_ms("ttl", bad.as_bytes()).unwrap_err();
             assert!(error.message.contains(bad), "{error:?}");
         }
     }

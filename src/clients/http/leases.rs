@@ -33,16 +33,8 @@ pub fn asks(head: &Head<'_>) -> bool {
 /// # Errors
 ///
 /// 400 for an invalid value, or for `wait` or `refresh` without `lease`.
-#[inline]
 pub fn asked(query: Option<&[u8]>) -> Result<Option<Asked>, ApiError> {
-    match query {
-        None => Ok(None),
-        Some(query) => read(query),
-    }
-}
-
-fn read(query: &[u8]) -> Result<Option<Asked>, ApiError> {
-    let value = |name: &str| Query::first(Some(query), name.as_bytes());
+    let value = |name: &str| Query::first(query, name.as_bytes());
     let duration = |name: &'static str, most_ms: u64| {
         let Some(value) = value(name) else {
             return Ok(None);

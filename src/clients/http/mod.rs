@@ -132,35 +132,23 @@ fn respond(
         None => &Namespace::DEFAULT,
         Some((name, _)) => &key_requests::namespace(name)?,
     };
-    let target = Target {
-        operation,
-        namespace,
-        raw_key,
-    };
     match operation.is_on_key() {
-        true => respond_on_key(&request, target, cluster, pipeline, context),
-        false => respond_otherwise(request, target, cluster, pipeline, context),
+        true => respond_on_key(
+            &request, operation, namespace, raw_key, cluster, pipeline, context,
+        ),
+        false => respond_otherwise(
+            request, operation, namespace, raw_key, cluster, pipeline, context,
+        ),
     }
-}
-
-/// The parsed method and path of a request.
-#[derive(Clone, Copy)]
-struct Target<'r> {
-    operation: Operation,
-    namespace: &'r Namespace,
-    /// Still percent-encoded.
-    raw_key: &'r [u8],
 }
 
 /// Turns a request on one key into a command, and executes it.
 #[inline(always)]
 fn respond_on_key(
     request: &Request<'_>,
-    Target {
-        operation,
-        namespace,
-        raw_key,
-    }: Target<'_>,
+    operation: Operation,
+    namespace: &Namespace,
+    raw_key: &[u8],
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<HttpFormat>,
     context: &Context<'_>,
@@ -194,6 +182,7 @@ fn respond_on_key(
     }
     let mut command = Command::new(key, action, consistency);
     if operation == Operation::GetKey
+        && head.query.is_some()
         && let Some(asked) = leases::asked(head.query)?
     {
         key_requests::check_right(caller, Scope::Write, namespace, &plain_key)?;
@@ -222,11 +211,9 @@ fn respond_on_key(
 #[inline(never)]
 fn respond_otherwise(
     request: Request<'_>,
-    Target {
-        operation,
-        namespace,
-        raw_key,
-    }: Target<'_>,
+    operation: Operation,
+    namespace: &Namespace,
+    raw_key: &[u8],
     cluster: &Coordinator,
     pipeline: &mut Pipeline<HttpFormat>,
     context: &Context<'_>,
@@ -240,48 +227,32 @@ fn respond_otherwise(
         let request = batch::Request::new(kind, *namespace, body.into_owned(), consistency);
         Ok(Some(Job::Batch(Box::new(request.of(caller)))))
     };
+    let known_caller = || caller.ok_or_else(ApiError::unauthorized);
+    let writer = &mut ResponseWriter::new(&mut pipeline.responses, context, form);
     match operation {
         Operation::ListKeys => {
             key_requests::check_right(caller, Scope::Read, namespace, b"")?;
             let request = list::Request::parse(head.query)?.within(*namespace);
             // Until it has joined, a node knows neither its peers nor whether its data is current.
-            match context.view.joined() {
-                true => Ok(Some(Job::List(Box::new(request)))),
-                false => Err(ApiError::joining()),
+            if !context.view.joined() {
+                return Err(ApiError::joining());
             }
+            return Ok(Some(Job::List(Box::new(request))));
         }
-        Operation::BatchGet => batch(batch::Kind::Get, request.body),
-        Operation::BatchPut => batch(batch::Kind::Put, request.body),
-        Operation::BatchDelete => batch(batch::Kind::Delete, request.body),
+        Operation::BatchGet => return batch(batch::Kind::Get, request.body),
+        Operation::BatchPut => return batch(batch::Kind::Put, request.body),
+        Operation::BatchDelete => return batch(batch::Kind::Delete, request.body),
         Operation::Invalidate => {
             let names = invalidate::names(request.body.into_owned(), caller)?;
-            Ok(Some(Job::Invalidate(names)))
+            return Ok(Some(Job::Invalidate(names)));
         }
-        _ => {
-            let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
-            tell(operation, head, raw_key, cluster, &mut writer)?;
-            Ok(None)
-        }
-    }
-}
-
-/// Handles the informational endpoints, which access no items.
-fn tell(
-    operation: Operation,
-    head: &Head<'_>,
-    raw_key: &[u8],
-    cluster: &Coordinator,
-    writer: &mut ResponseWriter<'_>,
-) -> Result<(), ApiError> {
-    let caller = || writer.context.caller.ok_or_else(ApiError::unauthorized);
-    match operation {
         Operation::Owners => {
             let key = key_requests::decode(raw_key)?;
             owners::owners(&key_requests::stored(&Namespace::DEFAULT, &key)?, writer);
         }
         Operation::Members => owners::members(head, writer),
-        Operation::Me => identity::me(caller()?, writer),
-        Operation::MeCan => identity::can(caller()?, head.query, writer)?,
+        Operation::Me => identity::me(known_caller()?, writer),
+        Operation::MeCan => identity::can(known_caller()?, head.query, writer)?,
         Operation::OpenApi => {
             writer.respond(Status::Ok, "application/yaml", OPENAPI_YAML.as_bytes(), &[]);
         }
@@ -296,5 +267,5 @@ fn tell(
             writer.respond(Status::Ok, "text/plain", b"ok", &extra);
         }
     }
-    Ok(())
+    Ok(None)
 }

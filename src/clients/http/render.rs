@@ -9,11 +9,11 @@ use serde::{Serialize, Serializer};
 use super::leases::{Notes, TOKEN};
 use super::owners::{OwnerIds, origin_name};
 use super::prefetch;
-use crate::clock::{UnixMs, Version};
+use crate::clock::Version;
 use crate::commands::{Found, LeaseToken, Outcome};
 use crate::http::{self, Status, push_number};
 use crate::namespace;
-use crate::server::calendar::{Calendar, Rfc3339};
+use crate::server::calendar::Rfc3339;
 use crate::server::http::Form;
 use crate::server::pipeline::Format;
 use crate::server::response::{as_text, push_text};
@@ -73,17 +73,11 @@ pub enum Body {
 impl Body {
     /// Maps the reported TTL, if any, through `life`.
     #[must_use]
-    pub fn with_ttl(self, life: impl Fn(u64) -> u64) -> Self {
-        match self {
-            Self::Stored { bytes, ttl_ms } => Self::Stored {
-                bytes,
-                ttl_ms: life(ttl_ms),
-            },
-            Self::Touched { ttl_ms } => Self::Touched {
-                ttl_ms: life(ttl_ms),
-            },
-            other => other,
+    pub fn with_ttl(mut self, life: impl Fn(u64) -> u64) -> Self {
+        if let Self::Stored { ttl_ms, .. } | Self::Touched { ttl_ms } = &mut self {
+            *ttl_ms = life(*ttl_ms);
         }
+        self
     }
 }
 
@@ -323,8 +317,6 @@ fn envelope(
     let context = writer.context;
     let body = ItemEnvelope {
         key: as_text(namespace::split(key).1),
-        value: Base64Text(found.value.bytes()),
-        value_encoding: "base64",
         item: ItemFields::of(found, context),
         node: &context.settings.node_id,
         owners: OwnerIds::of(context.view, key),
@@ -345,38 +337,28 @@ fn has_room_for_envelope(responses: &Responses, value: ValueView<'_>) -> bool {
 
 /// Responds to HEAD with the item's metadata.
 fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView<'_>>) {
-    let Context {
-        settings,
-        view,
-        calendar,
-        now,
-        ..
-    } = *writer.context;
-    let version = found.version.get().to_string();
+    let context = writer.context;
+    let item = ItemFields::of(found, context);
+    let version = item.version.to_string();
     let tag = format!("\"{version}\"");
-    let last_updated = last_updated(found.version, calendar, now).to_string();
-    let owners: Vec<&str> = OwnerIds::of(view, key).iter().collect();
+    let last_updated = item.last_updated.to_string();
+    let owners: Vec<&str> = OwnerIds::of(context.view, key).iter().collect();
     let owners = owners.join(",");
-    let origin = origin_name(view, found.origin);
     let mut extra: Vec<(&str, &[u8])> = vec![
         ("ETag", tag.as_bytes()),
         ("X-Cache-Version", version.as_bytes()),
-        ("X-Cache-Origin", origin.as_bytes()),
+        ("X-Cache-Origin", item.origin.as_bytes()),
         ("X-Cache-Last-Updated", last_updated.as_bytes()),
         ("X-Cache-Owners", owners.as_bytes()),
-        ("X-Cache-Node", settings.node_id.as_bytes()),
+        ("X-Cache-Node", context.settings.node_id.as_bytes()),
     ];
-    let expiry = found.expires_at.map(|at| {
-        (
-            at.0.saturating_sub(now.0).to_string(),
-            calendar.shown(at).to_string(),
-        )
-    });
+    let expiry = item.ttl_ms.zip(item.expires_at);
+    let expiry = expiry.map(|(ttl_ms, at)| (ttl_ms.to_string(), at.to_string()));
     if let Some((ttl_ms, expires_at)) = &expiry {
         extra.push(("X-Cache-Ttl-Ms", ttl_ms.as_bytes()));
         extra.push(("X-Cache-Expires-At", expires_at.as_bytes()));
     }
-    let notes = Notes::of(found, None, now);
+    let notes = Notes::of(found, None, context.now);
     extra.extend(notes.fields());
     extra.extend(description(found.attributes()));
     let length = found.value.bytes().len() as u64;
@@ -386,17 +368,17 @@ fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView
 #[derive(Serialize)]
 struct ItemEnvelope<'a> {
     key: Cow<'a, str>,
-    value: Base64Text<'a>,
-    value_encoding: &'static str,
     #[serde(flatten)]
     item: ItemFields<'a>,
     node: &'a str,
     owners: OwnerIds<'a>,
 }
 
-/// The item metadata in envelopes and batch results.
+/// The value and its metadata in envelopes and batch results.
 #[derive(Debug, Serialize)]
 pub struct ItemFields<'a> {
+    value: Base64Text<'a>,
+    value_encoding: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -407,26 +389,24 @@ pub struct ItemFields<'a> {
 }
 
 impl<'a> ItemFields<'a> {
-    pub fn of<V>(found: &Found<V>, context: &Context<'a>) -> Self {
+    pub fn of(found: &Found<ValueView<'a>>, context: &Context<'a>) -> Self {
         let (calendar, now) = (context.calendar, context.now);
         Self {
+            value: Base64Text(found.value.bytes()),
+            value_encoding: "base64",
             ttl_ms: found.expires_at.map(|at| at.0.saturating_sub(now.0)),
             expires_at: found.expires_at.map(|at| calendar.shown(at)),
             version: found.version.get(),
             origin: origin_name(context.view, found.origin),
-            last_updated: last_updated(found.version, calendar, now),
+            // Versions can run ahead of cluster time.
+            last_updated: calendar.shown(found.version.stamped_at().min(now)),
         }
     }
 }
 
-/// When a version was written, capped at `now` because versions can run ahead of cluster time.
-fn last_updated(version: Version, calendar: &Calendar, now: UnixMs) -> Rfc3339 {
-    calendar.shown(version.stamped_at().min(now))
-}
-
 /// Serializes bytes as base64 without an intermediate buffer.
 #[derive(Clone, Copy, Debug)]
-pub struct Base64Text<'a>(pub &'a [u8]);
+struct Base64Text<'a>(&'a [u8]);
 
 impl Serialize for Base64Text<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
