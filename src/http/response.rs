@@ -308,8 +308,6 @@ pub struct ResponseHead<'a> {
     pub content_length: u64,
     pub connection: Connection,
     pub date: &'a HttpDate,
-    /// `Allow`, for 405.
-    pub allow: Option<&'a str>,
     /// Further fields. A value with control characters is left out: it could end
     /// the head.
     pub extra: &'a [(&'a str, &'a [u8])],
@@ -330,9 +328,6 @@ impl ResponseHead<'_> {
         push_number(out, self.content_length);
         out.extend_from_slice(b"\r\n");
         push_field(out, "Date", self.date.as_bytes());
-        if let Some(allow) = self.allow {
-            push_field(out, "Allow", allow.as_bytes());
-        }
         for (name, value) in self.extra {
             push_field(out, name, value);
         }
@@ -394,7 +389,6 @@ mod tests {
                     content_length: content_length as u64,
                     connection,
                     date: &date,
-                    allow: None,
                     extra: &[],
                 }
                 .write(&mut general);

@@ -28,21 +28,28 @@ pub enum WriteOutcome {
     Unknown,
 }
 
-/// An error as the API documents it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An error as the API documents it. It serializes as the body of its response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ApiError {
+    #[serde(skip)]
     pub status: Status,
+    /// For people.
+    #[serde(rename = "error")]
+    pub message: Cow<'static, str>,
     /// For programs.
     pub code: &'static str,
-    /// For people.
-    pub message: Cow<'static, str>,
     /// The value of `Allow`, for 405.
+    #[serde(skip)]
     pub allow: Option<String>,
     /// The value of `Retry-After`.
+    #[serde(skip)]
     pub retry_after_s: Option<u32>,
     /// The value of `WWW-Authenticate`, for 401.
+    #[serde(skip)]
     pub challenge: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<Details>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<WriteOutcome>,
 }
 

@@ -34,7 +34,7 @@ impl<'a> ResponseWriter<'a> {
         body: &[u8],
         extra: &[(&str, &[u8])],
     ) {
-        self.head(status, Some(content_type), body.len() as u64, None, extra);
+        self.head(status, Some(content_type), body.len() as u64, extra);
         if !self.form.head_only {
             self.responses.bytes.extend_from_slice(body);
         }
@@ -86,23 +86,19 @@ impl<'a> ResponseWriter<'a> {
     /// The same with further header fields.
     pub fn error_with(&mut self, error: &ApiError, more: &[(&str, &[u8])]) {
         let mut body = Vec::with_capacity(128);
-        let shape = ErrorBody {
-            error: &error.message,
-            code: error.code,
-            details: error.details.as_ref(),
-            outcome: error.outcome,
-        };
-        if to_json(&mut body, &shape).is_err() {
+        if to_json(&mut body, error).is_err() {
             body.clear();
         }
         let retry_after = error.retry_after_s.map(|seconds| seconds.to_string());
-        let present = match error.details {
+        let version = match error.details {
             Some(errors::Details::Present { version }) => version,
             _ => None,
         };
-        let version = present.map(|version| (format!("\"{version}\""), version.to_string()));
+        let version = version.map(|version| (format!("\"{version}\""), version.to_string()));
         let mut extra = more.to_vec();
-        if let Some(seconds) = &retry_after {
+        if let Some(allow) = &error.allow {
+            extra.push(("Allow", allow.as_bytes()));
+        } else if let Some(seconds) = &retry_after {
             extra.push(("Retry-After", seconds.as_bytes()));
         } else if let Some(challenge) = error.challenge {
             extra.push(("WWW-Authenticate", challenge.as_bytes()));
@@ -110,17 +106,7 @@ impl<'a> ResponseWriter<'a> {
             extra.push(("ETag", tag.as_bytes()));
             extra.push(("X-Cache-Version", number.as_bytes()));
         }
-        let length = body.len() as u64;
-        self.head(
-            error.status,
-            Some("application/json"),
-            length,
-            error.allow.as_deref(),
-            &extra,
-        );
-        if !self.form.head_only {
-            self.responses.bytes.extend_from_slice(&body);
-        }
+        self.respond(error.status, "application/json", &body, &extra);
     }
 
     /// Writes a head. The caller adds the body, if there is one.
@@ -129,7 +115,6 @@ impl<'a> ResponseWriter<'a> {
         status: Status,
         content_type: Option<&'static str>,
         content_length: u64,
-        allow: Option<&str>,
         extra: &[(&str, &[u8])],
     ) {
         self.responses.status = status.code();
@@ -139,21 +124,10 @@ impl<'a> ResponseWriter<'a> {
             content_length,
             connection: self.form.connection,
             date: &self.context.calendar.date,
-            allow,
             extra,
         }
         .write(&mut self.responses.bytes);
     }
-}
-
-#[derive(Serialize)]
-struct ErrorBody<'a> {
-    error: &'a str,
-    code: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    details: Option<&'a errors::Details>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    outcome: Option<errors::WriteOutcome>,
 }
 
 /// Appends `body` as JSON.

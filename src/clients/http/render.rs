@@ -262,7 +262,7 @@ fn not_modified(
     ];
     extra.extend(notes.fields());
     let length = found.value.bytes().len() as u64;
-    writer.head(Status::NotModified, None, length, None, &extra);
+    writer.head(Status::NotModified, None, length, &extra);
 }
 
 #[inline]
@@ -362,7 +362,7 @@ fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView
     extra.extend(notes.fields());
     extra.extend(description(found.attributes()));
     let length = found.value.bytes().len() as u64;
-    writer.head(Status::Ok, None, length, None, &extra);
+    writer.head(Status::Ok, None, length, &extra);
 }
 
 #[derive(Serialize)]
