@@ -78,55 +78,6 @@ impl<P> Requests<P> {
         }
     }
 
-    /// Handles requests until one is incomplete or the pipeline is full.
-    #[inline]
-    fn respond_to_each<S: KeyService>(
-        &mut self,
-        service: &S,
-        state: &S::State,
-        input: &mut Input,
-        budget: &ConnectionBudget,
-        pipeline: &mut Pipeline<S::Format>,
-    ) -> Next<S::Job>
-    where
-        P: KeyProtocol<S>,
-    {
-        let mut handled = 0;
-        loop {
-            if self.bytes_to_skip > 0 {
-                self.consume(input, self.bytes_to_skip);
-            }
-            if !input.may_be_whole() && !self.protocol.has_queued() {
-                // Close only when no request is waiting.
-                pipeline.closes |= service.closes_connections() && input.unread().is_empty();
-                return Next::Read;
-            }
-            if handled == self.pipeline_depth || pipeline.is_full() {
-                return Next::Write;
-            }
-            let received = input.unread();
-            let result = self
-                .protocol
-                .handle(received, handled, service, state, budget, pipeline);
-            match result {
-                Handled::Done(length) => self.consume(input, length),
-                Handled::Job(length, job) => {
-                    self.consume(input, length);
-                    return Next::Run(job);
-                }
-                Handled::Part(needed) => {
-                    input.wait_for(needed);
-                    return Next::Read;
-                }
-                Handled::Not(next) => return next,
-            }
-            if pipeline.closes {
-                return Next::Read;
-            }
-            handled += 1;
-        }
-    }
-
     /// Consumes `length` bytes of input. Any that have not arrived yet are skipped later.
     #[inline]
     fn consume(&mut self, input: &mut Input, length: usize) {
@@ -137,6 +88,7 @@ impl<P> Requests<P> {
 }
 
 impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
+    /// Handles requests until one is incomplete or the pipeline is full.
     #[inline]
     fn respond(
         &mut self,
@@ -146,7 +98,40 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
         budget: &ConnectionBudget,
         pipeline: &mut Pipeline<S::Format>,
     ) -> Next<S::Job> {
-        let next = self.respond_to_each(service, state, input, budget, pipeline);
+        let mut handled = 0;
+        let next = loop {
+            if self.bytes_to_skip > 0 {
+                self.consume(input, self.bytes_to_skip);
+            }
+            if !input.may_be_whole() && !self.protocol.has_queued() {
+                // Close only when no request is waiting.
+                pipeline.closes |= service.closes_connections() && input.unread().is_empty();
+                break Next::Read;
+            }
+            if handled == self.pipeline_depth || pipeline.is_full() {
+                break Next::Write;
+            }
+            let received = input.unread();
+            let result = self
+                .protocol
+                .handle(received, handled, service, state, budget, pipeline);
+            match result {
+                Handled::Done(length) => self.consume(input, length),
+                Handled::Job(length, job) => {
+                    self.consume(input, length);
+                    break Next::Run(job);
+                }
+                Handled::Part(needed) => {
+                    input.wait_for(needed);
+                    break Next::Read;
+                }
+                Handled::Not(next) => break next,
+            }
+            if pipeline.closes {
+                break Next::Read;
+            }
+            handled += 1;
+        };
         self.protocol.shrink();
         next
     }

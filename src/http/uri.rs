@@ -22,22 +22,15 @@ fn decode_from(raw: &[u8], first: usize, plus_is_space: bool) -> Result<Vec<u8>,
     out.extend_from_slice(&raw[..first]);
     let mut rest = &raw[first..];
     loop {
-        match rest {
+        let (byte, after) = match rest {
             [] => return Ok(out),
-            [b'%', high, low, after @ ..] => {
-                out.push(digit(*high)? << 4 | digit(*low)?);
-                rest = after;
-            }
+            [b'%', high, low, after @ ..] => (digit(*high)? << 4 | digit(*low)?, after),
             [b'%', ..] => return Err(BadEscape),
-            [b'+', after @ ..] if plus_is_space => {
-                out.push(b' ');
-                rest = after;
-            }
-            [byte, after @ ..] => {
-                out.push(*byte);
-                rest = after;
-            }
-        }
+            [b'+', after @ ..] if plus_is_space => (b' ', after),
+            [byte, after @ ..] => (*byte, after),
+        };
+        out.push(byte);
+        rest = after;
     }
 }
 

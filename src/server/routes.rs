@@ -50,7 +50,7 @@ impl<O: Copy> Endpoint<O> {
 }
 
 /// Where a request leads.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'r, O: 'static> {
     /// To this endpoint. The key is the last part of the path, still percent-encoded; empty if the
     /// path has no variable part.
@@ -59,15 +59,6 @@ pub enum Route<'r, O: 'static> {
     WrongMethod(&'static str),
     Unknown,
 }
-
-impl<O> Clone for Route<'_, O> {
-    #[inline]
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-
-impl<O> Copy for Route<'_, O> {}
 
 impl<O> Route<'_, O> {
     /// `None` also where the response is an error anyway.
