@@ -55,9 +55,9 @@ pub struct TlsAuth {
     pub server_name: Option<ServerName<'static>>,
 }
 
-impl TlsAuth {
+impl PartialEq for TlsAuth {
     /// Whether connections made with one are as good as those made with the other.
-    fn is(&self, other: &Self) -> bool {
+    fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.config, &other.config) && self.server_name == other.server_name
     }
 }
@@ -207,29 +207,27 @@ impl Client {
 
     /// Sends a request, head and body, and returns the body of the answer. Fails unless that comes
     /// in time and with status 200.
-    pub async fn exchange(&mut self, request: Vec<u8>) -> io::Result<Vec<u8>> {
-        self.close_if_outdated();
+    pub async fn exchange(&mut self, mut request: Vec<u8>) -> io::Result<Vec<u8>> {
+        // Closes a connection that was made with other TLS settings.
+        self.open
+            .take_if(|open| open.tls != self.dialing.auth.borrow().tls);
         let reused = self.open.is_some();
         (self.answered, self.repeated) = (false, false);
-        match self.try_exchange(request).await {
-            Ok(body) => Ok(body),
-            Err((error, request)) => {
-                let timed_out = self.timed_out();
-                self.open = None;
-                if self.answered && error.kind() == io::ErrorKind::NotFound {
-                    self.try_other_address();
-                }
-                if !reused || self.answered || timed_out {
-                    return Err(error);
-                }
-                self.repeated = true;
-                let retried = self.try_exchange(request).await;
-                retried.map_err(|(error, _)| {
-                    self.open = None;
-                    error
-                })
-            }
+        let error = match self.try_exchange(&mut request).await {
+            Ok(body) => return Ok(body),
+            Err(error) => error,
+        };
+        let timed_out = self.timed_out();
+        self.open = None;
+        if self.answered && error.kind() == io::ErrorKind::NotFound {
+            self.try_other_address();
         }
+        if !reused || self.answered || timed_out {
+            return Err(error);
+        }
+        self.repeated = true;
+        let retried = self.try_exchange(&mut request).await;
+        retried.inspect_err(|_| self.open = None)
     }
 
     fn timed_out(&self) -> bool {
@@ -238,31 +236,14 @@ impl Client {
             .is_some_and(|open| open.watch.expired().is_some())
     }
 
-    /// Closes a connection that was made with other TLS settings.
-    fn close_if_outdated(&mut self) {
-        let access = self.dialing.auth.borrow();
-        self.open.take_if(|open| match (&open.tls, &access.tls) {
-            (None, None) => false,
-            (Some(made_by), Some(in_force)) => !made_by.is(in_force),
-            _ => true,
-        });
-    }
-
-    async fn try_exchange(&mut self, request: Vec<u8>) -> Result<Vec<u8>, (io::Error, Vec<u8>)> {
-        if let Err(error) = self.begin().await {
-            return Err((error, request));
-        }
-        let Some(open) = &mut self.open else {
-            return Err((broken("not connected"), request));
-        };
-        let (written, request) = open.channel.write_all(request).await;
-        if let Err(error) = written {
-            return Err((error, request));
-        }
-        let body = match self.read_answer().await {
-            Ok(body) => body,
-            Err(error) => return Err((error, request)),
-        };
+    /// Leaves `request` as it was, so that it can be sent again.
+    async fn try_exchange(&mut self, request: &mut Vec<u8>) -> io::Result<Vec<u8>> {
+        self.begin().await?;
+        let open = self.open.as_mut().ok_or_else(|| broken("not connected"))?;
+        let (written, returned) = open.channel.write_all(std::mem::take(request)).await;
+        *request = returned;
+        written?;
+        let body = self.read_answer().await?;
         if self.timed_out() {
             // The answer was there already when the connection was shut down.
             self.open = None;
@@ -384,9 +365,7 @@ impl Client {
     }
 
     async fn fill(&mut self, room: usize) -> io::Result<()> {
-        let Some(open) = &mut self.open else {
-            return Err(broken("not connected"));
-        };
+        let open = self.open.as_mut().ok_or_else(|| broken("not connected"))?;
         self.buffer.reserve(room);
         let (read, buffer) = open.channel.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;
