@@ -24,5 +24,5 @@ pub mod tls;
 
 /// The state machines below all of it: see their crate.
 pub use hypercache_data::{
-    budget, clock, cluster, commands, duration, hash, namespace, store, trace_context,
+    budget, bytes, clock, cluster, commands, duration, hash, namespace, store, trace_context,
 };

@@ -192,12 +192,12 @@ fn echo(frame: &[u8]) -> Vec<u8> {
 
 fn listing(bytes: &[u8]) {
     for format in [keys::Format::Keys, keys::Format::Versions] {
-        let Some((truncated, listed)) = keys::decode(format, bytes) else {
+        let Ok((truncated, listed)) = keys::decode(format, bytes) else {
             continue;
         };
         let mut again = Vec::new();
         keys::encode(format, truncated, &listed, usize::MAX, &mut again);
         assert_eq!(again.len(), bytes.len());
-        assert_eq!(keys::decode(format, &again), Some((truncated, listed)));
+        assert_eq!(keys::decode(format, &again), Ok((truncated, listed)));
     }
 }

@@ -9,7 +9,7 @@
 //! ```
 
 pub mod budget;
-mod bytes;
+pub mod bytes;
 pub mod clock;
 pub mod cluster;
 pub mod commands;

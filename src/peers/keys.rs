@@ -4,6 +4,7 @@
 //! length (2 bytes). In [`Format::Versions`], each key is followed by its version (8), its origin (4),
 //! and a byte that is 1 if it is deleted.
 
+use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that added [`Format::Versions`].
@@ -79,28 +80,22 @@ pub fn encode(
     }
 }
 
-/// Whether keys were left out, and the entries; `None` if malformed.
-pub fn decode(format: Format, mut bytes: &[u8]) -> Option<(bool, Vec<Entry>)> {
-    let truncated = take(&mut bytes)? != [0];
+/// Whether keys were left out, and the entries.
+pub fn decode(format: Format, bytes: &[u8]) -> Result<(bool, Vec<Entry>), Malformed> {
+    let mut reader = Reader(bytes);
+    let truncated = reader.u8()? != 0;
     let mut entries = Vec::new();
-    while !bytes.is_empty() {
-        let length = usize::from(u16::from_le_bytes(take(&mut bytes)?));
-        let key = bytes.split_off(..length)?;
-        entries.push(match format {
-            Format::Keys => Entry::unversioned(key),
-            Format::Versions => Entry {
-                key: key.into(),
-                version: Version::new(u64::from_le_bytes(take(&mut bytes)?))?,
-                origin: Origin(u32::from_le_bytes(take(&mut bytes)?)),
-                deleted: take(&mut bytes)? != [0],
-            },
-        });
+    while !reader.0.is_empty() {
+        let length = reader.u16()?;
+        let mut entry = Entry::unversioned(reader.take(length.into())?);
+        if format == Format::Versions {
+            entry.version = Version::new(reader.u64()?).ok_or(Malformed)?;
+            entry.origin = Origin(reader.u32()?);
+            entry.deleted = reader.u8()? != 0;
+        }
+        entries.push(entry);
     }
-    Some((truncated, entries))
-}
-
-fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
+    Ok((truncated, entries))
 }
 
 #[cfg(test)]
@@ -120,9 +115,9 @@ mod tests {
     fn a_listing_comes_back_as_it_was() {
         let (format, mut bytes) = (Format::Versions, Vec::new());
         encode(format, false, &entries(), 1 << 20, &mut bytes);
-        assert_eq!(decode(format, &bytes), Some((false, entries().into())));
-        assert!(decode(format, &bytes[..bytes.len() - 1]).is_none());
-        assert!(decode(format, b"").is_none());
+        assert_eq!(decode(format, &bytes), Ok((false, entries().into())));
+        assert!(decode(format, &bytes[..bytes.len() - 1]).is_err());
+        assert!(decode(format, b"").is_err());
     }
 
     #[test]
@@ -131,7 +126,7 @@ mod tests {
         encode(format, false, &entries(), 1 << 20, &mut bytes);
         assert_eq!(bytes, b"\0\x01\0a\0\0");
         let keys = vec![Entry::unversioned(b"a"), Entry::unversioned(b"")];
-        assert_eq!(decode(format, &bytes), Some((false, keys)));
+        assert_eq!(decode(format, &bytes), Ok((false, keys)));
     }
 
     #[test]

@@ -181,6 +181,6 @@ pub async fn keys_of(
     let target = format!("{KEYS_PATH}?{}", request.query());
     let head = client.head("GET", &target, 0);
     let body = client.exchange(head).await.ok()?;
-    let (truncated, entries) = keys::decode(request.format, &body)?;
+    let (truncated, entries) = keys::decode(request.format, &body).ok()?;
     Some(request.found_elsewhere(entries, truncated))
 }
