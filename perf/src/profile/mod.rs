@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use hypercache_perf::load::Load;
 use hypercache_perf::servers::{Server, pin};
-use inferno::flamegraph::{self, Options, Palette};
 
 use crate::cases::{SCENARIOS, Scenario, seconds};
 use stacks::Stacks;
@@ -179,8 +178,15 @@ fn has_count(said: &str) -> bool {
     counts.flat_map(str::parse::<u64>).any(|count| count > 0)
 }
 
+#[cfg(not(feature = "flamegraphs"))]
+fn svg(_: &str, _: &str, _: &Stacks) -> io::Result<Vec<u8>> {
+    Err(io::Error::other("this build cannot draw: use perf/profile"))
+}
+
 /// A flamegraph of these stacks.
+#[cfg(feature = "flamegraphs")]
 fn svg(title: &str, unit: &str, stacks: &Stacks) -> io::Result<Vec<u8>> {
+    use inferno::flamegraph::{self, Options, Palette};
     let mut options = Options::default();
     options.title = title.to_owned();
     options.count_name = unit.to_owned();
@@ -208,6 +214,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(feature = "flamegraphs")]
     fn a_picture_has_the_names_and_the_unit() {
         let stacks = Stacks::from([("core-0;outer;inner<u8>".to_owned(), 1)]);
         let picture = String::from_utf8(svg("cpu-get", "samples", &stacks).unwrap()).unwrap();
