@@ -5,10 +5,12 @@
 
 use std::io;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use hypercache_perf::load::Load;
-use hypercache_perf::report::Table;
+use hypercache_perf::fail;
+
+use crate::load::Load;
+use crate::report::Table;
 
 /// Bytes of all values together, at most: of large ones there are fewer keys.
 const VALUES_BYTES_MAX: usize = 128 << 20;
@@ -18,7 +20,7 @@ const VALUES_BYTES_MAX: usize = 128 << 20;
 pub struct Timing {
     /// How often to measure each case
     #[arg(long, default_value_t = 9)]
-    pub rounds: u32,
+    pub rounds: usize,
     /// For how long each time
     #[arg(long, default_value = "0.5", value_parser = seconds)]
     pub seconds: Duration,
@@ -30,40 +32,29 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| "expected a number from 0.01".to_owned())
 }
 
-/// One load on servers that have all keys.
-pub struct Case {
-    pub name: String,
-    pub load: Load,
-    pub pids: Vec<u32>,
+/// How many seconds something takes.
+pub fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+    let began = Instant::now();
+    work().map(|()| began.elapsed().as_secs_f64())
 }
 
 impl Timing {
     /// Measures all cases in each round; a row for each.
-    pub fn measure(self, cases: &[Case]) -> io::Result<Table> {
+    pub fn measure(self, cases: &[Load]) -> io::Result<Table> {
         let mut table = Table::default();
-        for round in 0..self.rounds as usize {
-            for turn in 0..cases.len() {
-                let Case { name, load, pids } = &cases[(round + turn) % cases.len()];
-                let load = Load {
-                    duration: self.seconds,
-                    ..load.clone()
-                };
-                let outcome = load.measure(pids);
-                let outcome =
-                    outcome.map_err(|error| io::Error::other(format!("{name}: {error}")))?;
-                table.push_outcome(name, &outcome);
-            }
-        }
+        (0..self.rounds).try_for_each(|round| self.round(round, cases, &mut table))?;
         Ok(table)
     }
-}
 
-/// A load by its name: `get`, `put` or `mix` (10 % PUT), then what differs from 10,000 keys used
-/// alike, 100 bytes, 64 connections and no pipelining.
-#[derive(Clone, Debug)]
-pub struct Scenario {
-    pub name: String,
-    pub load: Load,
+    pub fn round(self, round: usize, cases: &[Load], table: &mut Table) -> io::Result<()> {
+        for case in cases.iter().cycle().skip(round).take(cases.len()) {
+            match case.measure(self.seconds) {
+                Ok(outcome) => table.push_outcome(&case.name, &outcome),
+                Err(error) => return fail(format!("{}: {error}", case.name)),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// How the parts of a scenario's name are written.
@@ -73,7 +64,8 @@ over 64 connections, one request at a time on each, as many as the server answer
 get-16b, get-64k, get-million (keys), get-zipf (0.99), get-c1000 (connections), get-p16 (pipelined), get-m100 (by MGET), \
 get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.";
 
-impl FromStr for Scenario {
+/// A scenario by its name.
+impl FromStr for Load {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
@@ -96,8 +88,8 @@ impl FromStr for Scenario {
             }
         }
         load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / load.value_bytes);
-        let name = name.to_owned();
-        Ok(Self { name, load })
+        load.name = name.to_owned();
+        Ok(load)
     }
 }
 
@@ -107,14 +99,13 @@ mod tests {
 
     #[test]
     fn a_scenario_is_what_its_name_says() {
-        let scenario: Scenario = "mix-zipf-64k-c1000-p16-50000/s".parse().unwrap();
-        let load = scenario.load;
+        let load: Load = "mix-zipf-64k-c1000-p16-50000/s".parse().unwrap();
         assert_eq!((load.put_percent, load.zipf), (10, 0.99));
         assert_eq!((load.value_bytes, load.keys), (65_536, 0..2048));
         assert_eq!((load.connections, load.pipeline), (1000, 16));
         assert_eq!(load.rate, Some(50_000));
         for wrong in ["", "zipf", "get-", "get-got", "get-c0", "get-put", "get-16"] {
-            assert!(wrong.parse::<Scenario>().is_err(), "{wrong}");
+            assert!(wrong.parse::<Load>().is_err(), "{wrong}");
         }
     }
 }

@@ -26,6 +26,7 @@ use std::time::{Duration, Instant};
 use crate::chance::Random;
 use crate::http::{self, Answer};
 use crate::servers::READY_MAX;
+use crate::{fail, in_parallel, joined};
 
 /// How often a client asks for one thing: of a node, then of another one.
 const ATTEMPTS: usize = 2;
@@ -78,12 +79,7 @@ impl Clients {
         });
         let numbers = 0..shared.workload.clients;
         let mut clients: Vec<Client> = numbers.map(|number| Client::new(number, &shared)).collect();
-        thread::scope(|scope| {
-            let clients = clients.iter_mut();
-            let stores: Vec<_> = clients.map(|one| scope.spawn(|| one.store())).collect();
-            let mut ended = stores.into_iter().map(|store| store.join());
-            ended.try_for_each(|end| end.unwrap_or_else(|_| Err(panicked())))
-        })?;
+        in_parallel(clients.iter_mut(), Client::store)?;
         let clients = clients.into_iter();
         let threads = clients.map(|client| thread::spawn(move || client.work()));
         Ok(Self {
@@ -114,7 +110,7 @@ impl Clients {
         self.shared.over.store(true, Ordering::Relaxed);
         let mut report = Report::default();
         for thread in self.threads.drain(..) {
-            report.add(thread.join().unwrap_or_else(|_| Err(panicked()))?);
+            report.add(joined(thread.join())?);
         }
         Ok(report)
     }
@@ -127,10 +123,6 @@ impl Drop for Clients {
             let _ = thread.join();
         }
     }
-}
-
-fn panicked() -> io::Error {
-    io::Error::other("a client panicked")
 }
 
 /// What breaks a promise.
@@ -300,10 +292,7 @@ impl Client {
                     refused.push(index);
                     Ok(())
                 }
-                status => {
-                    let what = format!("a PUT: {status} {}", answer.text());
-                    Err(io::Error::other(what))
-                }
+                status => fail(format!("a PUT: {status} {}", answer.text())),
             })?;
             left = refused;
         }
@@ -412,8 +401,7 @@ impl Client {
                 Err(error) => return Attempt::Refused(format!("{address}: {error}")),
             },
         };
-        let sent = connection.stream.write_all(request);
-        let answer = match sent.and_then(|()| connection.answer()) {
+        let answer = match connection.exchange(request) {
             Ok(answer) => answer,
             Err(error) => return Attempt::Open(format!("{address}: {error}")),
         };

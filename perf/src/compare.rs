@@ -4,16 +4,17 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use hypercache_perf::report::{CPU_US, Rounds};
-use hypercache_perf::servers::{Server, pin};
+use hypercache_perf::servers::{Cluster, pin};
 
-use crate::cases::{Case, SCENARIOS, Scenario, Timing};
+use crate::cases::{SCENARIOS, Timing};
+use crate::load::Load;
 use crate::profile::instructions;
+use crate::report::{CPU_US, Rounds};
 
 /// Compares builds of the node; `perf/compare` makes them from two commits
 #[derive(clap::Args)]
 #[command(after_help = SCENARIOS)]
-pub struct Compare {
+pub struct Options {
     /// The builds, two at least
     #[arg(required = true, num_args = 2..)]
     nodes: Vec<PathBuf>,
@@ -21,7 +22,7 @@ pub struct Compare {
     #[arg(long, num_args = 2)]
     benches: Vec<PathBuf>,
     #[arg(long, value_delimiter = ',', default_value = "get,get-p16,put,put-p16")]
-    scenarios: Vec<Scenario>,
+    scenarios: Vec<Load>,
     /// auto, io_uring or epoll
     #[arg(long, default_value = "auto")]
     driver: String,
@@ -29,44 +30,32 @@ pub struct Compare {
     timing: Timing,
 }
 
-impl Compare {
-    pub fn run(self) -> io::Result<()> {
-        pin(1)?;
-        println!(
-            "\n| scenario | build | first, {CPU_US} | to the first | equal nodes | verdict |\n\
-             |---|---|---|---|---|---|"
-        );
-        for Scenario { name, load } in &self.scenarios {
-            let (mut servers, mut cases) = (Vec::new(), Vec::new());
-            for binary in [&self.nodes[0]].into_iter().chain(&self.nodes) {
-                let env = [("HYPERCACHE_IO_DRIVER", &*self.driver)];
-                let server = Server::node(binary, &[0], &env)?;
-                let mut load = load.clone();
-                load.targets = vec![server.address.clone()];
-                load.store(None)?;
-                cases.push(Case {
-                    name: servers.len().to_string(),
-                    load,
-                    pids: vec![server.pid()],
-                });
-                servers.push(server);
-            }
-            let table = self.timing.measure(&cases)?;
-            let equal = table.ratio("1", "0", CPU_US);
-            for (build, binary) in self.nodes.iter().enumerate().skip(1) {
-                let ratio = table.ratio(&format!("{}", build + 1), "0", CPU_US);
-                println!(
-                    "| {name} | {} | {} | {ratio} | {equal} | {} |",
-                    binary.display(),
-                    table.get("0", CPU_US),
-                    verdict(&ratio, &equal)
-                );
-            }
+pub fn run(options: &Options) -> io::Result<()> {
+    pin(&[1])?;
+    println!("\n| scenario | build | first, {CPU_US} | to the first | equal nodes | verdict |");
+    println!("|---|---|---|---|---|---|");
+    let settings = [("IO_DRIVER", &*options.driver)];
+    for scenario in &options.scenarios {
+        let (mut running, mut cases) = (Vec::new(), Vec::new());
+        for build in [&options.nodes[0]].into_iter().chain(&options.nodes) {
+            let node = Cluster::new(1, &[0], &settings)?.launch_all(build)?;
+            let mut case = scenario.on(&node).stored()?;
+            case.name = cases.len().to_string();
+            cases.push(case);
+            running.push(node);
         }
-        match &*self.benches {
-            [first, second] => compare_instructions(first, second),
-            _ => Ok(()),
+        let table = options.timing.measure(&cases)?;
+        let (first, equal) = (table.get("0", CPU_US), table.ratio("1", "0", CPU_US));
+        for (case, build) in cases[2..].iter().zip(&options.nodes[1..]) {
+            let (name, build) = (&scenario.name, build.display());
+            let ratio = table.ratio(&case.name, "0", CPU_US);
+            let verdict = verdict(&ratio, &equal);
+            println!("| {name} | {build} | {first} | {ratio} | {equal} | {verdict} |");
         }
+    }
+    match &*options.benches {
+        [first, second] => compare_instructions(first, second),
+        _ => Ok(()),
     }
 }
 
@@ -97,11 +86,7 @@ mod tests {
 
     #[test]
     fn a_difference_tells_something_only_beyond_that_of_equal_nodes() {
-        let rounds = |values: &[f64]| {
-            let mut rounds = Rounds::default();
-            values.iter().for_each(|&value| rounds.push(value));
-            rounds
-        };
+        let rounds = |values: &[f64]| Rounds(values.to_vec());
         let equal = rounds(&[1.1, 0.96, 1.0]);
         let within = verdict(&rounds(&[1.08, 1.04, 1.06]), &equal);
         assert_eq!(within, "within what equal nodes differ by");

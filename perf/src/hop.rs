@@ -4,84 +4,50 @@
 use std::io;
 use std::time::Duration;
 
-use hypercache_perf::load::Load;
-use hypercache_perf::report::{CPU_US, Targets};
-use hypercache_perf::servers::{Server, beside, pin};
+use hypercache_perf::servers::{Cluster, pin};
 
-use crate::cases::{Case, Timing};
+use crate::cases::Timing;
+use crate::load::Load;
+use crate::report::Targets;
 
-/// Under Zipf's law, copies may cost so much more than no hop at all.
-const ZIPF_MAX: f64 = 1.15;
-/// Where all keys are used alike, copies may cost so much more than none.
-const UNIFORM_MAX: f64 = 1.02;
+/// How keys are chosen, with Zipf's exponent; what copies are compared with, and may cost to it.
+const KEYS: [(&str, f64, &str, f64); 2] = [
+    ("Zipf 0.99", 0.99, "no hop", 1.15),
+    ("uniform", 0.0, "no copies", 1.02),
+];
 
 /// How long copies are given to be taken, before anything is measured.
 const WARM_UP: Duration = Duration::from_secs(4);
 
-/// Measures what it costs that a key belongs to another core
-#[derive(clap::Args)]
-pub struct Hop {
-    #[arg(long, default_value_t = 100_000)]
-    keys: usize,
-    #[command(flatten)]
-    timing: Timing,
-}
-
-impl Hop {
-    pub fn run(self) -> io::Result<()> {
-        pin(1)?;
-        // A node for each load, so that each has copies of what it is asked for.
-        let (mut servers, mut cases) = (Vec::new(), Vec::new());
-        for (keys, zipf) in [("Zipf 0.99", 0.99), ("uniform", 0.0)] {
-            for (kind, copies, local) in [
-                ("no hop", "0", true),
-                ("copies", "8MiB", false),
-                ("no copies", "0", false),
-            ] {
-                let env = [
-                    ("HYPERCACHE_CORES", "2"),
-                    ("HYPERCACHE_HOT_COPIES", copies),
-                    // Or its cores were let go when the load gets in their way.
-                    ("HYPERCACHE_REQUIRE_EXCLUSIVE_CPUS", "true"),
-                ];
-                let server = Server::node(&beside("hypercache")?, &[0, 1], &env)?;
-                let load = Load {
-                    targets: vec![server.address.clone()],
-                    keys: 0..self.keys,
-                    zipf,
-                    local,
-                    duration: WARM_UP,
-                    ..Load::default()
-                };
-                load.store(None)?;
-                load.measure(&[server.pid()])?;
-                cases.extend([1, 16].map(|pipeline| Case {
-                    name: format!("{keys}, {kind}, pipelining {pipeline}"),
-                    load: Load {
-                        pipeline,
-                        ..load.clone()
-                    },
-                    pids: vec![server.pid()],
-                }));
-                servers.push(server);
+pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
+    pin(&[1])?;
+    let row = |keys, kind, depth| format!("{keys}, {kind}, pipelining {depth}");
+    // A node for each load, so that each has copies of what it is asked for.
+    let (mut running, mut cases) = (Vec::new(), Vec::new());
+    for (keys, zipf, ..) in KEYS {
+        for (kind, copies) in [("no hop", "0"), ("copies", "8MiB"), ("no copies", "0")] {
+            // Or its cores were let go when the load gets in their way.
+            let pinned = ("REQUIRE_EXCLUSIVE_CPUS", "true");
+            let settings = [("CORES", "2"), ("HOT_COPIES", copies), pinned];
+            let node = Cluster::start(1, &[0, 1], &settings)?;
+            let mut load = Load::default().on(&node);
+            (load.keys, load.zipf, load.local) = (0..100_000, zipf, kind == "no hop");
+            for depth in [1, 16] {
+                cases.push(load.variant(row(keys, kind, depth), |load| load.pipeline = depth));
             }
+            load.stored()?.measure(WARM_UP)?;
+            running.push(node);
         }
-        // What is compared is measured one after the other.
-        cases.sort_by_key(|case| case.load.pipeline);
-        let table = self.timing.measure(&cases)?;
-        print!("{table}");
-        let mut targets = Targets::default();
-        for pipeline in [1, 16] {
-            for (keys, other, bound) in [
-                ("Zipf 0.99", "no hop", ZIPF_MAX),
-                ("uniform", "no copies", UNIFORM_MAX),
-            ] {
-                let row = |kind| format!("{keys}, {kind}, pipelining {pipeline}");
-                let ratio = table.ratio(&row("copies"), &row(other), CPU_US);
-                let what = format!("{}, to {other}", row("copies"));
-                targets.at_most(&what, ratio.median(), bound);
-            }
-        }
-        targets.finish()
     }
+    // What is compared is measured one after the other.
+    cases.sort_by_key(|case| case.pipeline);
+    let table = timing.measure(&cases)?;
+    print!("{table}");
+    for depth in [1, 16] {
+        for (keys, _, other, bound) in KEYS {
+            let [copies, other] = ["copies", other].map(|kind| row(keys, kind, depth));
+            targets.cost_at_most(&table, &copies, &other, bound);
+        }
+    }
+    Ok(())
 }

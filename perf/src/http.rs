@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::fail;
+
 /// How long an answer may take unless told otherwise.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// One connection.
 pub struct Client<S = TcpStream> {
@@ -68,15 +70,11 @@ pub fn request(method: &str, target: &str, headers: &str, body: &[u8]) -> Vec<u8
 
 /// One request on a connection of its own, whose answer must be a success; its body.
 pub fn ask(address: &str, method: &str, target: &str) -> io::Result<String> {
-    let mut client = Client::connect(address, PATIENCE)?;
-    client.stream.write_all(&request(method, target, "", b""))?;
-    let answer = client.answer()?;
+    let answer = Client::connect(address, PATIENCE)?.exchange(&request(method, target, "", b""))?;
+    let text = answer.text();
     match answer.status {
-        200..300 => Ok(answer.text()),
-        status => Err(io::Error::other(format!(
-            "{method} {address}{target}: {status} {}",
-            answer.text()
-        ))),
+        200..300 => Ok(text),
+        status => fail(format!("{method} {address}{target}: {status} {text}")),
     }
 }
 
@@ -93,13 +91,19 @@ impl Client {
     }
 }
 
-impl<S: Read> Client<S> {
+impl<S: Read + Write> Client<S> {
     /// Speaks over a connection that was made otherwise.
     pub fn over(stream: S) -> Self {
         Self {
             stream,
             received: Vec::new(),
         }
+    }
+
+    /// Sends a request, and takes its answer.
+    pub fn exchange(&mut self, request: &[u8]) -> io::Result<Answer> {
+        self.stream.write_all(request)?;
+        self.answer()
     }
 
     /// The next answer.
@@ -113,11 +117,9 @@ impl<S: Read> Client<S> {
         let Some(head) = self.take_until(b"\r\n\r\n")? else {
             return Ok(None);
         };
+        let status = head.get(9..12).and_then(|code| code.parse().ok());
         let mut answer = Answer {
-            status: head
-                .get(9..12)
-                .and_then(|code| code.parse().ok())
-                .unwrap_or(0),
+            status: status.unwrap_or(0),
             head,
             body: Vec::new(),
         };

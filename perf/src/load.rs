@@ -16,14 +16,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
+use hypercache_perf::chance::{Random, Zipf};
+use hypercache_perf::fail;
+use hypercache_perf::http::{Client, PATIENCE, request};
+use hypercache_perf::servers::{ALL_THREADS, Cluster, usage};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{Timespec, epoll::Event};
 use rustls::ClientConfig;
 
-use crate::chance::{Random, Zipf};
-use crate::http::{Client, request};
 use crate::protocol::{Answers, Protocol};
-use crate::servers::{Usage, usage};
 use crate::socket::Socket;
 
 /// How long the load runs before the measurement begins.
@@ -45,9 +46,6 @@ const DRAWN_PER_KEY: usize = 2;
 /// Bytes of all these requests, at most.
 const DRAWN_BYTES_MAX: usize = 512 << 20;
 
-/// How long an answer may take while keys are stored.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
-
 /// Requests that are written together while keys are stored, and bytes.
 const STORE_REQUESTS: usize = 64;
 const STORE_BYTES: usize = 64 << 10;
@@ -58,6 +56,10 @@ const READ_BYTES: usize = 256 << 10;
 /// One way to load servers.
 #[derive(Clone, Debug)]
 pub struct Load {
+    /// Its row in tables.
+    pub name: String,
+    /// The processes whose work is measured.
+    pub pids: Vec<u32>,
     /// Where the servers listen; connections are spread over them.
     pub targets: Vec<String>,
     pub protocol: Protocol,
@@ -76,8 +78,6 @@ pub struct Load {
     pub is_mget: bool,
     /// Requests due in a second; `None` for a closed loop.
     pub rate: Option<u32>,
-    /// How long to measure.
-    pub duration: Duration,
     /// What HTTP requests that write have behind their key.
     pub query: &'static str,
     /// Header lines of HTTP requests.
@@ -90,6 +90,8 @@ impl Default for Load {
     /// GETs of 10,000 keys of 100 bytes over 64 connections of HTTP.
     fn default() -> Self {
         Self {
+            name: String::new(),
+            pids: Vec::new(),
             targets: Vec::new(),
             protocol: Protocol::Http,
             put_percent: 0,
@@ -101,7 +103,6 @@ impl Default for Load {
             pipeline: 1,
             is_mget: false,
             rate: None,
-            duration: Duration::from_millis(500),
             query: "",
             headers: "",
             tls: None,
@@ -136,20 +137,6 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn connect(
-        target: &str,
-        protocol: Protocol,
-        tls: Option<&Arc<ClientConfig>>,
-    ) -> io::Result<Self> {
-        let stream = Socket::connect(target, tls)?;
-        stream.tcp.set_read_timeout(Some(ANSWER_MAX))?;
-        Ok(Self {
-            stream,
-            answers: Answers::new(protocol),
-            chunk: vec![0; 4096],
-        })
-    }
-
     /// Sends so many requests; all must succeed.
     pub fn ask(&mut self, requests: &[u8], mut count: usize) -> io::Result<()> {
         self.stream.write_all(requests)?;
@@ -169,11 +156,10 @@ impl Pipeline {
 }
 
 /// A connection, its requests, and how far it is with them.
-struct Connection {
+struct Connection<'a> {
+    load: &'a Load,
     stream: Socket,
     answers: Answers,
-    protocol: Protocol,
-    value_bytes: usize,
     bytes: Vec<u8>,
     /// Where each request begins, and where the last one ends.
     places: Vec<usize>,
@@ -189,28 +175,60 @@ struct Connection {
 }
 
 impl Load {
-    /// Stores all keys, one after the other; so many a second, if told.
-    pub fn store(&self, per_s: Option<u32>) -> io::Result<()> {
-        let mut pipeline = Pipeline::connect(&self.targets[0], self.protocol, self.tls.as_ref())?;
-        let (mut keys, started) = (self.keys.clone(), Instant::now());
+    /// The same load on these servers.
+    pub fn on(&self, servers: &Cluster) -> Self {
+        Self {
+            targets: servers.targets(),
+            pids: servers.pids(),
+            ..self.clone()
+        }
+    }
+
+    /// A load that differs from this one, under another name.
+    pub fn variant(&self, name: impl Into<String>, change: impl FnOnce(&mut Self)) -> Self {
+        let mut load = self.clone();
+        load.name = name.into();
+        change(&mut load);
+        load
+    }
+
+    /// Connects to the first server.
+    pub fn open(&self) -> io::Result<Pipeline> {
+        let stream = Socket::connect(&self.targets[0], self.tls.as_ref())?;
+        stream.tcp.set_read_timeout(Some(PATIENCE))?;
+        Ok(Pipeline {
+            stream,
+            answers: Answers::new(self.protocol),
+            chunk: vec![0; 4096],
+        })
+    }
+
+    /// Stores the keys that it asks for.
+    pub fn stored(self) -> io::Result<Self> {
+        self.store(self.keys.clone(), None).map(|()| self)
+    }
+
+    /// Stores these keys, one after the other; so many a second, if told.
+    pub fn store(&self, mut keys: Range<usize>, per_s: Option<u32>) -> io::Result<()> {
+        let (mut pipeline, first, started) = (self.open()?, keys.start, Instant::now());
         let batch = (STORE_BYTES / self.value_bytes.max(1)).clamp(1, STORE_REQUESTS);
         while !keys.is_empty() {
             if let Some(per_s) = per_s {
-                let stored = (keys.start - self.keys.start) as f64;
+                let stored = (keys.start - first) as f64;
                 let due = Duration::from_secs_f64(stored / f64::from(per_s));
                 std::thread::sleep(due.saturating_sub(started.elapsed()));
             }
             let (mut bytes, left) = (Vec::new(), keys.len());
             let batch = keys.by_ref().take(batch);
             batch.for_each(|key| self.write(key, true, &mut bytes));
-            self.protocol.end_pipeline(&mut bytes);
+            self.end_pipeline(&mut bytes);
             pipeline.ask(&bytes, left - keys.len())?;
         }
         Ok(())
     }
 
-    /// Measures servers that have all keys and run as these processes.
-    pub fn measure(&self, pids: &[u32]) -> io::Result<Outcome> {
+    /// Measures servers that have all keys.
+    pub fn measure(&self, duration: Duration) -> io::Result<Outcome> {
         let mut run = Run {
             connections: self.connect()?,
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
@@ -222,11 +240,11 @@ impl Load {
             let index = EventData::new_u64(index as u64);
             epoll::add(&run.poll, &connection.stream.tcp, index, events)?;
         }
-        let warm_up = WARM_UP_MAX.min(self.duration);
+        let warm_up = WARM_UP_MAX.min(duration);
         if self.rate.is_none() {
-            run.closed_loop(self.pipeline, warm_up)?;
+            run.closed_loop(warm_up)?;
         }
-        let (before, started) = (usage(pids)?, Instant::now());
+        let (before, started) = (usage(&self.pids)?[ALL_THREADS], Instant::now());
         let mut outcome = Outcome {
             per_s: 0.0,
             cpu_us: 0.0,
@@ -237,25 +255,20 @@ impl Load {
         };
         let answered = match self.rate {
             None => {
-                let answered = run.closed_loop(self.pipeline, self.duration)?;
+                let answered = run.closed_loop(duration)?;
                 outcome.per_s = answered as f64 / started.elapsed().as_secs_f64();
                 answered
             }
-            Some(rate) => {
-                let schedule = Schedule::new(rate, warm_up, self.duration);
-                run.fixed_rate(self.pipeline, &schedule, &mut outcome)?
-            }
+            Some(rate) => run.fixed_rate(rate, warm_up..warm_up + duration, &mut outcome)?,
         };
-        let Usage {
-            ran_ns, waited_ns, ..
-        } = usage(pids)? - before;
-        outcome.cpu_us = ran_ns as f64 / 1e3 / answered.max(1) as f64;
-        outcome.waited = waited_ns as f64 / started.elapsed().as_nanos() as f64;
+        let used = usage(&self.pids)?[ALL_THREADS].since(before);
+        outcome.cpu_us = 1e6 * used.ran_s / answered.max(1) as f64;
+        outcome.waited = used.waited_s / started.elapsed().as_secs_f64();
         Ok(outcome)
     }
 
     /// Opens all connections and draws their requests.
-    fn connect(&self) -> io::Result<Vec<Connection>> {
+    fn connect(&self) -> io::Result<Vec<Connection<'_>>> {
         // By the core that has them, where that matters.
         let cores = if self.local { 2 } else { 1 };
         let keys_of = |core| {
@@ -278,7 +291,7 @@ impl Load {
         connections.collect()
     }
 
-    fn draw(&self, stream: Socket, index: usize, keys: &[usize], zipf: &Zipf) -> Connection {
+    fn draw(&self, stream: Socket, index: usize, keys: &[usize], zipf: &Zipf) -> Connection<'_> {
         let request_bytes = 100 + self.value_bytes * self.put_percent / 100;
         let all = DRAWN_MIN.max(DRAWN_PER_KEY * keys.len());
         let all = all.min(DRAWN_BYTES_MAX / request_bytes);
@@ -286,8 +299,7 @@ impl Load {
         let mut connection = Connection {
             stream,
             answers: Answers::new(self.protocol),
-            protocol: self.protocol,
-            value_bytes: self.value_bytes,
+            load: self,
             bytes: Vec::new(),
             places: vec![0],
             puts: Vec::new(),
@@ -301,35 +313,17 @@ impl Load {
         for number in 0..count {
             let key = keys[zipf.draw(&mut random)];
             let put = random.below(100) < self.put_percent;
-            match self.is_mget {
-                true => {
-                    if number % self.pipeline == 0 {
-                        let out = &mut connection.bytes;
-                        self.protocol.begin_mget(self.pipeline, out);
-                    }
-                    let out = &mut connection.bytes;
-                    self.protocol.write_key(key, self.headers, out);
-                }
-                false => self.write(key, put, &mut connection.bytes),
+            if number % self.pipeline == 0 {
+                self.begin_pipeline(&mut connection.bytes);
             }
+            self.write(key, put, &mut connection.bytes);
             if (number + 1) % self.pipeline == 0 {
-                self.protocol.end_pipeline(&mut connection.bytes);
+                self.end_pipeline(&mut connection.bytes);
             }
             connection.places.push(connection.bytes.len());
             connection.puts.push(put);
         }
         connection
-    }
-
-    fn write(&self, key: usize, put: bool, out: &mut Vec<u8>) {
-        match put {
-            true => {
-                let (bytes, query) = (self.value_bytes, self.query);
-                self.protocol
-                    .write_put(key, bytes, query, self.headers, out);
-            }
-            false => self.protocol.write_get(key, self.headers, out),
-        }
     }
 }
 
@@ -338,43 +332,18 @@ fn histogram() -> io::Result<Histogram<u64>> {
     Histogram::new_with_max(60_000_000_000, 3).map_err(io::Error::other)
 }
 
-/// When requests are due, in nanoseconds from the start.
-struct Schedule {
-    interval_ns: f64,
-    requests: u64,
-    /// Those due before this are not measured.
-    begin_ns: u64,
-    end_ns: u64,
-}
-
-impl Schedule {
-    fn new(per_s: u32, warm_up: Duration, measured: Duration) -> Self {
-        let all = warm_up + measured;
-        Self {
-            interval_ns: 1e9 / f64::from(per_s),
-            requests: (f64::from(per_s) * all.as_secs_f64()) as u64,
-            begin_ns: warm_up.as_nanos() as u64,
-            end_ns: all.as_nanos() as u64,
-        }
-    }
-
-    fn due_ns(&self, request: u64) -> u64 {
-        (request as f64 * self.interval_ns) as u64
-    }
-}
-
 /// Connections at work.
-struct Run {
-    connections: Vec<Connection>,
+struct Run<'a> {
+    connections: Vec<Connection<'a>>,
     poll: rustix::fd::OwnedFd,
     chunk: Vec<u8>,
 }
 
-impl Run {
+impl Run<'_> {
     /// Sends and receives for so long, then lets what is outstanding arrive; how much did.
-    fn closed_loop(&mut self, pipeline: usize, duration: Duration) -> io::Result<u64> {
+    fn closed_loop(&mut self, duration: Duration) -> io::Result<u64> {
         for connection in &mut self.connections {
-            connection.send(pipeline)?;
+            connection.send(connection.load.pipeline)?;
         }
         let deadline = Instant::now() + duration;
         let (mut answered, mut running) = (0, self.connections.len());
@@ -384,80 +353,81 @@ impl Run {
                 answered += count as u64;
                 match connection.outstanding {
                     0 if count > 0 && over => running -= 1,
-                    0 if count > 0 => connection.send(pipeline)?,
+                    0 if count > 0 => connection.send(connection.load.pipeline)?,
                     _ => {}
                 }
                 Ok(())
             })?;
             if ready == 0 {
-                return Err(io::Error::other("no answer for two seconds"));
+                return fail("no answer for two seconds");
             }
         }
         Ok(answered)
     }
 
     /// Sends what is due and takes answers, until all are there or too late; how many came.
+    /// Only what is due within `span` from now is measured.
     fn fixed_rate(
         &mut self,
-        pipeline: usize,
-        schedule: &Schedule,
+        per_s: u32,
+        span: Range<Duration>,
         outcome: &mut Outcome,
     ) -> io::Result<u64> {
+        let measured = span.start.as_nanos() as u64..span.end.as_nanos() as u64;
+        let requests = (f64::from(per_s) * span.end.as_secs_f64()) as u64;
+        let interval_ns = 1e9 / f64::from(per_s);
+        let due_ns = |request: u64| (request as f64 * interval_ns) as u64;
         let started = Instant::now();
         let clock = || started.elapsed().as_nanos() as u64;
         let count = self.connections.len() as u64;
         let (mut released, mut answered, mut in_time) = (0, 0, 0);
-        let is_measured = |due: u64| due >= schedule.begin_ns;
-        while answered < schedule.requests {
+        let is_measured = |due: u64| due >= measured.start;
+        while answered < requests {
             let now = clock();
             // All that is due is released before any is sent: what is due on one connection by now
             // is written together.
             let first = released;
-            while released < schedule.requests && schedule.due_ns(released) <= now {
+            while released < requests && due_ns(released) <= now {
                 let connection = &mut self.connections[(released % count) as usize];
-                connection.due.push_back(schedule.due_ns(released));
+                connection.due.push_back(due_ns(released));
                 released += 1;
             }
-            if now > schedule.end_ns + DRAIN_MAX.as_nanos() as u64 {
+            if now > measured.end + DRAIN_MAX.as_nanos() as u64 {
                 let open = self.connections.iter().flat_map(|one| &one.due);
                 for &due in open.filter(|&&due| is_measured(due)) {
                     outcome.latency_ns.saturating_record(now - due);
                 }
-                outcome.unanswered = schedule.requests - answered;
+                outcome.unanswered = requests - answered;
                 break;
             }
             for index in first..released.min(first + count) {
                 let connection = &mut self.connections[(index % count) as usize];
-                let free = connection.outstanding < pipeline;
+                let free = connection.outstanding < connection.load.pipeline;
                 let due = connection.due.get(connection.outstanding).copied();
-                connection.send_due(pipeline)?;
+                connection.send_due()?;
                 if let Some(due) = due.filter(|&due| free && is_measured(due)) {
                     outcome.late_ns.saturating_record(clock() - due);
                 }
             }
-            let next = match released < schedule.requests {
-                true => schedule.due_ns(released).saturating_sub(clock()),
+            let next = match released < requests {
+                true => due_ns(released).saturating_sub(clock()),
                 false => DRAIN_MAX.as_nanos() as u64,
             };
             let sleep = Duration::from_nanos(next).saturating_sub(SLEEP_MARGIN);
             self.wait(sleep, |connection, count| {
                 let now = clock();
                 answered += count as u64;
-                if (schedule.begin_ns..schedule.end_ns).contains(&now) {
+                if measured.contains(&now) {
                     in_time += count;
                 }
-                for due in connection
-                    .due
-                    .drain(..count)
-                    .filter(|&due| is_measured(due))
-                {
+                let done = connection.due.drain(..count);
+                for due in done.filter(|&due| is_measured(due)) {
                     outcome.latency_ns.saturating_record(now - due);
                 }
-                connection.send_due(pipeline)
+                connection.send_due()
             })?;
         }
-        let measured_ns = (schedule.end_ns - schedule.begin_ns) as f64;
-        outcome.per_s = in_time as f64 * 1e9 / measured_ns;
+        outcome.per_s = in_time as f64 / (span.end - span.start).as_secs_f64();
         Ok(answered)
     }
 
@@ -486,7 +456,7 @@ impl Run {
     }
 }
 
-impl Connection {
+impl Connection<'_> {
     /// Sends so many requests, as far as there is room; the rest when there is.
     fn send(&mut self, count: usize) -> io::Result<()> {
         let end = self.places[self.next + count];
@@ -499,8 +469,8 @@ impl Connection {
         self.write()
     }
 
-    /// Sends what is due, as far as so much may be outstanding.
-    fn send_due(&mut self, outstanding_max: usize) -> io::Result<()> {
+    /// Sends what is due, as far as the pipeline has room.
+    fn send_due(&mut self) -> io::Result<()> {
         loop {
             let waiting = self.due.len() - self.outstanding;
             // They are written as one piece: those from the start of the list wait until the
@@ -509,7 +479,7 @@ impl Connection {
                 true => 0,
                 false => self.puts.len() - self.next,
             };
-            let room = outstanding_max.saturating_sub(self.outstanding);
+            let room = self.load.pipeline.saturating_sub(self.outstanding);
             match waiting.min(room).min(listed) {
                 0 => return Ok(()),
                 count => self.send(count)?,
@@ -537,7 +507,7 @@ impl Connection {
     /// Takes what has arrived; how many answers it completes.
     #[inline]
     fn receive(&mut self, chunk: &mut [u8]) -> io::Result<usize> {
-        let before = self.outstanding;
+        let (before, load) = (self.outstanding, self.load);
         loop {
             let count = match self.stream.read(chunk) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -547,9 +517,9 @@ impl Connection {
             };
             self.answers.take(&chunk[..count], |answer| {
                 let put = self.puts[self.awaited];
-                if self.outstanding == 0 || !self.protocol.is_right(answer, put, self.value_bytes) {
+                if self.outstanding == 0 || !load.protocol.is_right(answer, put, load.value_bytes) {
                     let asked = if put { "write" } else { "read" };
-                    return Err(io::Error::other(format!("{answer:?} to a {asked}")));
+                    return fail(format!("{answer:?} to a {asked}"));
                 }
                 self.outstanding -= 1;
                 self.awaited = (self.awaited + 1) % self.puts.len();
@@ -566,8 +536,7 @@ impl Connection {
 
 /// The core that serves this connection, as the node tells it.
 fn serving_core(stream: &mut Socket) -> io::Result<usize> {
-    stream.write_all(&request("GET", "/healthz", "", b""))?;
-    let answer = Client::over(stream).answer()?;
+    let answer = Client::over(stream).exchange(&request("GET", "/healthz", "", b""))?;
     let core = answer.header("X-Cache-Core");
     let core = core.and_then(|core| core.parse().ok());
     core.ok_or_else(|| io::Error::other("the server does not say which core serves"))
@@ -613,12 +582,13 @@ mod tests {
     fn measure(target: String, rate: Option<u32>) -> io::Result<Outcome> {
         let load = Load {
             targets: vec![target],
+            pids: vec![std::process::id()],
             connections: 1,
             value_bytes: 3,
             rate,
             ..Load::default()
         };
-        load.measure(&[std::process::id()])
+        load.measure(Duration::from_millis(500))
     }
 
     #[test]

@@ -11,14 +11,18 @@ mod cores;
 mod floor;
 mod hop;
 mod large_answers;
+mod load;
 mod members;
 mod memory;
 mod peers;
 mod profile;
+mod protocol;
 mod quorum;
+mod report;
 mod rolling_restart;
 mod snapshot;
 mod soak;
+mod socket;
 mod stalls;
 mod stampede;
 mod tls;
@@ -31,12 +35,14 @@ mod files;
 mod wall_clocks;
 
 use std::io;
-use std::path::Path;
-use std::process::ExitCode;
+use std::process::{self, ExitCode, Stdio};
 
 use clap::Parser;
-use hypercache_perf::report::print_machine;
+use hypercache_perf::servers::output;
 use rustix::process::{Resource, getrlimit, setrlimit};
+
+use crate::cases::Timing;
+use crate::report::{Targets, print_machine};
 
 /// Measures hypercache.
 #[derive(Parser)]
@@ -50,30 +56,34 @@ struct Program {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    Compare(compare::Compare),
-    Peers(peers::Peers),
-    Hop(hop::Hop),
-    Cores(cores::Cores),
-    Quorum(quorum::Quorum),
-    Conditional(conditional::Conditional),
-    Members(members::Members),
-    Tls(tls::Tls),
-    Stalls(stalls::Stalls),
-    Stampede(stampede::Stampede),
-    AtRest(at_rest::AtRest),
-    Memory(memory::Memory),
-    RollingRestart(rolling_restart::RollingRestart),
-    Snapshot(snapshot::Snapshot),
-    Soak(soak::Soak),
-    Cluster(cluster::Cluster),
+    Compare(compare::Options),
+    Peers(peers::Options),
+    /// Measures what it costs that a key belongs to another core
+    Hop(Timing),
+    Cores(cores::Options),
+    /// Measures reads and writes at ONE and QUORUM on three nodes
+    Quorum(Timing),
+    /// Measures conditional writes, linearizable reads and a contended counter
+    Conditional(Timing),
+    Members(members::Options),
+    Tls(tls::Options),
+    Stalls(stalls::Options),
+    /// Measures what a value costs that all clients ask for and that expires each second
+    Stampede,
+    AtRest(at_rest::Options),
+    Memory(memory::Options),
+    RollingRestart(rolling_restart::Options),
+    Snapshot(snapshot::Options),
+    Soak(soak::Options),
+    Cluster(cluster::Options),
     Profile(profile::Profile),
     #[command(hide = true)]
     Floor(floor::Floor),
 }
 
 fn main() -> ExitCode {
-    let program = Program::parse();
-    match run(program) {
+    let mut targets = Targets::default();
+    match run(Program::parse(), &mut targets).and(targets.finish()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -82,14 +92,17 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(program: Program) -> io::Result<()> {
+fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
     let command = match program.command {
         Command::Floor(floor) => return floor.run(),
         Command::Profile(profile) => return profile.run(),
         command => command,
     };
     if !program.no_build && !matches!(command, Command::Compare(_)) {
-        build()?;
+        let mut cargo = process::Command::new("cargo");
+        cargo.args(["build", "--quiet", "--release", "--bin", "hypercache"]);
+        cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+        output(cargo.stderr(Stdio::inherit()))?;
     }
     // As many connections as the system allows; where that is too few, connecting fails.
     let mut descriptors = getrlimit(Resource::Nofile);
@@ -97,34 +110,22 @@ fn run(program: Program) -> io::Result<()> {
     setrlimit(Resource::Nofile, descriptors)?;
     print_machine();
     match command {
-        Command::Compare(command) => command.run(),
-        Command::Peers(command) => command.run(),
-        Command::Hop(command) => command.run(),
-        Command::Cores(command) => command.run(),
-        Command::Quorum(command) => command.run(),
-        Command::Conditional(command) => command.run(),
-        Command::Members(command) => command.run(),
-        Command::Tls(command) => command.run(),
-        Command::Stalls(command) => command.run(),
-        Command::Stampede(command) => command.run(),
-        Command::AtRest(command) => command.run(),
-        Command::Memory(command) => command.run(),
-        Command::RollingRestart(command) => command.run(),
-        Command::Snapshot(command) => command.run(),
-        Command::Soak(command) => command.run(),
-        Command::Cluster(command) => command.run(),
+        Command::Compare(options) => compare::run(&options),
+        Command::Peers(options) => peers::run(&options, targets),
+        Command::Hop(timing) => hop::run(timing, targets),
+        Command::Cores(options) => cores::run(&options, targets),
+        Command::Quorum(timing) => quorum::run(timing, targets),
+        Command::Conditional(timing) => conditional::run(timing, targets),
+        Command::Members(options) => members::run(&options, targets),
+        Command::Tls(options) => tls::run(&options, targets),
+        Command::Stalls(options) => stalls::run(&options, targets),
+        Command::Stampede => stampede::run(targets),
+        Command::AtRest(options) => at_rest::run(&options, targets),
+        Command::Memory(options) => memory::run(&options, targets),
+        Command::RollingRestart(options) => rolling_restart::run(&options, targets),
+        Command::Snapshot(options) => snapshot::run(&options, targets),
+        Command::Soak(options) => soak::run(&options, targets),
+        Command::Cluster(options) => cluster::run(&options),
         Command::Profile(_) | Command::Floor(_) => Ok(()),
-    }
-}
-
-/// Builds the node.
-fn build() -> io::Result<()> {
-    let status = std::process::Command::new("cargo")
-        .args(["build", "--quiet", "--release", "--bin", "hypercache"])
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
-        .status()?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other("the release build failed")),
     }
 }

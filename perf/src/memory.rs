@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use hypercache_perf::chance::Random;
+use hypercache_perf::fail;
 use hypercache_perf::http::request;
-use hypercache_perf::load::{Load, Pipeline};
-use hypercache_perf::protocol::Protocol;
-use hypercache_perf::report::{Table, Targets};
-use hypercache_perf::servers::{Cluster, Server, beside, pin, resident_bytes};
-use rustls::version::TLS13;
+use hypercache_perf::servers::{Cluster, pin, resident_bytes};
 
 use crate::cases::seconds;
-use crate::peers::{memcached, redis};
-use crate::tls::Secured;
+use crate::files::Folder;
+use crate::load::Load;
+use crate::peers::Peer;
+use crate::report::{Table, Targets};
+use crate::tls;
 
 /// Keys of one length: `key` and ten digits.
 const KEYS_FROM: usize = 1_000_000_000;
@@ -25,7 +25,8 @@ const KEY_BYTES: f64 = 13.0;
 /// What an item may take beyond its key and value.
 const OVERHEAD_MAX: f64 = 32.0;
 
-/// What the idle connections may take, by default 10,000 of them.
+/// Idle connections, and what they may take.
+const CONNECTIONS: usize = 10_000;
 const IDLE_MIB_MAX: f64 = 100.0;
 
 /// What the store may take under churn.
@@ -89,147 +90,102 @@ enum Part {
 
 /// Measures what items, changing sizes and idle connections take
 #[derive(clap::Args)]
-pub struct Memory {
+pub struct Options {
     #[arg(value_enum, default_values_t = Part::value_variants().iter().copied())]
     parts: Vec<Part>,
     #[arg(long, default_value_t = 5_000_000)]
     items: usize,
-    #[arg(long, default_value_t = 10_000)]
-    connections: usize,
     /// How long each churn lasts
     #[arg(long, default_value = "120", value_parser = seconds)]
     seconds: Duration,
 }
 
-impl Memory {
-    pub fn run(self) -> io::Result<()> {
-        pin(1)?;
-        let (mut table, mut targets) = (Table::default(), Vec::new());
-        for part in &self.parts {
-            match part {
-                Part::Items => targets.push(self.items(&mut table)?),
-                Part::Churn => targets.push(self.churn(&MIXED)?),
-                Part::Large => targets.push(self.churn(&LARGE)?),
-                Part::Idle => targets.extend(self.idle()?),
-            }
-        }
-        print!("{table}");
-        let mut judged = Targets::default();
-        for (what, reached, bound) in targets {
-            judged.at_most(what, reached, bound);
-        }
-        judged.finish()
-    }
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    pin(&[1])?;
+    options.parts.iter().try_for_each(|part| match part {
+        Part::Items => items(options.items, targets),
+        Part::Churn => churn(&MIXED, options.seconds, targets),
+        Part::Large => churn(&LARGE, options.seconds, targets),
+        Part::Idle => idle(targets),
+    })
+}
 
-    fn items(&self, table: &mut Table) -> io::Result<(&'static str, f64, f64)> {
-        const BEYOND: &str = "bytes per item beyond key and value";
-        let env = [("HYPERCACHE_MEMORY_LIMIT", "16GiB")];
-        for (name, protocol, server) in [
-            (
-                "hypercache",
-                Protocol::Http,
-                Server::node(&beside("hypercache")?, &[0], &env),
-            ),
-            ("redis", Protocol::Resp, redis()),
-            ("memcached", Protocol::Memcached, memcached()),
-        ] {
-            let server = match server {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    println!("\n{name} is not installed");
-                    continue;
-                }
-                server => server?,
-            };
-            let before = resident_bytes(server.pid())?;
-            let load = Load {
-                targets: vec![server.address.clone()],
-                protocol,
-                keys: KEYS_FROM..KEYS_FROM + self.items,
-                ..Load::default()
-            };
-            load.store(None)?;
-            sleep(SETTLED);
-            let taken = resident_bytes(server.pid())?.saturating_sub(before) as f64;
-            let each = taken / self.items as f64 - KEY_BYTES - load.value_bytes as f64;
-            table.push(name, BEYOND, each);
-        }
-        let reached = table.get("hypercache", BEYOND).median();
-        Ok((BEYOND, reached, OVERHEAD_MAX))
-    }
+/// By how many bytes the server of a load grows through some work.
+fn growth(load: &Load, work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+    let before = resident_bytes(load.pids[0])?;
+    work()?;
+    sleep(SETTLED);
+    Ok(resident_bytes(load.pids[0])?.saturating_sub(before) as f64)
+}
 
-    /// Writes and deletes as fast as one connection can.
-    fn churn(&self, churn: &Churn) -> io::Result<(&'static str, f64, f64)> {
-        let env = [("HYPERCACHE_MEMORY_LIMIT", CHURN_LIMIT)];
-        let cluster = Cluster::start(1, &[0], &env)?;
-        let limit = cluster.metric(0, "memory_limit_bytes")?;
-        let target = &cluster.addresses[0].api;
-        let mut pipeline = Pipeline::connect(target, Protocol::Http, None)?;
-        let (mut random, mut worst) = (Random::new(1), f64::NAN);
-        let (started, mut looked) = (Instant::now(), Instant::now());
-        while started.elapsed() < self.seconds {
-            let range = (started.elapsed().as_secs() / RANGE_S) as usize % churn.ranges.len();
-            let (least, greatest, keys) = churn.ranges[range];
-            let (mut bytes, mut count) = (Vec::new(), 0);
-            while bytes.len() < BATCH_BYTES {
-                let key = range * CHURN_KEYS + random.below(keys);
-                let at = random.below(1 << 20) as f64 / f64::from(1 << 20);
-                let size = least as f64 * (greatest as f64 / least as f64).powf(at);
-                match random.below(DELETE_SHARE) {
-                    0 => {
-                        let target = format!("/v1/cache/key{key}");
-                        bytes.extend(request("DELETE", &target, "", b""));
-                    }
-                    _ => Protocol::Http.write_put(key, size as usize, "", "", &mut bytes),
-                }
-                count += 1;
-            }
-            pipeline.ask(&bytes, count)?;
-            if looked.elapsed() >= Duration::from_millis(100) {
-                looked = Instant::now();
-                let believed = cluster.metric(0, "store_bytes")?;
-                // Once it is full: what a node takes without a store is nothing to compare with.
-                if believed > 0.95 * limit {
-                    let resident = resident_bytes(cluster.pids()[0])? as f64;
-                    worst = worst.max(resident / believed);
-                }
-            }
+fn items(count: usize, targets: &mut Targets) -> io::Result<()> {
+    const BEYOND: &str = "bytes per item beyond key and value";
+    let (files, mut table) = (Folder::new(), Table::default());
+    for peer in [Peer::Hypercache, Peer::Redis, Peer::Memcached] {
+        let settings = [("MEMORY_LIMIT", "16GiB")];
+        if let Some((_running, load)) = peer.start(&Load::default(), &settings, &files)? {
+            let taken = growth(&load, || load.store(KEYS_FROM..KEYS_FROM + count, None))?;
+            let each = taken / count as f64 - KEY_BYTES - load.value_bytes as f64;
+            table.push(&load.name, BEYOND, each);
         }
-        if worst.is_nan() {
-            return Err(io::Error::other(
-                "the store never got full: give it more seconds",
-            ));
-        }
-        Ok((churn.what, worst, churn.resident_max))
     }
+    print!("{table}");
+    targets.figure_at_most(&table, "hypercache", BEYOND, OVERHEAD_MAX);
+    Ok(())
+}
 
-    fn idle(&self) -> io::Result<Vec<(&'static str, f64, f64)>> {
-        let mut targets = Vec::new();
-        let connections = (self.connections + 100).to_string();
-        let env = [
-            ("HYPERCACHE_CONNECTIONS", &*connections),
-            ("HYPERCACHE_IDLE_TIMEOUT", "10m"),
-        ];
-        let secured = Secured::start(&env)?;
-        let clear = Server::node(&beside("hypercache")?, &[0], &env)?;
-        for (name, server, tls) in [
-            ("MiB of idle connections in the clear", &clear, None),
-            (
-                "MiB of idle connections under TLS",
-                &secured.server,
-                Some(secured.client(&TLS13, false)),
-            ),
-        ] {
-            let (before, mut open) = (resident_bytes(server.pid())?, Vec::new());
-            for _ in 0..self.connections {
-                let connection = Pipeline::connect(&server.address, Protocol::Http, tls.as_ref());
-                let mut connection = connection?;
-                connection.ask(&request("GET", "/healthz", "", b""), 1)?;
-                open.push(connection);
+/// Writes and deletes as fast as one connection can.
+fn churn(churn: &Churn, duration: Duration, targets: &mut Targets) -> io::Result<()> {
+    let cluster = Cluster::start(1, &[0], &[("MEMORY_LIMIT", CHURN_LIMIT)])?;
+    let limit = cluster.metric(0, "memory_limit_bytes")?;
+    let mut load = Load::default().on(&cluster);
+    let mut pipeline = load.open()?;
+    let (mut random, mut worst) = (Random::new(1), f64::NAN);
+    let (started, mut looked) = (Instant::now(), Instant::now());
+    while started.elapsed() < duration {
+        let range = (started.elapsed().as_secs() / RANGE_S) as usize % churn.ranges.len();
+        let (least, greatest, keys) = churn.ranges[range];
+        let (mut bytes, mut count) = (Vec::new(), 0);
+        while bytes.len() < BATCH_BYTES {
+            let key = range * CHURN_KEYS + random.below(keys);
+            let at = random.below(1 << 20) as f64 / f64::from(1 << 20);
+            let size = least as f64 * (greatest as f64 / least as f64).powf(at);
+            load.value_bytes = size as usize;
+            match random.below(DELETE_SHARE) {
+                0 => bytes.extend(request("DELETE", &format!("/v1/cache/key{key}"), "", b"")),
+                _ => load.write(key, true, &mut bytes),
             }
-            sleep(SETTLED);
-            let taken = resident_bytes(server.pid())?.saturating_sub(before) as f64;
-            targets.push((name, taken / f64::from(1 << 20), IDLE_MIB_MAX));
+            count += 1;
         }
-        Ok(targets)
+        pipeline.ask(&bytes, count)?;
+        if looked.elapsed() >= Duration::from_millis(100) {
+            looked = Instant::now();
+            let believed = cluster.metric(0, "store_bytes")?;
+            // Once it is full: what a node takes without a store is nothing to compare with.
+            if believed > 0.95 * limit {
+                let resident = resident_bytes(cluster.pids()[0])? as f64;
+                worst = worst.max(resident / believed);
+            }
+        }
     }
+    if worst.is_nan() {
+        return fail("the store never got full: give it more seconds");
+    }
+    targets.at_most(churn.what, worst, churn.resident_max);
+    Ok(())
+}
+
+fn idle(targets: &mut Targets) -> io::Result<()> {
+    let allowed = (CONNECTIONS + 100).to_string();
+    let settings = [("CONNECTIONS", &*allowed), ("IDLE_TIMEOUT", "10m")];
+    tls::with_and_without(&Load::default(), &settings, |loads| {
+        for load in loads {
+            let (mut open, get) = (Vec::new(), request("GET", "/healthz", "", b""));
+            let connect = |_| open.push_mut(load.open()?).ask(&get, 1);
+            let taken = growth(&load, || (0..CONNECTIONS).try_for_each(connect))?;
+            let what = format!("MiB of idle connections {}", load.name);
+            targets.at_most(&what, taken / f64::from(1 << 20), IDLE_MIB_MAX);
+        }
+        Ok(())
+    })
 }

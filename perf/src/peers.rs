@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::ValueEnum;
-use hypercache_perf::load::Load;
-use hypercache_perf::protocol::Protocol;
-use hypercache_perf::report::{CPU_US, Targets};
-use hypercache_perf::servers::{Cluster, Server, beside, pin};
+use hypercache_perf::servers::{Cluster, Settings, pin, this_build};
 
-use crate::cases::{Case, SCENARIOS, Scenario, Timing};
-use crate::chart::Chart;
+use crate::cases::{SCENARIOS, Timing};
+use crate::chart;
 use crate::files::Folder;
+use crate::load::Load;
+use crate::protocol::Protocol;
+use crate::report::{CPU_US, Table, Targets};
 
 /// More connections than any scenario opens.
 const CONNECTIONS_MAX: &str = "4096";
@@ -20,7 +20,7 @@ const CONNECTIONS_MAX: &str = "4096";
 /// Measures hypercache beside redis, Valkey, memcached, nginx and the floor
 #[derive(clap::Args)]
 #[command(after_help = SCENARIOS)]
-pub struct Peers {
+pub struct Options {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Peer::value_variants().to_vec())]
     servers: Vec<Peer>,
     #[arg(
@@ -28,7 +28,7 @@ pub struct Peers {
         value_delimiter = ',',
         default_value = "get,mix-zipf,put,get-p16,mix-zipf-p16,put-p16,get-m100,get-16k,get-c1000"
     )]
-    scenarios: Vec<Scenario>,
+    scenarios: Vec<Load>,
     /// Also draw the results into this SVG file
     #[arg(long)]
     picture: Option<PathBuf>,
@@ -37,7 +37,7 @@ pub struct Peers {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Peer {
+pub enum Peer {
     Hypercache,
     /// The node, by redis' protocol
     HypercacheRedis,
@@ -58,29 +58,6 @@ enum Peer {
     RedisWait,
 }
 
-/// The processes of a peer, all on one CPU.
-enum Running {
-    /// The first one serves clients.
-    Servers {
-        servers: Vec<Server>,
-        _files: Option<Folder>,
-    },
-    Cluster(Cluster),
-}
-
-impl Running {
-    /// Where clients connect, and the ids of all processes.
-    fn targets_and_pids(&self) -> (Vec<String>, Vec<u32>) {
-        match self {
-            Self::Servers { servers, .. } => (
-                vec![servers[0].address.clone()],
-                servers.iter().map(Server::pid).collect(),
-            ),
-            Self::Cluster(cluster) => (cluster.targets(), cluster.pids()),
-        }
-    }
-}
-
 /// What hypercache may cost to another server, by scenario.
 const TARGETS: [(&str, Peer, Peer, f64); 12] = [
     ("get", Peer::Hypercache, Peer::Floor, 1.1),
@@ -97,64 +74,40 @@ const TARGETS: [(&str, Peer, Peer, f64); 12] = [
     ("put-p16", Peer::HypercacheMemcached, Peer::Memcached, 0.75),
 ];
 
-impl Peers {
-    pub fn run(self) -> io::Result<()> {
-        pin(1)?;
-        let (mut targets, mut chart) = (Vec::new(), Chart::default());
-        for Scenario { name, load } in &self.scenarios {
-            println!("\n**{name}**");
-            let (mut servers, mut cases) = (Vec::new(), Vec::new());
-            for &peer in &self.servers {
-                if !peer.takes(load) {
-                    continue;
-                }
-                let running = match peer.start(load.value_bytes) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => {
-                        println!("\n{} is not installed", peer.name());
-                        continue;
-                    }
-                    started => started?,
-                };
-                let (targets, pids) = running.targets_and_pids();
-                let load = Load {
-                    targets,
-                    protocol: peer.protocol(),
-                    ..load.clone()
-                };
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    pin(&[1])?;
+    let mut summary = Table::default();
+    for scenario @ Load { name, .. } in &options.scenarios {
+        println!("\n**{name}**");
+        let (files, mut running, mut cases) = (Folder::new(), Vec::new(), Vec::new());
+        for peer in options.servers.iter().filter(|peer| peer.takes(scenario)) {
+            if let Some((servers, load)) = peer.start(scenario, &[], &files)? {
                 if !peer.is_static() {
-                    load.store(None)?;
+                    load.store(load.keys.clone(), None)?;
                 }
-                cases.push(Case {
-                    name: peer.name(),
-                    load,
-                    pids,
-                });
-                servers.push(running);
-            }
-            let mut table = self.timing.measure(&cases)?;
-            let first = cases.first().map(|case| case.name.clone());
-            for Case { name: row, .. } in &cases {
-                let ratio = table.ratio(row, first.as_deref().unwrap_or_default(), CPU_US);
-                table.set(row, "to the first row", ratio);
-                chart.add(row, name, table.get(row, CPU_US).median());
-            }
-            print!("{table}");
-            for (_, one, other, bound) in TARGETS.iter().filter(|target| target.0 == name) {
-                let (one, other) = (one.name(), other.name());
-                let ratio = table.ratio(&one, &other, CPU_US).median();
-                targets.push((format!("{name}, {one} to {other}"), ratio, *bound));
+                cases.push(load);
+                running.push(servers);
             }
         }
-        print!("{}", chart.table());
-        if let Some(path) = &self.picture {
-            std::fs::write(path, chart.svg())?;
+        let mut table = options.timing.measure(&cases)?;
+        for Load { name: row, .. } in &cases {
+            *table.figure(row, "to the first row") = table.ratio(row, &cases[0].name, CPU_US);
+            summary.push(row, name, table.get(row, CPU_US).median());
         }
-        let mut judged = Targets::default();
-        for (what, ratio, bound) in targets.iter().filter(|target| !target.1.is_nan()) {
-            judged.at_most(what, *ratio, *bound);
+        print!("{table}");
+        for (_, one, other, bound) in TARGETS.iter().filter(|target| target.0 == name) {
+            let (one, other) = (one.name(), other.name());
+            let ratio = table.ratio(&one, &other, CPU_US).median();
+            if !ratio.is_nan() {
+                targets.at_most(&format!("{name}, {one} to {other}"), ratio, *bound);
+            }
         }
-        judged.finish()
     }
+    print!("\n**{CPU_US}**\n{summary}");
+    if let Some(path) = &options.picture {
+        std::fs::write(path, chart::svg(&summary))?;
+    }
+    Ok(())
 }
 
 impl Peer {
@@ -185,100 +138,95 @@ impl Peer {
         }
     }
 
-    /// Starts it, with the files it needs.
-    fn start(self, value_bytes: usize) -> io::Result<Running> {
-        let node = |driver| {
-            let env = [("HYPERCACHE_IO_DRIVER", driver)];
-            Server::node(&beside("hypercache")?, &[0], &env)
+    /// Starts its processes, all on one CPU, and aims a load at them; `None` if it is not installed.
+    pub fn start(
+        self,
+        load: &Load,
+        settings: Settings,
+        files: &Folder,
+    ) -> io::Result<Option<(Cluster, Load)>> {
+        let servers = match self.launch(load.value_bytes, settings, files) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                println!("\n{} is not installed", self.name());
+                return Ok(None);
+            }
+            started => started?,
         };
-        let server = match self {
-            Self::Hypercache => node("auto"),
-            Self::HypercacheRedis => node_over("HYPERCACHE_REDIS_ADDR"),
-            Self::HypercacheMemcached => node_over("HYPERCACHE_MEMCACHED_ADDR"),
-            Self::HypercacheEpoll => node("epoll"),
-            Self::Floor => floor("io_uring", value_bytes),
-            Self::FloorEpoll => floor("epoll", value_bytes),
-            Self::Redis => redis(),
-            Self::Memcached => memcached(),
-            Self::Valkey => like_redis("valkey-server", &[]),
-            Self::Nginx => return nginx(value_bytes),
-            Self::HypercacheQuorum => return Cluster::start(3, &[0], &[]).map(Running::Cluster),
-            Self::RedisWait => return redis_with_replica(),
+        let mut load = load.on(&servers);
+        (load.name, load.protocol) = (self.name(), self.protocol());
+        Ok(Some((servers, load)))
+    }
+
+    fn launch(self, bytes: usize, settings: Settings, files: &Folder) -> io::Result<Cluster> {
+        let count = match self {
+            Self::HypercacheQuorum => 3,
+            Self::RedisWait => 2,
+            _ => 1,
         };
-        Ok(Running::Servers {
-            servers: vec![server?],
-            _files: None,
-        })
+        let mut servers = Cluster::new(count, &[0], settings)?;
+        let at = servers.targets();
+        let (host, port) = at[0].split_once(':').unwrap_or_default();
+        let mut set = |name: &str, value: &str| servers.env.push((name.into(), value.into()));
+        let mut command = match self {
+            Self::Hypercache | Self::HypercacheQuorum => return servers.launch_all(&this_build()?),
+            Self::HypercacheEpoll => {
+                set("HYPERCACHE_IO_DRIVER", "epoll");
+                return servers.launch_all(&this_build()?);
+            }
+            Self::HypercacheRedis | Self::HypercacheMemcached => {
+                // The other protocol takes the place of HTTP.
+                set("HYPERCACHE_API_ADDR", &format!("{host}:0"));
+                match self.protocol() {
+                    Protocol::Resp => set("HYPERCACHE_REDIS_ADDR", &at[0]),
+                    _ => set("HYPERCACHE_MEMCACHED_ADDR", &at[0]),
+                }
+                return servers.launch_all(&this_build()?);
+            }
+            Self::Floor => floor(&at[0], "io_uring", bytes)?,
+            Self::FloorEpoll => floor(&at[0], "epoll", bytes)?,
+            Self::Redis | Self::RedisWait => like_redis("redis-server", &at[0]),
+            Self::Valkey => like_redis("valkey-server", &at[0]),
+            Self::Memcached => memcached(host, port),
+            Self::Nginx => nginx(&at[0], bytes, files),
+        };
+        servers.spawn(0, &mut command)?;
+        if self == Self::RedisWait {
+            let replica = ["--replicaof", host, port, "--dir", &files.path("")];
+            servers.spawn(1, like_redis("redis-server", &at[1]).args(replica))?;
+            // It serves no clients.
+            servers.addresses.pop();
+        }
+        Ok(servers)
     }
 }
 
-/// The node where it speaks another protocol than its own, by the setting that says where.
-fn node_over(setting: &str) -> io::Result<Server> {
-    let program = beside("hypercache")?;
-    Server::start(&[0], |host, port| {
-        let mut command = Command::new(program);
-        for own in ["API", "MGMT", "DIST"] {
-            command.env(format!("HYPERCACHE_{own}_ADDR"), format!("{host}:0"));
-        }
-        command.env(setting, format!("{host}:{port}"));
-        command.envs([("HYPERCACHE_CORES", "1"), ("HYPERCACHE_LOG_LEVEL", "error")]);
-        command
-    })
+fn floor(address: &str, driver: &str, value_bytes: usize) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["floor", address, driver, &value_bytes.to_string()]);
+    Ok(command)
 }
 
-fn floor(driver: &str, value_bytes: usize) -> io::Result<Server> {
-    let program = std::env::current_exe()?;
-    Server::start(&[0], |host, port| {
-        let mut command = Command::new(program);
-        command.args(["floor", &format!("{host}:{port}"), driver]);
-        command.arg(value_bytes.to_string());
-        command
-    })
-}
-
-/// redis-server without persistence.
-pub fn redis() -> io::Result<Server> {
-    like_redis("redis-server", &[])
-}
-
-fn redis_with_replica() -> io::Result<Running> {
-    let files = Folder::new();
-    let primary = like_redis("redis-server", &["--repl-diskless-sync-delay", "0"])?;
-    let (host, port) = primary.address.split_once(':').unwrap_or_default();
-    let replica = like_redis(
-        "redis-server",
-        &["--replicaof", host, port, "--dir", &files.path("")],
-    )?;
-    Ok(Running::Servers {
-        servers: vec![primary, replica],
-        _files: Some(files),
-    })
-}
-
-fn like_redis(program: &str, options: &[&str]) -> io::Result<Server> {
-    Server::start(&[0], |host, port| {
-        let mut command = Command::new(program);
-        command.args(options);
-        command.args(["--bind", host, "--port", &port.to_string()]);
-        command.args(["--save", "", "--appendonly", "no", "--logfile", "/dev/null"]);
-        command
-    })
+/// redis or Valkey without persistence.
+fn like_redis(program: &str, address: &str) -> Command {
+    let (host, port) = address.split_once(':').unwrap_or_default();
+    let mut command = Command::new(program);
+    command.args(["--bind", host, "--port", port]);
+    command.args(["--save", "", "--appendonly", "no", "--logfile", "/dev/null"]);
+    command.args(["--repl-diskless-sync-delay", "0"]);
+    command
 }
 
 /// memcached with one worker and more memory than is stored.
-pub fn memcached() -> io::Result<Server> {
-    Server::start(&[0], |host, port| {
-        let mut command = Command::new("memcached");
-        command.args(["-l", host, "-p", &port.to_string(), "-U", "0", "-t", "1"]);
-        // It refuses to run as root unless told so, and ignores the name otherwise.
-        command.args(["-m", "65536", "-c", CONNECTIONS_MAX, "-u", "root"]);
-        command
-    })
+fn memcached(host: &str, port: &str) -> Command {
+    let mut command = Command::new("memcached");
+    command.args(["-l", host, "-p", port, "-U", "0", "-t", "1"]);
+    // It refuses to run as root unless told so, and ignores the name otherwise.
+    command.args(["-m", "65536", "-c", CONNECTIONS_MAX, "-u", "root"]);
+    command
 }
 
 /// nginx with one process that gives the same answer to every GET.
-fn nginx(value_bytes: usize) -> io::Result<Running> {
-    let files = Folder::new();
+fn nginx(address: &str, value_bytes: usize, files: &Folder) -> Command {
     let folder = files.path("");
     // A string of the settings may have 4096 bytes.
     let piece = value_bytes.min(1024);
@@ -287,29 +235,23 @@ fn nginx(value_bytes: usize) -> io::Result<Running> {
     let temporary = temporary
         .map(|name| format!("{name}_temp_path {folder};"))
         .concat();
-    let server = Server::start(&[0], |host, port| {
-        // `master_process off`: the process that was started is the one that serves, and ends
-        // with its parent; it is the same loop as that of a worker.
-        let settings = format!(
-            "daemon off; master_process off; pid {folder}/pid; error_log stderr crit;
-            events {{ worker_connections {CONNECTIONS_MAX}; }}
-            http {{
-                access_log off; tcp_nodelay on; {temporary}
-                keepalive_requests 1000000000; keepalive_timeout 1h;
-                server {{
-                    listen {host}:{port};
-                    set $v \"{:v<piece$}\";
-                    location / {{ return 200 \"{answer}\"; }}
-                }}
-            }}",
-            ""
-        );
-        let mut command = Command::new("nginx");
-        command.args(["-e", "stderr", "-c", &files.file("nginx.conf", &settings)]);
-        command
-    })?;
-    Ok(Running::Servers {
-        servers: vec![server],
-        _files: Some(files),
-    })
+    // `master_process off`: the process that was started is the one that serves, and ends
+    // with its parent; it is the same loop as that of a worker.
+    let settings = format!(
+        "daemon off; master_process off; pid {folder}/pid; error_log stderr crit;
+        events {{ worker_connections {CONNECTIONS_MAX}; }}
+        http {{
+            access_log off; tcp_nodelay on; {temporary}
+            keepalive_requests 1000000000; keepalive_timeout 1h;
+            server {{
+                listen {address};
+                set $v \"{:v<piece$}\";
+                location / {{ return 200 \"{answer}\"; }}
+            }}
+        }}",
+        ""
+    );
+    let mut command = Command::new("nginx");
+    command.args(["-e", "stderr", "-c", &files.file("nginx.conf", &settings)]);
+    command
 }

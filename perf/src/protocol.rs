@@ -5,12 +5,15 @@
 
 use std::io;
 
+use crate::load::Load;
+
 /// Bytes of an answer's head or line. A server that sends more speaks something else.
 const HEAD_BYTES_MAX: usize = 8192;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Protocol {
     /// HTTP/1.1 GET or PUT of `/v1/cache/{key}`.
+    #[default]
     Http,
     /// RESP GET or SET, as redis speaks it.
     Resp,
@@ -34,75 +37,54 @@ pub enum Answer {
     Replicated,
 }
 
-impl Protocol {
-    /// Writes the request that reads a key; HTTP takes header lines, too.
-    pub fn write_get(self, key: usize, headers: &str, out: &mut Vec<u8>) {
-        let request = match self {
-            Self::Http => {
+impl Load {
+    /// Writes the request that reads a key, or stores it.
+    pub fn write(&self, key: usize, put: bool, out: &mut Vec<u8>) {
+        let (bytes, query, headers) = (self.value_bytes, self.query, self.headers);
+        let head = match (self.protocol, put) {
+            (Protocol::Http, false) => {
                 format!("GET /v1/cache/key{key} HTTP/1.1\r\nHost: perf\r\n{headers}\r\n")
             }
-            Self::Resp | Self::RespWait => {
-                let key = format!("key{key}");
-                format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len())
-            }
-            Self::Memcached => format!("mg key{key} v\r\n"),
-        };
-        out.extend(request.into_bytes());
-    }
-
-    /// Writes what an MGET of so many keys begins with, where the protocol has it. The keys are written by
-    /// [`Protocol::write_key`].
-    pub fn begin_mget(self, keys: usize, out: &mut Vec<u8>) {
-        if self == Self::Resp {
-            out.extend(format!("*{}\r\n$4\r\nMGET\r\n", keys + 1).into_bytes());
-        }
-    }
-
-    /// Writes a key of an MGET; a GET of it where there is no MGET.
-    pub fn write_key(self, key: usize, headers: &str, out: &mut Vec<u8>) {
-        match self {
-            Self::Resp | Self::RespWait => {
-                let key = format!("key{key}");
-                out.extend(format!("${}\r\n{key}\r\n", key.len()).into_bytes());
-            }
-            _ => self.write_get(key, headers, out),
-        }
-    }
-
-    /// Writes the request that stores so many bytes; HTTP takes a query and header lines, too.
-    pub fn write_put(
-        self,
-        key: usize,
-        bytes: usize,
-        query: &str,
-        headers: &str,
-        out: &mut Vec<u8>,
-    ) {
-        let (head, end) = match self {
-            Self::Http => {
-                let target = format!("/v1/cache/key{key}{query}");
-                let fields = format!("Host: perf\r\n{headers}Content-Length: {bytes}");
-                (format!("PUT {target} HTTP/1.1\r\n{fields}\r\n\r\n"), "")
-            }
-            Self::Resp | Self::RespWait => {
-                let key = format!("key{key}");
-                let key = format!("${}\r\n{key}\r\n", key.len());
-                (format!("*3\r\n$3\r\nSET\r\n{key}${bytes}\r\n"), "\r\n")
-            }
-            Self::Memcached => (format!("ms key{key} {bytes}\r\n"), "\r\n"),
+            (Protocol::Http, true) => format!(
+                "PUT /v1/cache/key{key}{query} HTTP/1.1\r\nHost: perf\r\n{headers}\
+                 Content-Length: {bytes}\r\n\r\n"
+            ),
+            (Protocol::Memcached, false) => format!("mg key{key} v\r\n"),
+            (Protocol::Memcached, true) => format!("ms key{key} {bytes}\r\n"),
+            (_, false) if self.is_mget => resp_key(key),
+            (_, false) => format!("*2\r\n$3\r\nGET\r\n{}", resp_key(key)),
+            (_, true) => format!("*3\r\n$3\r\nSET\r\n{}${bytes}\r\n", resp_key(key)),
         };
         out.extend(head.into_bytes());
-        out.resize(out.len() + bytes, b'v');
-        out.extend(end.as_bytes());
+        if put {
+            out.resize(out.len() + bytes, b'v');
+            if self.protocol != Protocol::Http {
+                out.extend(b"\r\n");
+            }
+        }
+    }
+
+    /// Writes what comes before the first request of a pipeline.
+    pub fn begin_pipeline(&self, out: &mut Vec<u8>) {
+        if self.is_mget && self.protocol == Protocol::Resp {
+            out.extend(format!("*{}\r\n$4\r\nMGET\r\n", self.pipeline + 1).into_bytes());
+        }
     }
 
     /// Writes what follows the last request of a pipeline.
-    pub fn end_pipeline(self, out: &mut Vec<u8>) {
-        if self == Self::RespWait {
+    pub fn end_pipeline(&self, out: &mut Vec<u8>) {
+        if self.protocol == Protocol::RespWait {
             out.extend(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
         }
     }
+}
 
+fn resp_key(key: usize) -> String {
+    let key = format!("key{key}");
+    format!("${}\r\n{key}\r\n", key.len())
+}
+
+impl Protocol {
     /// The answer whose head these bytes begin with, and how long the head is and what follows
     /// it; `None` if the head goes on.
     #[inline]
@@ -144,7 +126,7 @@ impl Protocol {
 }
 
 /// Takes answers from a stream.
-#[derive(Debug)]
+#[derive(Default)]
 pub struct Answers {
     protocol: Protocol,
     /// A head that is not complete.
@@ -159,10 +141,7 @@ impl Answers {
     pub fn new(protocol: Protocol) -> Self {
         Self {
             protocol,
-            cut: Vec::new(),
-            pending: None,
-            left: 0,
-            unreplicated: 0,
+            ..Self::default()
         }
     }
 

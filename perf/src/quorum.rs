@@ -8,11 +8,20 @@ use std::io;
 use std::thread::sleep;
 use std::time::Duration;
 
-use hypercache_perf::load::Load;
-use hypercache_perf::report::{CPU_US, PER_S, Targets};
 use hypercache_perf::servers::{Cluster, pin};
 
-use crate::cases::{Case, Timing};
+use crate::cases::Timing;
+use crate::load::Load;
+use crate::report::{PER_S, Targets};
+
+pub const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
+
+/// Name, per cent of PUTs, and header.
+const OPERATIONS: [(&str, usize, &str); 3] = [
+    ("GET at ONE", 0, "X-Cache-Consistency: ONE\r\n"),
+    ("GET at QUORUM", 0, QUORUM),
+    ("PUT at QUORUM", 100, QUORUM),
+];
 
 /// Shares of the closed loop's operations/s at which latency is measured.
 const SHARES: [f64; 3] = [0.2, 0.45, 0.7];
@@ -29,95 +38,53 @@ const QUORUM_READ_MAX: f64 = 3.0;
 /// What nodes count is published ten times a second.
 const PUBLISHED: Duration = Duration::from_millis(300);
 
-/// Measures reads and writes at ONE and QUORUM on three nodes
-#[derive(clap::Args)]
-pub struct Quorum {
-    #[command(flatten)]
-    timing: Timing,
-}
-
-impl Quorum {
-    pub fn run(self) -> io::Result<()> {
-        pin(1)?;
-        let cluster = Cluster::start(3, &[0], &[])?;
-        let mut cases = Vec::new();
-        for (operation, put_percent, headers) in [
-            ("GET at ONE", 0, "X-Cache-Consistency: ONE\r\n"),
-            ("GET at QUORUM", 0, "X-Cache-Consistency: QUORUM\r\n"),
-            ("PUT at QUORUM", 100, "X-Cache-Consistency: QUORUM\r\n"),
-        ] {
-            cases.extend([1, 16].map(|pipeline| Case {
-                name: format!("{operation}, pipelining {pipeline}"),
-                load: Load {
-                    targets: cluster.targets(),
-                    put_percent,
-                    headers,
-                    pipeline,
-                    duration: self.timing.seconds,
-                    ..Load::default()
-                },
-                pids: cluster.pids(),
-            }));
+pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
+    pin(&[1])?;
+    let cluster = Cluster::start(3, &[0], &[])?;
+    let (mut load, mut cases) = (Load::default().on(&cluster).stored()?, Vec::new());
+    for (operation, put_percent, headers) in OPERATIONS {
+        (load.put_percent, load.headers) = (put_percent, headers);
+        for depth in [1, 16] {
+            let name = format!("{operation}, pipelining {depth}");
+            cases.push(load.variant(name, |load| load.pipeline = depth));
         }
-        cases[0].load.store(None)?;
-        let mut table = self.timing.measure(&cases)?;
-        let mut targets = Vec::new();
-        for case in cases.iter().filter(|case| case.name.contains("QUORUM")) {
-            let before = sent(&cluster)?;
-            case.load.measure(&case.pids)?;
-            let after = sent(&cluster)?;
-            let grouped = (after[1] - before[1]) / (after[0] - before[0]);
-            table.push(&case.name, OPERATIONS, grouped);
-            targets.push((format!("{}: {OPERATIONS}", case.name), grouped, GROUPED_MIN));
-        }
-        print!("{table}");
-
-        let plain = cases.iter().filter(|case| case.load.pipeline == 1);
-        let at_rates = plain.flat_map(|case| {
-            let most = table.get(&case.name, PER_S).median();
-            SHARES.map(|share| {
-                let rate = (most * share / 100.0).round().max(1.0) as u32 * 100;
-                let mut load = case.load.clone();
-                load.rate = Some(rate);
-                Case {
-                    name: format!("{} at {rate}/s", case.name),
-                    load,
-                    pids: case.pids.clone(),
-                }
-            })
-        });
-        let at_rates: Vec<Case> = at_rates.collect();
-        let latencies = self.timing.measure(&at_rates)?;
-        print!("{latencies}");
-        for Case { name, load, .. } in &at_rates {
-            let answered = latencies.get(name, PER_S).median() / f64::from(load.rate.unwrap_or(1));
-            targets.push((
-                format!("{name}: answered of what was due"),
-                answered,
-                ANSWERED_MIN,
-            ));
-        }
-
-        let mut judged = Targets::default();
-        let (quorum, one) = ("GET at QUORUM, pipelining 1", "GET at ONE, pipelining 1");
-        let ratio = table.ratio(quorum, one, CPU_US).median();
-        judged.at_most("GET at QUORUM, to GET at ONE", ratio, QUORUM_READ_MAX);
-        for (what, reached, bound) in targets {
-            judged.at_least(&what, reached, bound);
-        }
-        judged.finish()
     }
-}
+    let table = timing.measure(&cases)?;
+    print!("{table}");
+    let (quorum, one) = ("GET at QUORUM, pipelining 1", "GET at ONE, pipelining 1");
+    targets.cost_at_most(&table, quorum, one, QUORUM_READ_MAX);
 
-const OPERATIONS: &str = "operations per request between nodes";
+    for case in cases.iter().filter(|case| case.headers == QUORUM) {
+        let before = sent(&cluster)?;
+        case.measure(timing.seconds)?;
+        let after = sent(&cluster)?;
+        let grouped = (after.1 - before.1) / (after.0 - before.0);
+        let what = format!("{}: operations per request between nodes", case.name);
+        targets.at_least(&what, grouped, GROUPED_MIN);
+    }
+
+    let mut at_rates = Vec::new();
+    for case in cases.iter().filter(|case| case.pipeline == 1) {
+        let most = table.get(&case.name, PER_S).median();
+        for share in SHARES {
+            let rate = (most * share / 100.0).round().max(1.0) as u32 * 100;
+            let name = format!("{} at {rate}/s", case.name);
+            at_rates.push(case.variant(name, |load| load.rate = Some(rate)));
+        }
+    }
+    let latencies = timing.measure(&at_rates)?;
+    print!("{latencies}");
+    for Load { name, rate, .. } in &at_rates {
+        let answered = latencies.get(name, PER_S).median() / f64::from(rate.unwrap_or(1));
+        let what = format!("{name}: answered of what was due");
+        targets.at_least(&what, answered, ANSWERED_MIN);
+    }
+    Ok(())
+}
 
 /// Frames that the nodes have sent each other, and operations in them.
-fn sent(cluster: &Cluster) -> io::Result<[f64; 2]> {
+fn sent(cluster: &Cluster) -> io::Result<(f64, f64)> {
     sleep(PUBLISHED);
-    let mut sent = [0.0; 2];
-    for node in 0..cluster.nodes.len() {
-        sent[0] += cluster.metric(node, "dist_peer_frames_sent_total")?;
-        sent[1] += cluster.metric(node, "dist_peer_operations_sent_total")?;
-    }
-    Ok(sent)
+    let frames = cluster.total("dist_peer_frames_sent_total")?;
+    Ok((frames, cluster.total("dist_peer_operations_sent_total")?))
 }

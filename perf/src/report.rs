@@ -1,27 +1,19 @@
 //! Tables of what was measured and of targets, in Markdown.
 
-use std::fmt;
-use std::io;
+use std::collections::HashMap;
 use std::process::Command;
+use std::{fmt, io};
+
+use hypercache_perf::fail;
+use hypercache_perf::servers::output;
 
 use crate::load::Outcome;
 
 /// Values of one figure over the rounds of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Rounds(Vec<f64>);
+pub struct Rounds(pub Vec<f64>);
 
 impl Rounds {
-    pub fn push(&mut self, value: f64) {
-        self.0.push(value);
-    }
-
-    /// What each value is to that of another figure in the same round: the machine is quicker in
-    /// some rounds than in others.
-    pub fn to(&self, other: &Self) -> Self {
-        let pairs = self.0.iter().zip(&other.0);
-        Self(pairs.map(|(value, other)| value / other).collect())
-    }
-
     pub fn median(&self) -> f64 {
         self.quantile(0.5)
     }
@@ -68,37 +60,26 @@ pub fn figure(value: f64) -> String {
 }
 
 /// Figures by row and column, in the order in which they first came.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Table {
-    columns: Vec<&'static str>,
-    rows: Vec<(String, Vec<Rounds>)>,
+    pub rows: Vec<String>,
+    pub columns: Vec<String>,
+    figures: HashMap<[String; 2], Rounds>,
 }
 
 impl Table {
     /// Adds a round's value to a figure.
-    pub fn push(&mut self, row: &str, column: &'static str, value: f64) {
-        self.place(row, column).push(value);
+    pub fn push(&mut self, row: &str, column: &str, value: f64) {
+        self.figure(row, column).0.push(value);
     }
 
-    /// Gives a figure the values of all rounds.
-    pub fn set(&mut self, row: &str, column: &'static str, values: Rounds) {
-        *self.place(row, column) = values;
-    }
-
-    fn place(&mut self, row: &str, column: &'static str) -> &mut Rounds {
-        let at = self.columns.iter().position(|known| *known == column);
-        let at = at.unwrap_or_else(|| {
-            self.columns.push(column);
-            self.columns.len() - 1
-        });
-        let place = self.rows.iter().position(|(name, _)| name == row);
-        let place = place.unwrap_or_else(|| {
-            self.rows.push((row.to_owned(), Vec::new()));
-            self.rows.len() - 1
-        });
-        let figures = &mut self.rows[place].1;
-        figures.resize(self.columns.len().max(figures.len()), Rounds::default());
-        &mut figures[at]
+    pub fn figure(&mut self, row: &str, column: &str) -> &mut Rounds {
+        for (names, name) in [(&mut self.rows, row), (&mut self.columns, column)] {
+            if !names.iter().any(|known| known == name) {
+                names.push(name.to_owned());
+            }
+        }
+        self.figures.entry([row.into(), column.into()]).or_default()
     }
 
     /// Adds a round of a load.
@@ -108,7 +89,7 @@ impl Table {
         self.push(row, "waited for CPU, %", 100.0 * outcome.waited);
         if !outcome.latency_ns.is_empty() {
             let us = |ns: u64| ns as f64 / 1e3;
-            for (column, quantile) in [("p50 us", 0.5), ("p99 us", 0.99), (P999_US, 0.999)] {
+            for (column, quantile) in [("p50 us", 0.5), ("p99 us", 0.99), ("p99.9 us", 0.999)] {
                 let latency = outcome.latency_ns.value_at_quantile(quantile);
                 self.push(row, column, us(latency));
             }
@@ -120,22 +101,21 @@ impl Table {
 
     /// A figure; empty where there is none.
     pub fn get(&self, row: &str, column: &str) -> Rounds {
-        let column = self.columns.iter().position(|known| *known == column);
-        let row = self.rows.iter().find(|(name, _)| name == row);
-        let figure = row.zip(column).and_then(|((_, row), at)| row.get(at));
+        let figure = self.figures.get(&[row.into(), column.into()]);
         figure.cloned().unwrap_or_default()
     }
 
-    /// A figure of one row to that of another, in each round.
+    /// A figure of one row to that of another in the same round: the machine is quicker in some
+    /// rounds than in others.
     pub fn ratio(&self, row: &str, other: &str, column: &str) -> Rounds {
-        self.get(row, column).to(&self.get(other, column))
+        let pairs = std::iter::zip(self.get(row, column).0, self.get(other, column).0);
+        Rounds(pairs.map(|(value, other)| value / other).collect())
     }
 }
 
 /// Processor time of all servers' threads.
 pub const CPU_US: &str = "CPU us/request";
 pub const PER_S: &str = "requests/s";
-pub const P999_US: &str = "p99.9 us";
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -144,11 +124,10 @@ impl fmt::Display for Table {
         }
         writeln!(f, "\n| | {} |", self.columns.join(" | "))?;
         writeln!(f, "|{}", "---|".repeat(self.columns.len() + 1))?;
-        for (name, figures) in &self.rows {
-            write!(f, "| {name} |")?;
-            for at in 0..self.columns.len() {
-                let figure = figures.get(at).map(Rounds::to_string);
-                write!(f, " {} |", figure.unwrap_or_default())?;
+        for row in &self.rows {
+            write!(f, "| {row} |")?;
+            for column in &self.columns {
+                write!(f, " {} |", self.get(row, column))?;
             }
             writeln!(f)?;
         }
@@ -156,45 +135,49 @@ impl fmt::Display for Table {
     }
 }
 
-/// What was to be reached, printed as it is judged.
-#[derive(Debug, Default)]
+/// What was to be reached, as the rows of a table.
+#[derive(Default)]
 pub struct Targets {
-    judged: u32,
+    rows: Vec<String>,
     missed: u32,
 }
 
 impl Targets {
     pub fn at_most(&mut self, what: &str, reached: f64, bound: f64) {
-        self.judge(what, reached, &format!("at most {bound}"), reached <= bound);
+        self.judge(what, reached, format!("at most {bound}"), reached <= bound);
     }
 
     pub fn at_least(&mut self, what: &str, reached: f64, bound: f64) {
-        self.judge(
-            what,
-            reached,
-            &format!("at least {bound}"),
-            reached >= bound,
-        );
+        self.judge(what, reached, format!("at least {bound}"), reached >= bound);
     }
 
-    fn judge(&mut self, what: &str, reached: f64, bound: &str, met: bool) {
-        if self.judged == 0 {
-            println!("\n| target | reached | bound |\n|---|---|---|");
-        }
-        let verdict = if met { "" } else { ", **missed**" };
-        println!("| {what} | {}{verdict} | {bound} |", figure(reached));
-        self.judged += 1;
+    /// Bounds the median of a figure.
+    pub fn figure_at_most(&mut self, table: &Table, row: &str, column: &str, bound: f64) {
+        let reached = table.get(row, column).median();
+        self.at_most(&format!("{row}: {column}"), reached, bound);
+    }
+
+    /// Bounds the processor time of one row's requests, to that of another's.
+    pub fn cost_at_most(&mut self, table: &Table, row: &str, other: &str, bound: f64) {
+        let reached = table.ratio(row, other, CPU_US).median();
+        self.at_most(&format!("{row}, to {other}"), reached, bound);
+    }
+
+    fn judge(&mut self, what: &str, reached: f64, bound: String, met: bool) {
+        let reached = figure(reached) + if met { "" } else { ", **missed**" };
+        self.rows.push(format!("| {what} | {reached} | {bound} |"));
         self.missed += u32::from(!met);
     }
 
-    /// An error if any was missed.
+    /// Prints them; an error if any was missed.
     pub fn finish(self) -> io::Result<()> {
+        if !self.rows.is_empty() {
+            println!("\n| target | reached | bound |\n|---|---|---|");
+            println!("{}", self.rows.join("\n"));
+        }
         match self.missed {
             0 => Ok(()),
-            missed => Err(io::Error::other(format!(
-                "{missed} of {} targets missed",
-                self.judged
-            ))),
+            missed => fail(format!("{missed} of {} targets missed", self.rows.len())),
         }
     }
 }
@@ -202,21 +185,15 @@ impl Targets {
 /// Prints what the figures are measured on.
 pub fn print_machine() {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let (cpus, kernel) = (read("/proc/cpuinfo"), read("/proc/sys/kernel/osrelease"));
-    let mut names = cpus
-        .lines()
-        .filter_map(|line| line.strip_prefix("model name"));
-    let name = names
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches(['\t', ':', ' ']);
-    let rustc = Command::new("rustc").arg("--version").output();
-    let rustc = rustc.map(|output| output.stdout).unwrap_or_default();
+    let cpus = read("/proc/cpuinfo");
+    let names = cpus.split("model name\t: ").skip(1);
+    let rustc = output(Command::new("rustc").arg("--version"));
     println!(
-        "{} x {name}, Linux {}, {}; load average {}",
-        1 + names.count(),
-        kernel.trim(),
-        String::from_utf8_lossy(&rustc).trim(),
+        "{} x {}, Linux {}, {}; load average {}",
+        names.clone().count(),
+        names.flat_map(str::lines).next().unwrap_or_default(),
+        read("/proc/sys/kernel/osrelease").trim(),
+        rustc.unwrap_or_default().trim(),
         read("/proc/loadavg").trim()
     );
 }

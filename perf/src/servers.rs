@@ -4,17 +4,19 @@
 //! all nodes; `HYPERCACHE_LOG_LEVEL=info` shows what they do.
 
 use std::collections::BTreeMap;
+use std::fs::{read_dir, read_to_string};
 use std::io;
 use std::net::{TcpListener, TcpStream};
-use std::ops::{AddAssign, Sub};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+use crate::fail;
 use crate::http::ask;
 
 /// How long a server may take to start or to end when it is told to, and a node to find its
@@ -28,88 +30,19 @@ const PORTS: [u16; 3] = [18080, 18081, 17946];
 /// Every CPU there is.
 pub const EVERY_CPU: &[usize] = &[];
 
+/// Settings of nodes, by their names without `HYPERCACHE_`.
+pub type Settings<'a> = &'a [(&'a str, &'a str)];
+
+/// What nodes get unless the environment says otherwise.
+const DEFAULTS: Settings = &[("CORES", "1"), ("CAPACITY", "0"), ("LOG_LEVEL", "error")];
+
 /// A running server.
-pub struct Server {
-    child: Child,
-    pub address: String,
-    /// Keeps others off its address.
-    _claim: Option<TcpListener>,
-}
+pub struct Process(pub Child);
 
-impl Server {
-    /// Starts a server that is told to listen at an address of its own, on these CPUs.
-    pub fn start(
-        cpus: &'static [usize],
-        command: impl FnOnce(&str, u16) -> Command,
-    ) -> io::Result<Self> {
-        let (network, claim) = claim_network()?;
-        let (host, port) = (format!("{network}.1"), PORTS[0]);
-        let command = command(&host, port);
-        Self::start_at(command, cpus, format!("{host}:{port}"), Some(claim))
-    }
-
-    /// Starts a node of this build by itself.
-    pub fn node(binary: &Path, cpus: &'static [usize], env: &[(&str, &str)]) -> io::Result<Self> {
-        let mut cluster = Cluster::start_build(binary, 1, cpus, env)?;
-        let node = cluster.nodes.pop().flatten();
-        let mut node = node.ok_or_else(|| io::Error::other("no node runs"))?;
-        node._claim = cluster._claim;
-        Ok(node)
-    }
-
-    /// Starts a server and waits until it takes connections at this address.
-    fn start_at(
-        mut command: Command,
-        cpus: &'static [usize],
-        address: String,
-        _claim: Option<TcpListener>,
-    ) -> io::Result<Self> {
-        confine(&mut command, cpus);
-        command.stdin(Stdio::null()).stdout(io::stderr());
-        let mut server = Self {
-            child: command.spawn()?,
-            address,
-            _claim,
-        };
-        let program = command.get_program().to_string_lossy().into_owned();
-        await_that(&format!("{program} serves"), || {
-            if let Some(status) = server.child.try_wait()? {
-                return Err(io::Error::other(format!("{program} ended, {status}")));
-            }
-            Ok(TcpStream::connect(&server.address).is_ok())
-        })?;
-        Ok(server)
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        Ok(kill_process(Pid::from_child(&self.child), signal)?)
-    }
-
-    /// Tells it to stop, and waits until it has.
-    pub fn stop(mut self) -> io::Result<()> {
-        self.signal(Signal::TERM)?;
-        await_that("the server ends at SIGTERM", || {
-            match self.child.try_wait()? {
-                Some(status) if !status.success() => Err(io::Error::other(status.to_string())),
-                status => Ok(status.is_some()),
-            }
-        })
-    }
-
-    /// Whether it runs.
-    pub fn runs(&mut self) -> io::Result<bool> {
-        Ok(self.child.try_wait()?.is_none())
-    }
-}
-
-impl Drop for Server {
+impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -118,105 +51,95 @@ fn confine(command: &mut Command, cpus: &'static [usize]) {
     // SAFETY: between fork and exec only system calls on plain values.
     unsafe {
         command.pre_exec(move || {
-            let mut set = CpuSet::new();
-            match cpus {
-                [] => (0..CpuSet::MAX_CPU).for_each(|cpu| set.set(cpu)),
-                cpus => cpus.iter().for_each(|&cpu| set.set(cpu)),
-            }
-            sched_setaffinity(None, &set)?;
+            pin(cpus)?;
             Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
         });
     }
 }
 
-/// Binds the calling thread to one CPU.
-pub fn pin(cpu: usize) -> io::Result<()> {
+/// Binds the calling thread to these CPUs.
+pub fn pin(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
-    set.set(cpu);
+    match cpus {
+        EVERY_CPU => (0..CpuSet::MAX_CPU).for_each(|cpu| set.set(cpu)),
+        cpus => cpus.iter().for_each(|&cpu| set.set(cpu)),
+    }
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// A program built beside this one.
-pub fn beside(name: &str) -> io::Result<PathBuf> {
-    Ok(std::env::current_exe()?.with_file_name(name))
+/// The node that was built beside this program.
+pub fn this_build() -> io::Result<PathBuf> {
+    Ok(std::env::current_exe()?.with_file_name("hypercache"))
 }
 
-/// Where one node listens.
-#[derive(Clone, Debug)]
+/// Where one server listens.
 pub struct Addresses {
     pub api: String,
     pub management: String,
     pub peers: String,
 }
 
-/// Nodes that know each other, or one by itself.
+impl Addresses {
+    pub fn new(host: &str, ports: [u16; 3]) -> Self {
+        let [api, management, peers] = ports.map(|port| format!("{host}:{port}"));
+        Self {
+            api,
+            management,
+            peers,
+        }
+    }
+}
+
+/// Servers that work together, or one by itself.
 pub struct Cluster {
     pub addresses: Vec<Addresses>,
     /// `None` for one that does not run.
-    pub nodes: Vec<Option<Server>>,
-    /// What [`Cluster::launch`] starts.
-    pub binary: PathBuf,
+    pub nodes: Vec<Option<Process>>,
+    /// The environment of servers that start from now on.
+    pub env: Vec<(String, String)>,
     cpus: &'static [usize],
-    env: Vec<(String, String)>,
-    _claim: Option<TcpListener>,
+    /// Keeps others off the addresses.
+    _claim: TcpListener,
 }
 
 impl Cluster {
-    /// Starts nodes of the build beside this program, each on a loopback address of its own, and
-    /// waits until all are ready. They have one core each if `env` does not say otherwise.
-    pub fn start(count: usize, cpus: &'static [usize], env: &[(&str, &str)]) -> io::Result<Self> {
-        Self::start_build(&beside("hypercache")?, count, cpus, env)
+    /// Starts nodes of this build, and waits until all are ready. They have one core each if the
+    /// settings do not say otherwise.
+    pub fn start(count: usize, cpus: &'static [usize], settings: Settings) -> io::Result<Self> {
+        Self::new(count, cpus, settings)?.launch_all(&this_build()?)
     }
 
-    /// The same of another build.
-    pub fn start_build(
-        binary: &Path,
-        count: usize,
-        cpus: &'static [usize],
-        env: &[(&str, &str)],
-    ) -> io::Result<Self> {
-        let (network, claim) = claim_network()?;
-        let address = |node: usize, port: usize| format!("{network}.{}:{}", node + 1, PORTS[port]);
-        let addresses = (0..count).map(|node| Addresses {
-            api: address(node, 0),
-            management: address(node, 1),
-            peers: address(node, 2),
-        });
-        let mut cluster = Self::start_at(binary, addresses.collect(), cpus, env)?;
-        cluster._claim = Some(claim);
-        Ok(cluster)
-    }
-
-    /// The same at these addresses.
-    pub fn start_at(
-        binary: &Path,
-        addresses: Vec<Addresses>,
-        cpus: &'static [usize],
-        env: &[(&str, &str)],
-    ) -> io::Result<Self> {
-        let own = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
-        let mut cluster = Self {
-            nodes: addresses.iter().map(|_| None).collect(),
-            addresses,
-            binary: binary.to_owned(),
+    /// Finds a loopback address for each server, and starts none.
+    pub fn new(count: usize, cpus: &'static [usize], settings: Settings) -> io::Result<Self> {
+        let (network, _claim) = claim_network()?;
+        let addresses = (1..=count).map(|node| Addresses::new(&format!("{network}.{node}"), PORTS));
+        let variable = |&(name, value): &(&str, &str)| (format!("HYPERCACHE_{name}"), value.into());
+        let defaults = DEFAULTS.iter().map(variable);
+        let defaults = defaults.filter(|(name, _)| std::env::var_os(name).is_none());
+        Ok(Self {
+            addresses: addresses.collect(),
+            nodes: (0..count).map(|_| None).collect(),
+            env: defaults.chain(settings.iter().map(variable)).collect(),
             cpus,
-            env: env.iter().map(own).collect(),
-            _claim: None,
-        };
-        (0..cluster.nodes.len()).try_for_each(|node| cluster.launch(node))?;
-        cluster.await_ready()?;
-        Ok(cluster)
+            _claim,
+        })
     }
 
-    /// Starts a node that does not run, empty.
+    /// Starts all nodes with a build, and waits until they are ready.
+    pub fn launch_all(mut self, build: &Path) -> io::Result<Self> {
+        (0..self.nodes.len()).try_for_each(|node| self.spawn(node, &mut Command::new(build)))?;
+        self.await_ready()?;
+        Ok(self)
+    }
+
+    /// Starts a node that does not run with this build, and waits until it has its data.
     pub fn launch(&mut self, node: usize) -> io::Result<()> {
-        let mut command = Command::new(&self.binary);
-        for (name, value) in [("CORES", "1"), ("CAPACITY", "0"), ("LOG_LEVEL", "error")] {
-            let name = format!("HYPERCACHE_{name}");
-            if std::env::var_os(&name).is_none() {
-                command.env(name, value);
-            }
-        }
+        self.spawn(node, &mut Command::new(this_build()?))?;
+        self.await_data(node)
+    }
+
+    /// Starts any server with a node's environment, and waits until it takes clients' connections.
+    pub fn spawn(&mut self, node: usize, command: &mut Command) -> io::Result<()> {
         let own = &self.addresses[node];
         command
             .env("HYPERCACHE_API_ADDR", &own.api)
@@ -229,20 +152,33 @@ impl Cluster {
                 .env("HYPERCACHE_NODE_ID", id(node))
                 .env("HYPERCACHE_SEEDS", seeds.collect::<Vec<_>>().join(","));
         }
-        command.envs(self.env.iter().map(|(name, value)| (name, value)));
-        let server = Server::start_at(command, self.cpus, own.api.clone(), None)?;
-        self.nodes[node] = Some(server);
-        Ok(())
+        confine(command.envs(self.env.clone()), self.cpus);
+        let child = command.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;
+        let Process(child) = self.nodes[node].insert(Process(child));
+        let program = command.get_program().display();
+        await_that(&format!("{program} serves"), || match child.try_wait()? {
+            Some(status) => fail(format!("{program} ended, {status}")),
+            None => Ok(TcpStream::connect(&own.api).is_ok()),
+        })
     }
 
     /// Tells a node to stop, and waits until it has.
     pub fn stop(&mut self, node: usize) -> io::Result<()> {
-        self.nodes[node].take().map_or(Ok(()), Server::stop)
+        self.signal(node, Signal::TERM)?;
+        let Some(Process(child)) = &mut self.nodes[node].take() else {
+            return Ok(());
+        };
+        await_that("the server ends at SIGTERM", || match child.try_wait()? {
+            Some(status) if !status.success() => fail(status.to_string()),
+            status => Ok(status.is_some()),
+        })
     }
 
     pub fn signal(&self, node: usize, signal: Signal) -> io::Result<()> {
-        let server = self.nodes[node].as_ref();
-        server.map_or(Ok(()), |server| server.signal(signal))
+        if let Some(Process(child)) = &self.nodes[node] {
+            kill_process(Pid::from_child(child), signal)?;
+        }
+        Ok(())
     }
 
     /// Waits until every node sees all of them alive and has its data.
@@ -268,7 +204,7 @@ impl Cluster {
 
     /// The process ids of the nodes that run.
     pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().flatten().map(Server::pid).collect()
+        self.nodes.iter().flatten().map(|one| one.0.id()).collect()
     }
 
     /// Where clients are served.
@@ -276,21 +212,29 @@ impl Cluster {
         self.addresses.iter().map(|node| node.api.clone()).collect()
     }
 
-    /// A metric of a node by its name without prefix, summed over cores.
-    pub fn metric(&self, node: usize, name: &str) -> io::Result<f64> {
+    /// The samples of a node's metric, by its name without prefix: their labels and values.
+    pub fn samples(&self, node: usize, name: &str) -> io::Result<Vec<(String, f64)>> {
         let metrics = ask(&self.addresses[node].management, "GET", "/metrics")?;
-        Ok(samples(&metrics, name).map(|(_, value)| value).sum())
+        let samples = metrics.lines().filter_map(|line| {
+            let sample = line.strip_prefix("hypercache_")?.strip_prefix(name)?;
+            let (labels, value) = sample.rsplit_once(' ')?;
+            let is_its_own = labels.is_empty() || labels.starts_with('{');
+            is_its_own.then_some((labels.to_owned(), value.parse().ok()?))
+        });
+        Ok(samples.collect())
     }
-}
 
-/// The samples of a metric, by its name without prefix: their labels and values.
-pub fn samples<'a>(metrics: &'a str, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
-    metrics.lines().filter_map(move |line| {
-        let sample = line.strip_prefix("hypercache_")?.strip_prefix(name)?;
-        let (labels, value) = sample.rsplit_once(' ')?;
-        let is_its_own = labels.is_empty() || labels.starts_with('{');
-        Some((labels, value.parse().ok()?)).filter(|_| is_its_own)
-    })
+    /// A node's metric, summed over cores.
+    pub fn metric(&self, node: usize, name: &str) -> io::Result<f64> {
+        Ok(self.samples(node, name)?.iter().map(|one| one.1).sum())
+    }
+
+    /// The same summed over all nodes.
+    pub fn total(&self, name: &str) -> io::Result<f64> {
+        (0..self.nodes.len())
+            .map(|node| self.metric(node, name))
+            .sum()
+    }
 }
 
 /// The id of a cluster's node numbered from 0.
@@ -301,9 +245,11 @@ pub fn id(node: usize) -> String {
 /// Loopback addresses that nobody else has: their first three bytes, and a listener on the
 /// last of them, which is the claim.
 pub fn claim_network() -> io::Result<(String, TcpListener)> {
+    // Not those of a moment ago: the kernel closes a killed server's ring, and so its listener, late.
+    static TRIED: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id().wrapping_mul(7);
     (0..60_000)
-        .map(|step| first.wrapping_add(step))
+        .map(|_| first.wrapping_add(TRIED.fetch_add(1, Ordering::Relaxed)))
         .find_map(|number| {
             let network = format!("127.{}.{}", 1 + (number >> 8) % 250, number % 256);
             let claim = TcpListener::bind(format!("{network}.254:7000")).ok()?;
@@ -313,11 +259,11 @@ pub fn claim_network() -> io::Result<(String, TcpListener)> {
 }
 
 /// Waits until something holds.
-pub fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
     let deadline = Instant::now() + READY_MAX;
     while !holds()? {
         if Instant::now() >= deadline {
-            return Err(io::Error::other(format!("in vain: {what}")));
+            return fail(format!("in vain: {what}"));
         }
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -325,57 +271,42 @@ pub fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io
 }
 
 /// What threads have had of the processors.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub struct Usage {
-    pub ran_ns: u64,
+    pub ran_s: f64,
     /// For how long they were ready to run and did not.
-    pub waited_ns: u64,
+    pub waited_s: f64,
     /// How often they went to sleep by themselves, and so woke.
-    pub wakes: u64,
+    pub wakes: f64,
 }
 
-impl AddAssign for Usage {
-    fn add_assign(&mut self, more: Self) {
-        self.ran_ns += more.ran_ns;
-        self.waited_ns += more.waited_ns;
-        self.wakes += more.wakes;
-    }
-}
-
-impl Sub for Usage {
-    type Output = Self;
-
+impl Usage {
     /// What was added since then. A thread that has ended meanwhile is not counted any more.
-    fn sub(self, before: Self) -> Self {
+    pub fn since(self, before: Self) -> Self {
         Self {
-            ran_ns: self.ran_ns.saturating_sub(before.ran_ns),
-            waited_ns: self.waited_ns.saturating_sub(before.waited_ns),
-            wakes: self.wakes.saturating_sub(before.wakes),
+            ran_s: (self.ran_s - before.ran_s).max(0.0),
+            waited_s: (self.waited_s - before.waited_s).max(0.0),
+            wakes: (self.wakes - before.wakes).max(0.0),
         }
     }
 }
 
-/// What all threads of these processes have had so far.
-pub fn usage(pids: &[u32]) -> io::Result<Usage> {
-    let mut all = Usage::default();
-    usage_by_thread(pids)?.values().for_each(|&one| all += one);
-    Ok(all)
-}
+pub const ALL_THREADS: &str = "all threads";
 
-/// The same by the names of threads.
-pub fn usage_by_thread(pids: &[u32]) -> io::Result<BTreeMap<String, Usage>> {
-    let mut threads: BTreeMap<String, Usage> = BTreeMap::new();
+/// What these processes have had so far: by the names of threads, and as [`ALL_THREADS`].
+pub fn usage(pids: &[u32]) -> io::Result<BTreeMap<String, Usage>> {
+    let mut threads = BTreeMap::from([(ALL_THREADS.to_owned(), Usage::default())]);
     for pid in pids {
-        for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        for task in read_dir(format!("/proc/{pid}/task"))? {
             let path = task?.path();
-            let read = |file: &str| std::fs::read_to_string(path.join(file));
+            let read = |file: &str| read_to_string(path.join(file));
             let (name, times, status) = (read("comm")?, read("schedstat")?, read("status")?);
-            let mut times = times.split(' ').flat_map(str::parse);
-            *threads.entry(name.trim().to_owned()).or_default() += Usage {
-                ran_ns: times.next().unwrap_or_default(),
-                waited_ns: times.next().unwrap_or_default(),
-                wakes: field(&status, "voluntary_ctxt_switches:")?,
-            };
+            for name in [name.trim(), ALL_THREADS] {
+                let usage = threads.entry(name.to_owned()).or_default();
+                usage.ran_s += number_after(&times, "", 0)? / 1e9;
+                usage.waited_s += number_after(&times, "", 1)? / 1e9;
+                usage.wakes += number_after(&status, "\nvoluntary_ctxt_switches:", 0)?;
+            }
         }
     }
     Ok(threads)
@@ -383,21 +314,26 @@ pub fn usage_by_thread(pids: &[u32]) -> io::Result<BTreeMap<String, Usage>> {
 
 /// How much of a process is in memory.
 pub fn resident_bytes(pid: u32) -> io::Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    Ok(field(&status, "VmRSS:")? << 10)
+    let status = read_to_string(format!("/proc/{pid}/status"))?;
+    Ok(number_after(&status, "VmRSS:", 0)? as u64 * 1024)
 }
 
-/// How often a process has called `write` or `writev`.
-pub fn write_calls(pid: u32) -> io::Result<u64> {
-    field(
-        &std::fs::read_to_string(format!("/proc/{pid}/io"))?,
-        "syscw:",
-    )
+/// One of the numbers behind a label, in what `/proc` or valgrind says.
+pub fn number_after(text: &str, label: &str, place: usize) -> io::Result<f64> {
+    let rest = text.split_once(label).unwrap_or_default().1;
+    let word = rest.split_whitespace().nth(place).unwrap_or_default();
+    let number = word.replace(',', "").parse();
+    number.or_else(|_| fail(format!("no number after {label:?} in:\n{text}")))
 }
 
-/// A number in `/proc/…/status` or a file like it.
-fn field(status: &str, name: &str) -> io::Result<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
-    number.ok_or_else(|| io::Error::other(format!("/proc has no {name}")))
+/// What a program prints, which must succeed.
+pub fn output(command: &mut Command) -> io::Result<String> {
+    let why = match command.output() {
+        Ok(said) if said.status.success() => {
+            return Ok(String::from_utf8_lossy(&said.stdout).into());
+        }
+        Ok(said) => format!("{} {}", said.status, String::from_utf8_lossy(&said.stderr)),
+        Err(error) => error.to_string(),
+    };
+    fail(format!("{}: {why}", command.get_program().display()))
 }

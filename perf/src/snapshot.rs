@@ -3,15 +3,18 @@
 //! The files go to `TMPDIR`. They are dropped from the page cache before they are read, as after a reboot.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
+use std::process::Command;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hypercache_perf::load::Load;
-use hypercache_perf::report::{Table, Targets};
-use hypercache_perf::servers::{Cluster, EVERY_CPU};
+use hypercache_perf::fail;
+use hypercache_perf::servers::{Cluster, EVERY_CPU, output};
 
+use crate::cases::timed;
 use crate::files::Folder;
+use crate::load::Load;
+use crate::report::{Table, Targets};
 
 /// What each way may take for ten million items.
 const SECONDS_MAX: f64 = 10.0;
@@ -25,7 +28,7 @@ const START: &str = "from the start to ready";
 
 /// Stops and starts a node of one core that keeps its items in a snapshot
 #[derive(clap::Args)]
-pub struct Snapshot {
+pub struct Options {
     /// How many items of 100 bytes
     #[arg(long, default_value_t = ITEMS)]
     items: usize,
@@ -33,77 +36,33 @@ pub struct Snapshot {
     rounds: usize,
 }
 
-impl Snapshot {
-    pub fn run(self) -> io::Result<()> {
-        let files = Folder::new();
-        let folder = files.path("");
-        let env = [
-            ("HYPERCACHE_SNAPSHOT_DIR", &*folder),
-            ("HYPERCACHE_MEMORY_LIMIT", "16GiB"),
-            ("HYPERCACHE_SHUTDOWN_TIMEOUT", "4m"),
-        ];
-        let mut cluster = Cluster::start(1, EVERY_CPU, &env)?;
-        let load = Load {
-            targets: cluster.targets(),
-            keys: 0..self.items,
-            ..Load::default()
-        };
-        load.store(None)?;
-        let (mut table, mut bytes) = (Table::default(), 0);
-        for _ in 0..self.rounds {
-            table.push(STOP, "s", timed(|| cluster.stop(0))?);
-            bytes = drop_from_page_cache(&folder)?;
-            let start = || cluster.launch(0).and_then(|()| cluster.await_data(0));
-            table.push(START, "s", timed(start)?);
-            sleep(PUBLISHED);
-            let items = cluster.metric(0, "items")?;
-            if items != self.items as f64 {
-                return Err(io::Error::other(format!("only {items} items came back")));
-            }
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    let (files, mut table) = (Folder::new(), Table::default());
+    let folder = files.path("");
+    let settings = [
+        ("SNAPSHOT_DIR", &*folder),
+        ("MEMORY_LIMIT", "16GiB"),
+        ("SHUTDOWN_TIMEOUT", "4m"),
+    ];
+    let mut node = Cluster::start(1, EVERY_CPU, &settings)?;
+    Load::default().on(&node).store(0..options.items, None)?;
+    for _ in 0..options.rounds {
+        table.push(STOP, "s", timed(|| node.stop(0))?);
+        for entry in fs::read_dir(&folder)? {
+            let (uncache, file) = (["iflag=nocache", "count=0"], File::open(entry?.path())?);
+            output(Command::new("dd").args(uncache).stdin(file))?;
         }
-        let disk = timed(|| write_and_sync(&files.path("plain"), bytes))?;
-        table.push("writing a plain file of that size", "s", disk);
-        println!("{table}\nThe snapshot has {} MiB.", bytes >> 20);
-        let mut targets = Targets::default();
-        if self.items == ITEMS {
-            for way in [STOP, START] {
-                targets.at_most(
-                    &format!("{way}, s"),
-                    table.get(way, "s").median(),
-                    SECONDS_MAX,
-                );
-            }
-        }
-        targets.finish()
-    }
-}
-
-fn timed(work: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
-    let began = Instant::now();
-    work().map(|()| began.elapsed().as_secs_f64())
-}
-
-/// Returns the size of the folder's files.
-fn drop_from_page_cache(folder: &str) -> io::Result<u64> {
-    let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
-        let file = File::open(entry?.path())?;
-        bytes += file.metadata()?.len();
-        let status = std::process::Command::new("dd")
-            .args(["iflag=nocache", "count=0", "status=none"])
-            .stdin(file)
-            .status()?;
-        if !status.success() {
-            return Err(io::Error::other(
-                "dd cannot drop a file from the page cache",
-            ));
+        table.push(START, "s", timed(|| node.launch(0))?);
+        sleep(PUBLISHED);
+        let items = node.total("items")?;
+        if items != options.items as f64 {
+            return fail(format!("only {items} items came back"));
         }
     }
-    Ok(bytes)
-}
-
-fn write_and_sync(path: &str, bytes: u64) -> io::Result<()> {
-    let (mut file, mebibyte) = (File::create(path)?, vec![7; 1 << 20]);
-    (0..bytes >> 20).try_for_each(|_| file.write_all(&mebibyte))?;
-    file.sync_all()
+    print!("{table}");
+    if options.items == ITEMS {
+        targets.figure_at_most(&table, STOP, "s", SECONDS_MAX);
+        targets.figure_at_most(&table, START, "s", SECONDS_MAX);
+    }
+    Ok(())
 }

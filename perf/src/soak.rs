@@ -17,10 +17,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hypercache_perf::chance::Random;
 use hypercache_perf::checked::{Clients, Workload};
-use hypercache_perf::report::Targets;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, id, resident_bytes};
+use hypercache_perf::servers::{Cluster, EVERY_CPU, id, resident_bytes, this_build};
 use rustix::process::Signal;
 
+use crate::report::Targets;
 use crate::wall_clocks::WallClocks;
 
 const NODES: usize = 5;
@@ -36,7 +36,7 @@ const WRONG_BITS: usize = 31;
 
 /// Plants random faults in five nodes under a load that checks every answer
 #[derive(clap::Args)]
-pub struct Soak {
+pub struct Options {
     #[arg(default_value_t = 600)]
     seconds: u64,
     #[arg(default_value_t = 100_000)]
@@ -50,46 +50,44 @@ pub struct Soak {
     seed: Option<u64>,
 }
 
-impl Soak {
-    pub fn run(self) -> io::Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let now = now.map_err(io::Error::other)?.as_millis() as u64;
-        let seed = self.seed.unwrap_or(now);
-        println!("HC_SOAK_SEED={seed}");
-        let clocks = WallClocks::new();
-        let [library, folder] = clocks.env();
-        // They would all take the first CPU for their own.
-        let env = [library, folder, ("HYPERCACHE_PIN_CORES", "false")];
-        let mut cluster = Cluster::start(NODES, EVERY_CPU, &env)?;
-        let workload = Workload {
-            keys: self.keys,
-            written: self.keys,
-            clients: self.clients,
-            requests_per_second: self.requests_per_second,
-            patience: Duration::from_secs(2),
-            seed,
-        };
-        let clients = Clients::start(workload, &cluster.targets(), NODES)?;
-        let whole = Duration::from_secs(self.seconds);
-        let (began, mut random) = (Instant::now(), Random::new(seed));
-        let eldest = cluster.pids()[ELDEST];
-        let (mut early, mut faults) = (resident_bytes(eldest)?, 0);
-        while began.elapsed() < whole && clients.findings() == 0 {
-            disturb(&mut cluster, &clocks, &clients, &mut random, began)?;
-            if began.elapsed() < whole / 5 {
-                early = early.max(resident_bytes(eldest)?);
-            }
-            faults += 1;
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = now.map_err(io::Error::other)?.as_millis() as u64;
+    let seed = options.seed.unwrap_or(now);
+    println!("HC_SOAK_SEED={seed}");
+    let clocks = WallClocks::new();
+    // They would all take the first CPU for their own.
+    let mut cluster = Cluster::new(NODES, EVERY_CPU, &[("PIN_CORES", "false")])?;
+    let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
+    cluster.env.extend(clocks.env().map(owned));
+    let mut cluster = cluster.launch_all(&this_build()?)?;
+    let workload = Workload {
+        keys: options.keys,
+        written: options.keys,
+        clients: options.clients,
+        requests_per_second: options.requests_per_second,
+        patience: Duration::from_secs(2),
+        seed,
+    };
+    let clients = Clients::start(workload, &cluster.targets(), NODES)?;
+    let whole = Duration::from_secs(options.seconds);
+    let (began, mut random) = (Instant::now(), Random::new(seed));
+    let eldest = cluster.pids()[ELDEST];
+    let (mut early, mut faults) = (resident_bytes(eldest)?, 0);
+    while began.elapsed() < whole && clients.findings() == 0 {
+        disturb(&mut cluster, &clocks, &clients, &mut random, began)?;
+        if began.elapsed() < whole / 5 {
+            early = early.max(resident_bytes(eldest)?);
         }
-        let grown = resident_bytes(eldest)? as f64 / early as f64;
-        let report = clients.finish()?;
-        print!("\n{faults} faults in {:.0?}\n\n{report}", began.elapsed());
-        let mut targets = Targets::default();
-        targets.at_most("promises broken", report.findings.len() as f64, 0.0);
-        let what = "memory of the first node at the end, to the most in the first fifth";
-        targets.at_most(what, grown, GROWTH_MAX);
-        targets.finish()
+        faults += 1;
     }
+    let grown = resident_bytes(eldest)? as f64 / early as f64;
+    let report = clients.finish()?;
+    print!("\n{faults} faults in {:.0?}\n\n{report}", began.elapsed());
+    targets.at_most("promises broken", report.findings.len() as f64, 0.0);
+    let what = "memory of the first node at the end, to the most in the first fifth";
+    targets.at_most(what, grown, GROWTH_MAX);
+    Ok(())
 }
 
 /// Plants one fault, and returns a while after all nodes are ready again. What it chooses does not

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, Stream};
+use rustls::{ClientConfig, ClientConnection, Stream};
 
 pub struct Socket {
     pub tcp: TcpStream,
@@ -26,16 +26,8 @@ impl Socket {
         while tls.is_handshaking() {
             tls.complete_io(&mut tcp)?;
         }
-        Ok(Self {
-            tcp,
-            tls: Some(tls),
-        })
-    }
-
-    /// Whether the handshake resumed an earlier session.
-    pub fn is_resumed(&self) -> bool {
-        let kind = self.tls.as_ref().and_then(|tls| tls.handshake_kind());
-        kind == Some(HandshakeKind::Resumed)
+        let tls = Some(tls);
+        Ok(Self { tcp, tls })
     }
 }
 

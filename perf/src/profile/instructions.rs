@@ -9,6 +9,9 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
+use hypercache_perf::fail;
+use hypercache_perf::servers::{number_after, output};
+
 /// Inside of which function is counted.
 const MEASURED: &str = "*hypercache_measured*";
 
@@ -17,7 +20,7 @@ const REQUESTS: &str = "65536";
 
 /// Counts all cases of a build of the bench; callgrind's files go to this directory, by case.
 pub fn count(bench: &Path, directory: &Path) -> io::Result<Vec<(String, f64)>> {
-    let cases = run(Command::new(bench).arg("list"))?;
+    let cases = output(Command::new(bench).arg("list"))?;
     let counts = cases.lines().map(|case| {
         let file = directory.join(format!("callgrind.out.{case}"));
         let mut command = Command::new("valgrind");
@@ -28,27 +31,12 @@ pub fn count(bench: &Path, directory: &Path) -> io::Result<Vec<(String, f64)>> {
             .arg(bench)
             .args([case, REQUESTS]);
         // It says how many requests it has answered in there.
-        let requests = number_after(&run(&mut command)?, case)?;
-        let instructions = number_after(&std::fs::read_to_string(file)?, "totals:")?;
+        let requests = number_after(&output(&mut command)?, case, 0)?;
+        let instructions = number_after(&std::fs::read_to_string(file)?, "\ntotals:", 0)?;
+        if requests == 0.0 || instructions == 0.0 {
+            return fail(format!("{case}: nothing was counted"));
+        }
         Ok((case.to_owned(), instructions / requests))
     });
     counts.collect()
-}
-
-fn run(command: &mut Command) -> io::Result<String> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = command.output();
-    let output = output.map_err(|error| io::Error::other(format!("{program}: {error}")))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr))),
-    }
-}
-
-/// The number in the line that begins with this name.
-fn number_after(text: &str, name: &str) -> io::Result<f64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    let number = line.and_then(|rest| rest.trim().parse().ok());
-    let number = number.filter(|number| *number > 0.0);
-    number.ok_or_else(|| io::Error::other(format!("{name}: nothing was counted")))
 }

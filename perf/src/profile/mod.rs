@@ -6,14 +6,15 @@ mod stacks;
 
 use std::fs;
 use std::io;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::time::Duration;
 
-use hypercache_perf::load::Load;
-use hypercache_perf::servers::{Server, pin};
+use hypercache_perf::fail;
+use hypercache_perf::servers::{Cluster, output, pin};
 
-use crate::cases::{SCENARIOS, Scenario, seconds};
+use crate::cases::{SCENARIOS, seconds};
+use crate::load::Load;
 use stacks::Stacks;
 
 /// Samples in a second of each CPU. Not a round number: it must not keep step with what the
@@ -23,6 +24,10 @@ const SAMPLES_PER_SECOND: &str = "997";
 /// How long the load goes on beyond the recording, which takes a moment to begin.
 const MARGIN: Duration = Duration::from_secs(2);
 
+/// Where files go.
+const OUT: &str = "target/profiles";
+const RECORDING: &str = "target/profiles/perf.data";
+
 /// Shows where a node spends its time
 #[derive(clap::Args)]
 #[command(after_help = SCENARIOS)]
@@ -31,22 +36,16 @@ pub struct Profile {
     view: View,
     /// What the node is asked meanwhile
     #[arg(long, default_value = "get")]
-    scenario: Scenario,
+    scenario: Load,
     /// How long to record
     #[arg(long, default_value = "5", value_parser = seconds)]
     seconds: Duration,
     /// Cores of the node: the first on CPU 0, the load on CPU 1
     #[arg(long, default_value = "1")]
     cores: String,
-    /// auto, io_uring or epoll
-    #[arg(long, default_value = "auto")]
-    driver: String,
     /// Record this process, and put no load on it
     #[arg(long)]
     pid: Option<u32>,
-    /// Where files go
-    #[arg(long, default_value = "target/profiles")]
-    out: PathBuf,
     /// The build of the node, or of the bench `instructions`; perf/profile makes it
     #[arg(long, default_value = "target/profiling/hypercache")]
     binary: PathBuf,
@@ -64,46 +63,30 @@ enum View {
 
 impl Profile {
     pub fn run(self) -> io::Result<()> {
-        fs::create_dir_all(&self.out)?;
+        fs::create_dir_all(OUT)?;
         if self.view == View::Instructions {
             println!("| case | instructions per request |\n|---|---|");
-            for (case, per_request) in instructions::count(&self.binary, &self.out)? {
+            for (case, per_request) in instructions::count(&self.binary, Path::new(OUT))? {
                 println!("| {case} | {per_request:.1} |");
             }
-            let out = self.out.display();
-            println!("\nBy function: callgrind_annotate {out}/callgrind.out.CASE");
+            println!("\nBy function: callgrind_annotate {OUT}/callgrind.out.CASE");
             return Ok(());
         }
-        let (name, recording) = match self.pid {
+        let (name, mut recording) = match self.pid {
             Some(pid) => (pid.to_string(), self.record(pid)?),
             None => (self.scenario.name.replace('/', "-"), self.drive()?),
         };
-        let output = recording.wait_with_output()?;
-        let mut script = Command::new("perf");
-        script.args(["script", "--show-switch-events", "-F", stacks::FIELDS, "-i"]);
-        let script = match output.status.success() {
-            true => script.arg(self.data()).output()?,
-            false => output,
-        };
-        if !script.status.success() {
-            return Err(io::Error::other(String::from_utf8_lossy(&script.stderr)));
+        if !recording.wait()?.success() {
+            return fail("perf could not record");
         }
-        let (samples, away_us) = stacks::read(&String::from_utf8_lossy(&script.stdout));
-        match self.view {
-            View::OffCpu => {
-                self.draw(&format!("off-cpu-{name}-time"), "us off the CPU", &away_us)?;
-                self.draw(&format!("off-cpu-{name}-switches"), "switches", &samples)
-            }
-            _ => self.draw(
-                &format!("cpu-{name}"),
-                "samples of processor time",
-                &samples,
-            ),
+        let script = ["script", "--show-switch-events", "-F", stacks::FIELDS];
+        let script = output(Command::new("perf").args(script).args(["-i", RECORDING]))?;
+        let (samples, away_us) = stacks::read(&script);
+        if self.view == View::Cpu {
+            return draw(&format!("cpu-{name}"), "samples of CPU time", &samples);
         }
-    }
-
-    fn data(&self) -> PathBuf {
-        self.out.join("perf.data")
+        draw(&format!("off-cpu-{name}-time"), "us off the CPU", &away_us)?;
+        draw(&format!("off-cpu-{name}-switches"), "switches", &samples)
     }
 
     /// Begins to record a process.
@@ -117,49 +100,34 @@ impl Profile {
             _ if counts_cycles()? => command.args(["-e", "cycles", "-F", SAMPLES_PER_SECOND]),
             _ => command.args(["-e", "cpu-clock", "-F", SAMPLES_PER_SECOND]),
         };
-        command.arg("-o").arg(self.data());
-        command.args(["-p", &pid.to_string(), "--", "sleep"]);
-        command.arg(self.seconds.as_secs_f64().to_string());
-        command.stderr(Stdio::piped()).spawn()
+        command.args(["-o", RECORDING, "-p", &pid.to_string(), "--", "sleep"]);
+        command.arg(self.seconds.as_secs_f64().to_string()).spawn()
     }
 
     /// Begins to record a node of our own, and drives it until some time after the recording.
     fn drive(&self) -> io::Result<Child> {
-        pin(1)?;
-        let env = [
-            ("HYPERCACHE_CORES", &*self.cores),
-            ("HYPERCACHE_IO_DRIVER", &self.driver),
-        ];
+        pin(&[1])?;
         let cpus: &[usize] = if self.cores == "1" { &[0] } else { &[0, 1] };
-        let server = Server::node(&self.binary, cpus, &env)?;
-        let load = Load {
-            targets: vec![server.address.clone()],
-            duration: self.seconds + MARGIN,
-            ..self.scenario.load.clone()
-        };
-        load.store(None)?;
-        let recording = self.record(server.pid())?;
-        let outcome = load.measure(&[server.pid()])?;
+        let node = Cluster::new(1, cpus, &[("CORES", &self.cores)])?.launch_all(&self.binary)?;
+        let load = self.scenario.on(&node).stored()?;
+        let recording = self.record(load.pids[0])?;
+        let outcome = load.measure(self.seconds + MARGIN)?;
         println!(
             "{:.0} requests/s, {:.3} us of server CPU each, recording included",
             outcome.per_s, outcome.cpu_us
         );
         Ok(recording)
     }
+}
 
-    fn draw(&self, name: &str, unit: &str, stacks: &Stacks) -> io::Result<()> {
-        if stacks.is_empty() {
-            return Err(io::Error::other(format!("{unit}: nothing was recorded")));
-        }
-        let path = self.out.join(format!("{name}.svg"));
-        fs::write(&path, svg(name, unit, stacks)?)?;
-        println!(
-            "{} {unit}: {}",
-            stacks.values().sum::<u64>(),
-            path.display()
-        );
-        Ok(())
+fn draw(name: &str, unit: &str, stacks: &Stacks) -> io::Result<()> {
+    if stacks.is_empty() {
+        return fail(format!("{unit}: nothing was recorded"));
     }
+    let path = format!("{OUT}/{name}.svg");
+    fs::write(&path, svg(name, unit, stacks)?)?;
+    println!("{} {unit}: {path}", stacks.values().sum::<u64>());
+    Ok(())
 }
 
 /// Whether the machine counts cycles: many virtual ones do not.
@@ -180,7 +148,7 @@ fn has_count(said: &str) -> bool {
 
 #[cfg(not(feature = "flamegraphs"))]
 fn svg(_: &str, _: &str, _: &Stacks) -> io::Result<Vec<u8>> {
-    Err(io::Error::other("this build cannot draw: use perf/profile"))
+    fail("this build cannot draw: use perf/profile")
 }
 
 /// A flamegraph of these stacks.
