@@ -27,7 +27,7 @@ pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
     for (keys, zipf, ..) in KEYS {
         for (kind, copies) in [("no hop", "0"), ("copies", "8MiB"), ("no copies", "0")] {
             // Or its cores were let go when the load gets in their way.
-            let pinned = ("REQUIRE_EXCLUSIVE_CPUS", "true");
+            let pinned = ("PIN_CORES", "required");
             let settings = [("CORES", "2"), ("HOT_COPIES", copies), pinned];
             let node = Cluster::start(1, &[0, 1], &settings)?;
             let mut load = Load::default().on(&node);
