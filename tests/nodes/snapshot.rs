@@ -1,19 +1,10 @@
 //! Real nodes that are stopped and started again with the items they had.
 
-#![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
-
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/files.rs"]
-mod files;
-#[path = "support/node.rs"]
-mod node;
-
 use std::fs;
 
-use cluster::Cluster;
-use files::Folder;
-use node::Node;
+use crate::support::cluster::Cluster;
+use crate::support::files::Folder;
+use crate::support::node::Node;
 
 /// The settings of a node that keeps its items in a folder.
 fn keeping(folder: &str) -> [(&str, &str); 1] {

@@ -9,7 +9,7 @@ use hypercache::auth::{Scope, Scopes};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::issuer::{AUDIENCE, Signer, base64, key_set, message, token_under_secret};
+use crate::support::issuer::{AUDIENCE, Signer, base64, key_set, message, token_under_secret};
 
 const ISSUER: &str = "https://id.example.com";
 const NOW: u64 = 1_800_000_000;

@@ -11,8 +11,8 @@ use hypercache::auth::oidc::{self, Config, Fetcher, KeySet, Refusal, Verified};
 use hypercache::telemetry::counters::SecurityCounters;
 use serde_json::json;
 
-use crate::issuer;
-use crate::issuer::{AUDIENCE, GUARD, Issuer, Mood, Signer, now_unix_s};
+use crate::support::issuer;
+use crate::support::issuer::{AUDIENCE, GUARD, Issuer, Mood, Signer, now_unix_s};
 
 /// Longer than any test runs.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -1,0 +1,4 @@
+//! Identity tokens: which are accepted, and how the issuer's keys are fetched.
+
+mod fetch;
+mod tokens;
