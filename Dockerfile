@@ -14,6 +14,7 @@ ENV RUSTFLAGS="-C target-feature=+crt-static"
 # The dependencies, from the manifests alone: a change of sources does not build them again.
 # Tables of tests and benches name files that are not here, so they are cut out.
 COPY Cargo.toml Cargo.lock ./
+COPY .cargo .cargo
 COPY src/data/Cargo.toml src/data/Cargo.toml
 COPY perf/Cargo.toml perf/Cargo.toml
 RUN sed -i '/^\[\[/,/^$/d' Cargo.toml \
