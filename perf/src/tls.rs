@@ -1,13 +1,15 @@
-//! What TLS costs a node: per request, and beyond its cipher.
+//! What TLS costs a node: per request, per connection, and beyond its cipher.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use hypercache_perf::servers::{Cluster, Settings, pin};
+use hypercache_perf::http::request;
+use hypercache_perf::servers::{ALL_THREADS, Cluster, Settings, pin, usage};
+use rustls::SupportedProtocolVersion;
 use rustls::client::Resumption;
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
 
 use crate::cases::Timing;
 use crate::certificates::{Authority, client_config};
@@ -24,11 +26,14 @@ const RECORD_BYTES: usize = 16 << 10;
 const BEYOND_CIPHER_MAX: f64 = 0.15;
 const BEYOND: &str = "beyond the cipher, as a share of it";
 
-/// Measures requests under TLS, beside those in the clear
+/// Measures requests and handshakes under TLS, beside those in the clear
 #[derive(clap::Args)]
 pub struct Options {
     #[arg(long, value_delimiter = ',', default_value = "get,get-p16,put,get-64k")]
     scenarios: Vec<Load>,
+    /// Speak TLS 1.2 instead of 1.3
+    #[arg(long)]
+    tls12: bool,
     #[command(flatten)]
     timing: Timing,
 }
@@ -37,6 +42,7 @@ pub struct Options {
 pub fn with_and_without<T>(
     load: &Load,
     settings: Settings,
+    version: &'static SupportedProtocolVersion,
     work: impl FnOnce([Load; 2]) -> io::Result<T>,
 ) -> io::Result<T> {
     let (authority, files) = (Authority::new("perf"), Folder::new());
@@ -46,7 +52,7 @@ pub fn with_and_without<T>(
     let tls = [("API_TLS_CERT", &*cert), ("API_TLS_KEY", &*key)];
     let clear = Cluster::start(1, &[0], settings)?;
     let secured = Cluster::start(1, &[0], &[settings, &tls].concat())?;
-    let mut client = client_config(&authority, None, &TLS13);
+    let mut client = client_config(&authority, None, version);
     Arc::make_mut(&mut client).resumption = Resumption::disabled();
     let plain = load.variant("in the clear", |load| load.tls = None);
     let encrypted = load.variant("under TLS", |load| load.tls = Some(client));
@@ -55,8 +61,9 @@ pub fn with_and_without<T>(
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     pin(&[1])?;
+    let version = if options.tls12 { &TLS12 } else { &TLS13 };
     for scenario in &options.scenarios {
-        let table = with_and_without(scenario, &[], |[clear, secured]| {
+        let table = with_and_without(scenario, &[], version, |[clear, secured]| {
             let (cases, mut table) = ([clear.stored()?, secured.stored()?], Table::default());
             for round in 0..options.timing.rounds {
                 options.timing.round(round, &cases, &mut table)?;
@@ -76,7 +83,25 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         })?;
         print!("\n**{}**\n{table}", scenario.name);
     }
-    Ok(())
+    with_and_without(&Load::default(), &[], version, |cases| {
+        let mut table = Table::default();
+        for case in cases.iter().cycle().take(2 * options.timing.rounds) {
+            table.push(&case.name, "CPU us/connection", connection_us(case)?);
+        }
+        print!("{table}");
+        Ok(())
+    })
+}
+
+/// What a new connection with one request costs the node.
+fn connection_us(load: &Load) -> io::Result<f64> {
+    const CONNECTIONS: u32 = 100;
+    let before = usage(&load.pids)?[ALL_THREADS];
+    for _ in 0..CONNECTIONS {
+        load.open()?.ask(&request("GET", "/healthz", "", b""), 1)?;
+    }
+    let used = usage(&load.pids)?[ALL_THREADS].since(before);
+    Ok(used.ran_s * 1e6 / f64::from(CONNECTIONS))
 }
 
 /// How long the cipher that our clients choose takes for `bytes` that are in the processor's cache:
