@@ -65,7 +65,11 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     // What only this release knows works once all nodes run it.
     let mut client = Client::connect(&cluster.addresses[0].api, PATIENCE)?;
     let conditional = request("PUT", "/v1/cache/updated", "If-None-Match: *\r\n", b"v");
+    let deadline = Instant::now() + PATIENCE;
     while client.exchange(&conditional)?.status != 200 {
+        if Instant::now() > deadline {
+            return hypercache_perf::fail("conditional writes do not work after the restart");
+        }
         sleep(POLL);
     }
     sleep(CALM);
