@@ -12,7 +12,7 @@ use hypercache_data::store::{ValueIn, ValueView};
 use crate::history::Broken;
 use crate::scenarios::run;
 use crate::world::{NEVER_MS, Network, What, World, WorldSettings};
-use crate::{setting, settle};
+use crate::{seeds, settle};
 
 const SEEDS: u64 = 150;
 const CLIENTS: usize = 200;
@@ -218,16 +218,9 @@ fn stampede(seed: u64, failing: usize, returns: bool) -> Result<usize, Broken> {
     Ok(leases)
 }
 
-fn seeds() -> std::ops::Range<u64> {
-    match setting("HC_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..setting("HC_SIM_SEEDS").unwrap_or(SEEDS),
-    }
-}
-
 #[test]
 fn of_all_who_want_a_missing_key_one_computes_it_and_one_more_for_each_owner_that_fails() {
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         // One that comes back knows nothing of the leases that it gave. Others hear of it one after the other, and refuse its
         // questions until then, so its clients may come to the last owner.
         for (failing, returns, most) in [(0, false, 1), (1, false, 2), (1, true, 4)] {
@@ -382,7 +375,7 @@ fn disturb(world: &mut World, rng: &mut Rng) {
 
 #[test]
 fn what_was_computed_before_a_key_was_written_is_not_stored_after_it() {
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         if let Err(broken) = invalidate(seed) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate leases::");
         }

@@ -6,7 +6,7 @@ use hypercache_data::commands::Consistency;
 use crate::history::{Broken, Done, Kind};
 use crate::scenarios::{at_quorum, isolate, put, run};
 use crate::world::{NEVER_MS, What, World, WorldSettings, is_tagged};
-use crate::{setting, settle};
+use crate::{seeds, settle};
 
 const SEEDS: u64 = 20;
 const REMEMBER_MS: u64 = 4_000;
@@ -85,11 +85,7 @@ fn is_as_marked(world: &World, what: What) -> Result<(), Broken> {
 }
 
 fn never_breaks(what: What) {
-    let seeds = match setting("HC_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..setting("HC_SIM_SEEDS").unwrap_or(SEEDS),
-    };
-    let started_over = seeds.map(|seed| match marks_end_while_nodes_are_away(seed, what) {
+    let started_over = seeds(SEEDS).map(|seed| match marks_end_while_nodes_are_away(seed, what) {
         Ok(started_over) => started_over,
         Err(broken) => panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate marks::"),
     });

@@ -6,7 +6,7 @@ use hypercache_data::commands::Consistency;
 use crate::history::{self, Broken, Kind, Request};
 use crate::scenarios::run;
 use crate::world::{NEVER_MS, Network, World, WorldSettings};
-use crate::{setting, settle};
+use crate::{seeds, settle};
 
 const SEEDS: u64 = 150;
 /// So long a node waits for its seeds before most of them will do.
@@ -65,11 +65,7 @@ pub fn check(world: &mut World) -> Result<(), Broken> {
 }
 
 pub fn every_seed(module: &str, holds: impl Fn(u64) -> Result<(), Broken>) {
-    let seeds = match setting("HC_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..setting("HC_SIM_SEEDS").unwrap_or(SEEDS),
-    };
-    for seed in seeds {
+    for seed in seeds(SEEDS) {
         if let Err(broken) = holds(seed) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate {module}::");
         }

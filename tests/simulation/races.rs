@@ -20,12 +20,11 @@ use hypercache_data::cluster::zone::Zone;
 use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
 use hypercache_data::commands::{Batch, Command, CommandId, Consistency, Fanout, ReplyTo};
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash};
-use hypercache_data::mutation::{Mutation, plant};
 
 use crate::history::Broken;
 use crate::register::{Ask, Attempt, Came, is_linearizable};
 use crate::scenarios::SETTINGS;
-use crate::setting;
+use crate::seeds;
 use crate::world::{EPOCH_MS, action, came, core_config, shard};
 
 /// Three own a key, and two do not.
@@ -350,18 +349,17 @@ fn race(seed: u64) -> Result<(), Broken> {
 
 #[test]
 fn every_order_of_messages_is_linearizable() {
-    let first = setting("HC_SIM_FIRST").unwrap_or(0);
-    for seed in (first..).take(setting("HC_SIM_SEEDS").unwrap_or(30) as usize) {
+    for seed in seeds(30) {
         if let Err(broken) = race(seed) {
-            panic!(
-                "{broken}\nreplay it: HC_SIM_FIRST={seed} HC_SIM_SEEDS=1 ./perf/simulate every_order"
-            );
+            panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate every_order");
         }
     }
 }
 
+#[cfg(feature = "mutations")]
 #[test]
 fn faults_that_need_a_rare_order_are_found() {
+    use hypercache_data::mutation::{Mutation, plant};
     let mut missed = vec![
         Mutation::TrustRepairs,
         Mutation::CountOvertaken,

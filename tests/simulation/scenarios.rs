@@ -637,8 +637,13 @@ fn replicas_agree_after_two_writes_of_one_version() -> bool {
 
 #[test]
 fn the_origin_decides_between_equal_versions() {
-    use hypercache_data::mutation::{Mutation, plant};
     assert!(replicas_agree_after_two_writes_of_one_version());
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn ignoring_the_origin_is_found() {
+    use hypercache_data::mutation::{Mutation, plant};
     plant(Some(Mutation::IgnoreOrigin));
     let agree = replicas_agree_after_two_writes_of_one_version();
     plant(None);

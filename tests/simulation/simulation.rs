@@ -22,6 +22,7 @@ mod zones;
 
 use history::{Broken, Done, Expiry, Kind, Request};
 use register::{Ask, Came};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hypercache_data::cluster::rng::Rng;
@@ -639,29 +640,32 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-#[test]
-fn every_promise_holds_under_every_fault() {
+/// The seeds to run of a test that has `all`, unless the environment names others. `cargo test` runs
+/// a fiftieth of them; `perf/simulate`, which also plants faults, runs them all.
+fn seeds(all: u64) -> Range<u64> {
     if let Some(seed) = setting("HC_SIM_SEED") {
-        if let Err(broken) = simulate(seed) {
-            panic!("{broken}");
-        }
-        return;
+        return seed..seed + 1;
     }
-    let seeds = match setting("HC_SIM_FOREVER") {
-        Some(_) => u64::MAX,
-        None => setting("HC_SIM_SEEDS").unwrap_or(SEEDS),
+    let count = match (setting("HC_SIM_FOREVER"), setting("HC_SIM_SEEDS")) {
+        (Some(_), _) => u64::MAX,
+        (_, Some(count)) => count,
+        _ if cfg!(feature = "mutations") => all,
+        _ => all.div_ceil(50),
     };
     let first = setting("HC_SIM_FIRST").unwrap_or(0);
-    let threads = std::thread::available_parallelism().map_or(1, usize::from) as u64;
+    first..first.saturating_add(count)
+}
+
+#[test]
+fn every_promise_holds_under_every_fault() {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let copies_read = AtomicU64::new(0);
     let broken: Vec<String> = std::thread::scope(|scope| {
         let runs: Vec<_> = (0..threads)
             .map(|thread| {
                 let copies_read = &copies_read;
                 scope.spawn(move || {
-                    for seed in
-                        (first + thread..first.saturating_add(seeds)).step_by(threads as usize)
-                    {
+                    for seed in seeds(SEEDS).skip(thread).step_by(threads) {
                         match simulate(seed) {
                             Ok(read) => copies_read.fetch_add(read, Ordering::Relaxed),
                             Err(broken) => {
@@ -682,9 +686,11 @@ fn every_promise_holds_under_every_fault() {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
     // What nobody read was not compared with anything; keys that are only changed are not copied.
     let copies_read = copies_read.into_inner();
-    let copies = setting("HC_SIM_CHANGES").is_none();
+    let copies = setting("HC_SIM_CHANGES")
+        .or(setting("HC_SIM_SEED"))
+        .is_none();
     assert!(
-        !copies || copies_read >= seeds,
+        !copies || copies_read >= seeds(SEEDS).count() as u64,
         "{copies_read} reads from copies"
     );
 }

@@ -6,7 +6,7 @@ use hypercache_data::commands::Consistency;
 use crate::history::{self, Broken, Done, Kind, Request};
 use crate::scenarios::{at_quorum, put, run};
 use crate::world::{NEVER_MS, What, World, WorldSettings};
-use crate::{setting, settle};
+use crate::{seeds, settle};
 
 const SEEDS: u64 = 100;
 /// Machines' clocks run at different speeds here, and are some seconds apart after that.
@@ -94,11 +94,7 @@ fn all_are_stopped(seed: u64) -> Result<(), Broken> {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_all_nodes_are_stopped() {
-    let seeds = match setting("HC_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..setting("HC_SIM_SEEDS").unwrap_or(SEEDS),
-    };
-    for seed in seeds {
+    for seed in seeds(SEEDS) {
         if let Err(broken) = all_are_stopped(seed) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate stops::");
         }
