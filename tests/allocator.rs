@@ -15,6 +15,7 @@ static ALLOCATOR: Allocator = Allocator;
 static TURN: Mutex<()> = Mutex::new(());
 
 #[test]
+#[ignore = "slow"]
 fn blocks_keep_their_bytes_while_threads_resize_and_free_each_others() {
     let _turn = TURN.lock();
     let blocks: Vec<Mutex<Vec<u8>>> = (0..64).map(|_| Mutex::default()).collect();

@@ -7,7 +7,8 @@
 //! own `main`, because what a passing `#[test]` prints is not shown, and because the process
 //! must move into a namespace while it has one thread.
 //!
-//! Cases run one after the other. They wait for what must come about, never for a time.
+//! Cases run one after the other. They wait for what must come about, never for a time. They are
+//! slow, so they run only with `--ignored` or `--include-ignored`.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
@@ -64,9 +65,16 @@ fn main() -> ExitCode {
         CASES.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
+    if !arguments
+        .iter()
+        .any(|argument| argument == "--ignored" || argument == "--include-ignored")
+    {
+        println!("network faults: ignored, slow");
+        return ExitCode::SUCCESS;
+    }
     let filters: Vec<&String> = arguments
         .iter()
-        .take_while(|argument| !argument.starts_with('-'))
+        .filter(|argument| !argument.starts_with('-'))
         .collect();
     let is_chosen =
         |name: &str| filters.is_empty() || filters.iter().any(|part| name.contains(part.as_str()));

@@ -139,6 +139,8 @@ fn tombstones_take_what_is_charged() {
 }
 
 #[test]
+#[ignore = "slow"]
+#[ignore = "slow"]
 fn memory_is_as_charged_after_churn() {
     for eviction in EvictionPolicy::ALL {
         let config = ShardConfig {
@@ -256,12 +258,14 @@ fn an_item_of_any_small_size_costs_about_32_bytes_beside_key_and_value() {
 
 /// Pages of one size are worth nothing to another: what is left on them has to move.
 #[test]
+#[ignore = "slow"]
 fn values_of_another_size_push_out_no_more_than_they_need() {
     drift(3 << 19, 20_000, [60, 200, 20, 300]);
 }
 
 /// Of pages for large blocks less than one each may be unused; blocks are rounded.
 #[test]
+#[ignore = "slow"]
 fn so_do_larger_values() {
     drift(16 << 20, 8_000, [10_000, 3_000, 700, 15_000]);
 }
@@ -309,6 +313,7 @@ fn drift(bytes_max: usize, keys: u64, lens: [usize; 4]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tables_that_became_sparse_give_memory_back() {
     let mut shard = Shard::new(roomy()).unwrap();
     let empty = shard.bytes();

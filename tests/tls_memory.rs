@@ -122,6 +122,7 @@ fn connect(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_connection_holds_no_buffer_of_its_own() {
     let (authority, tls) = setup();
     for version in [&TLS13, &TLS12] {

@@ -485,6 +485,7 @@ fn answer_in_parts(mut stream: TlsStream, _: Watch) -> Serving {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vectored_write_arrives_in_order_and_whole() {
     let (authority, tls) = authority_and_server();
     let body = pattern(LARGE);

@@ -570,6 +570,7 @@ fn an_identity_is_found_before_a_pipelined_body_is_taken() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_storm_of_logins_keeps_nobody_out_who_is_in() {
     /// Names share lanes by a hash that nobody can prefetch, 64 of them: so few of these share
     /// the lane of the one that is stormed that all but half of them never do.

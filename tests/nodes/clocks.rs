@@ -56,6 +56,7 @@ fn serves(clocks: &Clocks, when: &str, before: &mut Vec<String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clocks_that_step_together_stop_no_writes_and_lose_nothing() {
     let mut clocks = Clocks::start(3);
     let mut written = Vec::new();

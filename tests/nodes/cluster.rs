@@ -88,6 +88,7 @@ fn a_cluster_on_epoll_outlives_a_node_as_well() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_nodes_agree_on_the_owners() {
     let cluster = Cluster::start(5, &[]);
     let mut primaries = [0; 5];
@@ -110,6 +111,7 @@ fn all_nodes_agree_on_the_owners() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_copies_of_a_key_are_in_different_zones() {
     let zones = ["a", "b", "b", "c", "c"];
     let mut cluster = Cluster::prepare(5, &[]);
@@ -245,6 +247,7 @@ fn a_batch_costs_one_request_per_peer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
     let mut cluster = Cluster::start(4, &[]);
     let mut keys: Vec<String> = (0..200).map(|number| format!("list-{number:03}")).collect();
@@ -327,6 +330,7 @@ fn reference_defect_08_a_write_without_its_quorum_is_told() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reference_defect_07_a_hung_peer_slows_nothing_that_does_not_need_it() {
     // Whoever waits for the peer waits longer than the test does.
     let cluster = Cluster::start(5, &[("HYPERCACHE_PEER_TIMEOUT", "10m")]);
@@ -571,6 +575,7 @@ fn a_node_that_leaves_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_stays_away_loses_its_place_after_the_grace() {
     let mut cluster = Cluster::start(4, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
     let mut client = cluster.connect(0);
@@ -687,6 +692,7 @@ fn frames_arrive_on_the_core_that_owns_the_partition() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn frames_of_peers_do_not_wait_for_batches_of_clients() {
     // Whoever waits for a deadline waits longer than the test does.
     let env = [

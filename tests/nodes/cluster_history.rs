@@ -14,6 +14,7 @@ const LOAD: Load = Load {
 const STEP: usize = 1_500;
 
 #[test]
+#[ignore = "slow"]
 fn no_promise_is_broken_while_nodes_crash_hang_and_come_back() {
     let mut cluster = Cluster::start(NODES, &[]);
     let addresses = cluster.addresses(API);

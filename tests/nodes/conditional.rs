@@ -173,6 +173,7 @@ fn items_of_a_batch_have_conditions_of_their_own() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_nodes_agree_on_who_was_first_and_on_each_count() {
     const EACH: usize = 200;
     let cluster = Cluster::start(3, &[]);

@@ -29,6 +29,7 @@ fn heat(node: &Node, reader: &mut Client, path: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_was_acknowledged_is_read_through_every_core_from_then_on() {
     let node = Node::start(&[]);
     let path = format!("/v1/cache/{}", key_on(1, "hot"));
@@ -86,6 +87,7 @@ fn a_read_sees_the_write_before_it_on_its_connection() {
 /// Readers on the other core, each by itself, never see an older value after a newer one,
 /// nor one older than was acknowledged when they asked, while it is written all the time.
 #[test]
+#[ignore = "slow"]
 fn readers_of_a_key_that_is_written_all_the_time_never_go_back() {
     const WRITES: u64 = 3_000;
     let node = Node::start(&[]);

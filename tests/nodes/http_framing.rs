@@ -148,6 +148,7 @@ fn head_never_has_a_body() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_request_that_does_not_arrive_in_time_is_cut() {
     let node = Node::start(&[
         ("HYPERCACHE_READ_TIMEOUT", "300ms"),

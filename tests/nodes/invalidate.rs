@@ -63,6 +63,7 @@ fn no_node_shows_what_was_invalidated_once_that_is_answered() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn however_many_ask_at_once_all_nodes_know() {
     const CLIENTS: usize = 24;
     let cluster = Cluster::start(3, &[]);

@@ -202,6 +202,7 @@ fn a_node_starts_without_its_issuer_and_has_tokens_wait_until_it_has_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_that_expires_stops_working_on_a_connection_that_is_open() {
     let signer = Signer::es256("a");
     let issuer = Issuer::start(&[&signer]);

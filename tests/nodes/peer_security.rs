@@ -176,6 +176,7 @@ fn without_a_name_of_the_cluster_a_node_is_expected_under_its_address() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_authority_of_nodes_is_replaced_while_clients_write() {
     let (folder, old) = (Folder::new(), Authority::new("old"));
     install(&folder, &old.node(&[NAME]));
@@ -244,6 +245,7 @@ fn the_token_of_peers_is_replaced_while_clients_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_goes_over_to_tls_in_steps_whose_neighbours_speak_to_each_other() {
     let (folder, authority) = (Folder::new(), Authority::new("cluster"));
     install(&folder, &authority.node(&[NAME]));

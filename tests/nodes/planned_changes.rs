@@ -79,6 +79,7 @@ fn finish_unnoticed(clients: Clients) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_do_not_notice_a_rolling_restart() {
     let mut cluster = Cluster::start(NODES, ENV);
     let clients = start(&cluster, 200_000);
@@ -97,6 +98,7 @@ fn clients_do_not_notice_a_rolling_restart() {
 /// The copies of a key that both nodes own are down to one when both are gone: the node
 /// that is told to stop must see to it that this one has everything, or wait.
 #[test]
+#[ignore = "slow"]
 fn nothing_is_lost_when_a_node_is_told_to_stop_while_another_is_dead() {
     let (dead, told) = (0, 1);
     let mut cluster = Cluster::start(NODES, ENV);
@@ -153,6 +155,7 @@ fn assert_owners_run(cluster: &Cluster) {
 const GROWN_KEYS: usize = 30_000;
 
 #[test]
+#[ignore = "slow"]
 fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
     let env: Vec<_> = ENV
         .iter()

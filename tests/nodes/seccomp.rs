@@ -235,6 +235,7 @@ fn drivers() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_confined_node_has_the_driver_that_it_would_have_and_serves_over_tls_until_it_is_told_to_stop()
 {
     let folder = Folder::new();

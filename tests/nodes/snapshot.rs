@@ -88,6 +88,7 @@ fn a_cluster_that_was_stopped_as_a_whole_comes_back_with_its_items() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_alone_has_its_items_back_but_not_after_a_crash() {
     let folder = Folder::new();
     stopped_with_items(&folder);

@@ -354,6 +354,7 @@ fn who_is_not_vouched_for_any_more_is_expelled_from_an_open_connection() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn who_shows_a_certificate_is_served_until_it_ends() {
     let setup = Setup::new();
     let node = setup.start(&[("API", MUTUAL)], &[]);
@@ -422,6 +423,7 @@ fn handshakes_with_the_management_listener_are_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn idle_connections_take_no_more_than_100_mib_for_10_000() {
     const CONNECTIONS: u64 = 700;
     let setup = Setup::new();

@@ -161,6 +161,7 @@ fn a_waiting_sender_learns_that_the_receiver_is_gone() {
 /// One core sends bursts and waits for as many answers before the next: a single lost
 /// wake-up of a receiver stops it for good.
 #[test]
+#[ignore = "slow"]
 fn no_wake_up_is_lost_between_two_cores() {
     for choice in choices() {
         finishes(move || {

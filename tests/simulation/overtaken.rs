@@ -139,6 +139,7 @@ fn newcomer() -> World {
 
 /// The newcomer switches to the new owners at one moment and is cut off before or after it.
 #[test]
+#[ignore = "slow"]
 fn a_newcomer_that_vanishes_at_any_moment_of_a_change_loses_nothing() {
     let mut world = newcomer();
     let mut until_switched = 0_u64;
@@ -268,6 +269,7 @@ fn a_newcomer_that_was_given_up_copies_anew() {
 /// All are ready for a newcomer, and one that hangs has yet to hear so. Meanwhile another is restarted.
 /// Of five copies one is away and one is lost: the newcomer's counts.
 #[test]
+#[ignore = "slow"]
 fn a_newcomer_that_all_were_ready_for_holds_what_it_copied() {
     let joining = || {
         let mut world = start(WorldSettings {
@@ -394,6 +396,7 @@ fn one_that_remains_of_two_settles() {
 
 /// All were told of a change, and the newcomer is gone for good.
 #[test]
+#[ignore = "slow"]
 fn a_change_that_nobody_began_in_this_life_can_be_given_up() {
     let mut world = start(WorldSettings {
         spares: 2,

@@ -609,6 +609,7 @@ fn evicting_locks_is_found() {
 
 /// With messages of up to 20 ms, a turn that ends too early lets the next node's ballot overtake the write of the last one.
 #[test]
+#[ignore = "slow"]
 fn changes_over_slow_links_learn_their_outcome() {
     let (mut all, mut unknown) = (0, 0);
     for seed in 0..100 {

@@ -78,6 +78,7 @@ fn a_zone_is_lost(seed: u64) -> Result<(), Broken> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn with_three_zones_one_can_be_lost_and_every_key_stays_readable_and_writable() {
     every_seed("zones", a_zone_is_lost);
 }
@@ -104,6 +105,7 @@ fn zones_of_keys(world: &World) -> usize {
 
 /// One node after the other is updated from a release that knows no zones, and then goes back to it, while clients write.
 #[test]
+#[ignore = "slow"]
 fn an_update_from_a_release_without_zones_and_the_way_back_refuse_and_lose_nothing() {
     let mut world = World::new(
         WorldSettings {

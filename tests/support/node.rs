@@ -210,7 +210,7 @@ impl Node {
             if begun.elapsed() > GUARD {
                 return false;
             }
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(5));
         }
         true
     }

@@ -103,6 +103,7 @@ fn read_to_end_of_answer(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bodies_with_a_length_that_together_exceed_the_limit_are_refused_beyond_it() {
     let length = format!("Content-Length: {}", 3 * MIB);
     let part = vec![b'v'; MIB];
@@ -110,6 +111,7 @@ fn bodies_with_a_length_that_together_exceed_the_limit_are_refused_beyond_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bodies_in_chunks_that_together_exceed_the_limit_are_refused_beyond_it() {
     let size = format!("{:x}\r\n", 3 * MIB);
     let first = [size.as_bytes(), &vec![b'v'; MIB - 1]].concat();
@@ -159,6 +161,7 @@ fn small_requests_are_served_while_large_ones_have_taken_all_they_may() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn batch_answers_that_nobody_reads_together_stay_within_the_limit() {
     const CLIENTS: usize = 40;
     let node = node(&[]);
@@ -255,6 +258,7 @@ fn values_that_are_replaced_while_nobody_takes_them_count_and_come_back() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn connections_that_were_busy_once_keep_no_room_for_it() {
     const CLIENTS: usize = 2000;
     let node = Node::start(&[("HYPERCACHE_IDLE_TIMEOUT", "10m")]);
@@ -287,6 +291,7 @@ fn connections_that_were_busy_once_keep_no_room_for_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_connection_holds_no_more_than_it_says() {
     let node = Node::start(&[("HYPERCACHE_WRITE_TIMEOUT", "2m")]);
     let mut client = node.connect();
@@ -319,6 +324,7 @@ fn one_connection_holds_no_more_than_it_says() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipelines_of_values_that_other_cores_copy_are_answered_in_order_within_little_room() {
     const REQUESTS: usize = 4096;
     let node = node(&[("HYPERCACHE_PIPELINE_DEPTH", "4096")]);

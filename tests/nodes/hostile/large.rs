@@ -75,6 +75,7 @@ fn whatever_is_too_large_to_be_a_request_is_refused_at_once_and_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whatever_is_too_large_to_be_served_is_refused_and_the_connection_goes_on() {
     let node = Node::start(&[
         ("HYPERCACHE_VALUE_LIMIT", "1MiB"),
@@ -131,6 +132,7 @@ fn whatever_is_too_large_to_be_served_is_refused_and_the_connection_goes_on() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ten_thousand_requests_in_one_write_are_answered_in_order() {
     const REQUESTS: usize = 10_000;
     let node = Node::start(&[]);

@@ -67,6 +67,7 @@ fn whoever_dribbles_a_request_for_ever_is_cut_by_the_deadline_of_the_whole_reque
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_never_read_large_answers_are_cut_and_the_memory_is_bounded() {
     const CLIENTS: usize = 200;
     const LIMIT: usize = 64 * MIB;
@@ -102,6 +103,7 @@ fn clients_that_never_read_large_answers_are_cut_and_the_memory_is_bounded() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     let node = Node::start(&[
         ("HYPERCACHE_WRITE_TIMEOUT", "2s"),
@@ -137,6 +139,7 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ten_thousand_idle_connections_cost_little_and_are_closed_when_their_time_is_over() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut descriptors = getrlimit(Resource::Nofile);

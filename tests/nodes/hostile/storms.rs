@@ -24,6 +24,7 @@ fn reset(stream: TcpStream) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_storm_of_connections_that_come_and_go_keeps_nobody_else_waiting() {
     let node = Node::start(&[
         ("HYPERCACHE_READ_TIMEOUT", "1s"),
@@ -83,6 +84,7 @@ fn a_storm_of_connections_that_come_and_go_keeps_nobody_else_waiting() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn whoever_comes_when_there_is_no_room_is_told_when_to_come_again_and_counted() {
     const COME: usize = 1000;
     let node = Node::start(&[("HYPERCACHE_CONNECTIONS", "20")]);

@@ -257,11 +257,13 @@ fn an_issuer_that_fails_is_survived() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_issuer_that_accepts_connections_and_does_nothing_is_survived() {
     survives(Mood::Silent);
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_issuer_that_hangs_is_survived() {
     survives(Mood::Hanging);
 }

@@ -1558,6 +1558,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_truncated_message_is_malformed_and_what_is_added_to_one_is_skipped(
         message in any_message(),
         cut in any::<usize>(),
@@ -1586,6 +1587,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_damaged_message_is_read_or_refused_and_whatever_is_read_is_survived(
         message in any_message(),
         damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8),

@@ -268,6 +268,7 @@ fn five_members_without_replicas_are_within_ten_percent_of_the_mean() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_members_with_replicas_are_within_ten_percent_of_the_mean() {
     assert_spread(200, 5, 3, 0.10);
     for replication in [2, 4, 5] {

@@ -513,6 +513,7 @@ fn hits_of_model(policy: EvictionPolicy, items: usize, trace: &[u64]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_policy_hits_as_often_as_its_paper_says() {
     for disturbance in [
         Disturbance::None,

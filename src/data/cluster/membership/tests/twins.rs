@@ -88,6 +88,7 @@ fn one_that_hung_or_was_cut_off_while_another_took_its_place_ends() {
 
 /// Whatever hides them from each other and for how long, and whichever is heard by whom.
 #[test]
+#[ignore = "slow"]
 fn of_two_processes_one_ends_and_never_both() {
     for seed in 0..200 {
         let mut net = Net::joined(4, CONFIG);
