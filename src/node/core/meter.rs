@@ -17,7 +17,7 @@ use super::stalls::{Length, SUSPICIOUS, StallWatch};
 use crate::clock::UnixMs;
 use crate::commands::Via;
 use crate::hash::CoreId;
-use crate::runtime;
+use crate::runtime::{self, ClusterClock};
 use crate::server::Pipeline;
 use crate::server::pipeline::Format;
 use crate::settings::Settings;
@@ -43,6 +43,7 @@ pub struct Piece {
 pub struct Meter {
     core: CoreId,
     counters: Arc<CoreCounters>,
+    clock: ClusterClock,
     /// One moment, by the steady clock and in cluster time.
     clocks: Cell<(Instant, UnixMs)>,
     slow_ns: u64,
@@ -60,13 +61,14 @@ impl Meter {
         core: CoreId,
         counters: Arc<CoreCounters>,
         settings: &Settings,
-        time: UnixMs,
+        clock: ClusterClock,
     ) -> Self {
         let now = Instant::now();
         Self {
             core,
             counters,
-            clocks: Cell::new((now, time)),
+            clocks: Cell::new(read_together(|| clock.now())),
+            clock,
             slow_ns: match nanos(settings.slow_request) {
                 0 => u64::MAX,
                 threshold => threshold,
@@ -94,14 +96,14 @@ impl Meter {
     }
 
     /// Sets the clocks after a long time without work.
-    pub fn catch_up(&self, now: Instant, time: UnixMs) {
-        self.clocks.set((now, time));
+    pub fn catch_up(&self) {
+        self.clocks.set(read_together(|| self.clock.now()));
         self.waited.set(runtime::thread_waited());
     }
 
     /// Sets the clocks, and records that housekeeping came `late`.
-    pub fn tick(&self, now: Instant, time: UnixMs, late: Duration) {
-        self.clocks.set((now, time));
+    pub fn tick(&self, now: Instant, late: Duration) {
+        self.clocks.set(read_together(|| self.clock.now()));
         self.counters.stall_us.add(late.as_micros() as u64);
         self.note_late(late);
         self.watch.tick(now, &self.counters.work);
@@ -297,6 +299,19 @@ impl Meter {
     }
 }
 
+/// Reads the steady clock and cluster time at the same moment. If the thread loses its CPU between
+/// the two, it reads again: the pause would otherwise shift this core's time, and every TTL with it.
+fn read_together(mut cluster_time: impl FnMut() -> UnixMs) -> (Instant, UnixMs) {
+    const RETRIES_MAX: usize = 3;
+    for _ in 0..RETRIES_MAX {
+        let (time, now) = (cluster_time(), Instant::now());
+        if cluster_time() == time {
+            return (now, time);
+        }
+    }
+    (Instant::now(), cluster_time())
+}
+
 /// Lets a number of log lines through in each second, and counts the others.
 #[derive(Debug)]
 struct LogLimit {
@@ -334,6 +349,13 @@ impl LogLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clocks_are_read_again_after_a_pause_between_them() {
+        let mut readings = [100, 157, 157, 157].map(UnixMs).into_iter();
+        let (_, time) = read_together(|| readings.next().unwrap());
+        assert_eq!(time, UnixMs(157));
+    }
 
     #[test]
     fn a_sample_says_how_many_it_stands_for() {

@@ -221,7 +221,7 @@ impl Core {
 
             idle: Idle::default(),
             peers_alarm: Alarm::default(),
-            meter: Meter::new(id, Arc::clone(&counters), settings, now),
+            meter: Meter::new(id, Arc::clone(&counters), settings, node.clock.clone()),
             counters,
             tracer: node.tracing.tracer(),
             access: AccessControl::new(security, node.verifiers.clone(), wall),

@@ -83,7 +83,7 @@ impl Core {
     #[cold]
     fn catch_up(&self) {
         let now = self.now();
-        self.meter.catch_up(Instant::now(), now);
+        self.meter.catch_up();
         self.update_calendar(now);
         self.cluster.borrow_mut().catch_up(now);
     }
@@ -152,7 +152,7 @@ impl Core {
             let now = Instant::now();
             let late = now.saturating_duration_since(expected);
             let time = self.now();
-            self.meter.tick(now, time, late);
+            self.meter.tick(now, late);
             self.update_calendar(time);
             let passed = now.duration_since(last);
             let passed = passed.min(idle.unwrap_or_default() + BUSY_TICK_MAX);
