@@ -244,6 +244,9 @@ fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
 }
 
 fn ttl_of(request: &Request<'_>) -> Result<Option<u64>, ApiError> {
+    if request.head.query.is_none() {
+        return Ok(None);
+    }
     let value = Query::first(request.head.query, b"ttl");
     value.map(|value| duration_ms("ttl", &value)).transpose()
 }
