@@ -218,8 +218,14 @@ impl ApiError {
                 Self::too_few_owners(is_plain_write, reached, needed)
             }
             Outcome::Joining => Self::joining(),
-            // Nobody knows whether a conditional write was made.
-            _ => Self {
+            // Nobody knows whether a conditional write was made. The others are no failures.
+            Outcome::Unknown
+            | Outcome::Missing
+            | Outcome::Found(_)
+            | Outcome::Due { .. }
+            | Outcome::Stored(_)
+            | Outcome::Deleted(_)
+            | Outcome::Counted { .. } => Self {
                 outcome: Some(WriteOutcome::Unknown),
                 ..Self::unavailable(
                     "too few owners answered to tell whether this was written: it may have been, or may yet be",
