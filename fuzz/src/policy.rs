@@ -24,7 +24,11 @@ pub fn law(bytes: &[u8]) {
         Ok(policy) => {
             let knows = policy.has_users() || policy.has_certificates();
             let token = policy.token(SECRET.as_bytes());
-            assert!(token.is_none_or(|identity| !identity.scopes.is_empty()));
+            assert!(
+                token.is_none_or(
+                    |identity| !identity.scopes.is_empty() || !identity.partial.is_empty()
+                )
+            );
             assert!(!(policy.is_open() && knows));
             assert!(policy.token(b"").is_none(), "no token admits");
             assert!(policy.token(b"a b").is_none(), "it cannot be shown");
