@@ -27,7 +27,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
-use crate::clock::UnixMs;
 use crate::cluster::membership::Checkpoint;
 use crate::hash::CoreCount;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
@@ -87,7 +86,7 @@ impl LocalNode {
     pub fn new(
         settings: Settings,
         cores: CoreCount,
-        now: UnixMs,
+        clock: ClusterClock,
         tracing: Tracing,
         events: mpsc::Sender<Event>,
     ) -> io::Result<(Arc<Self>, Inboxes)> {
@@ -96,7 +95,7 @@ impl LocalNode {
         let (control, control_inbox) = runtime::mailbox(CONTROL_MAILBOX);
         let security_counters = Arc::default();
         let node = Self {
-            clock: ClusterClock::at(now),
+            clock,
             readiness: Readiness::new(cores.get()),
             draining: AtomicBool::new(false),
             checkpoint: OnceLock::new(),

@@ -38,11 +38,12 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    pub fn at(now: UnixMs) -> Self {
+    /// A clock that reads `now` when the boot clock reads `boot_ms`.
+    pub fn at(boot_ms: u64, now: UnixMs) -> Self {
         let clock = Self {
             ahead_ms: Arc::default(),
         };
-        clock.set(boot_ms(), now);
+        clock.set(boot_ms, now);
         clock
     }
 

@@ -78,10 +78,12 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let snapshot = Snapshot::take(&settings, &mut membership)?;
     let mut views = Views::new(settings.replication as usize, VIRTUAL_NODES);
     let view = Arc::new(views.of(&membership, &mut Placements::default()));
-    let now = membership.time_at(runtime::boot_ms());
+    let boot_ms = runtime::boot_ms();
+    let now = membership.time_at(boot_ms);
+    let clock = runtime::ClusterClock::at(boot_ms, now);
     let coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
     let (node, inboxes) =
-        LocalNode::new(settings, cores, now, tracing, events).map_err(threads::not_started)?;
+        LocalNode::new(settings, cores, clock, tracing, events).map_err(threads::not_started)?;
 
     let listeners = (sockets.clients, sockets.peers);
     let core_threads = threads::start_cores(
