@@ -300,7 +300,12 @@ pub fn usage(pids: &[u32]) -> io::Result<BTreeMap<String, Usage>> {
         for task in read_dir(format!("/proc/{pid}/task"))? {
             let path = task?.path();
             let read = |file: &str| read_to_string(path.join(file));
-            let (name, times, status) = (read("comm")?, read("schedstat")?, read("status")?);
+            let (name, times, status) = match ["comm", "schedstat", "status"].map(read) {
+                [Ok(name), Ok(times), Ok(status)] => (name, times, status),
+                // The thread ended after it was listed.
+                _ if !path.exists() => continue,
+                [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => return Err(error),
+            };
             for name in [name.trim(), ALL_THREADS] {
                 let usage = threads.entry(name.to_owned()).or_default();
                 usage.ran_s += number_after(&times, "", 0)? / 1e9;
