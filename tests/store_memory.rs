@@ -140,7 +140,6 @@ fn tombstones_take_what_is_charged() {
 
 #[test]
 #[ignore = "slow"]
-#[ignore = "slow"]
 fn memory_is_as_charged_after_churn() {
     for eviction in EvictionPolicy::ALL {
         let config = ShardConfig {
