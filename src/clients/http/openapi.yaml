@@ -678,7 +678,7 @@ components:
       name: If-Match
       in: header
       description: Write only if the key exists (*) or has this version (in quotes).
-      schema: { type: string, pattern: '^(\*|"[1-9][0-9]{0,15}")$' }
+      schema: { type: string, pattern: '^(\*|"[1-9][0-9]{0,14}"|"[1-8][0-9]{15}")$' }
     Tags:
       name: X-Cache-Tags
       in: header
