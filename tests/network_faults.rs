@@ -74,7 +74,7 @@ fn main() -> ExitCode {
     }
     let filters: Vec<&String> = arguments
         .iter()
-        .filter(|argument| !argument.starts_with('-'))
+        .take_while(|argument| !argument.starts_with('-'))
         .collect();
     let is_chosen =
         |name: &str| filters.is_empty() || filters.iter().any(|part| name.contains(part.as_str()));
