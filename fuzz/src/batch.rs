@@ -6,7 +6,8 @@
 //! * Each item has a place in the answer, and only keys of an allowed length are asked
 //!   for.
 
-use hypercache::clients::http::batch::{Kind, Request};
+use hypercache::clients::http::batch::Request;
+use hypercache::clients::keyspace::batch::Kind;
 use hypercache::clock::UnixMs;
 use hypercache::commands::{Action, Consistency, Fanout};
 use hypercache::hash::CoreCount;

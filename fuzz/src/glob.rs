@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use hypercache::clients::http::glob::{KeyFilter, Pattern};
+use hypercache::clients::keyspace::glob::{KeyFilter, Pattern};
 
 /// See the module's comment.
 pub fn law(bytes: &[u8]) {

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 
 use hypercache::clients::http::router::{Route, route};
 use hypercache::clients::http::{key_requests, list};
+use hypercache::clients::keyspace::keys;
 use hypercache::http::{Method, Query, percent_decode};
 use hypercache::namespace::Namespace;
 use hypercache::store::KEY_BYTES_MAX;
@@ -27,7 +28,7 @@ pub fn law(bytes: &[u8]) {
     }
     pairs(bytes);
     paths(bytes);
-    let _ = list::Request::parse(Some(bytes)).map(|request| request.query());
+    let _ = list::Request::parse(Some(bytes), Namespace::DEFAULT).map(|list| list.scan.query());
 }
 
 fn pairs(bytes: &[u8]) {
@@ -64,7 +65,7 @@ fn paths(bytes: &[u8]) {
             Route::Found(_, raw_key) => {
                 assert!(bytes.ends_with(raw_key) && !raw_key.contains(&b'/'));
                 if let Ok(key) = key_requests::decode(raw_key)
-                    && let Ok(stored) = key_requests::stored(&Namespace::DEFAULT, &key)
+                    && let Ok(stored) = keys::stored(&Namespace::DEFAULT, &key)
                 {
                     assert!((1..=KEY_BYTES_MAX).contains(&stored.len()));
                 }

@@ -23,8 +23,9 @@ use serde_json::{Value, json};
 
 use crate::auth::Scope;
 use crate::budget::{Budget, CoreBudget};
+use crate::clients::http::invalidate;
 use crate::clients::http::owners::{Members, OwnerIds};
-use crate::clients::http::{invalidate, key_requests};
+use crate::clients::keyspace::keys;
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, PartitionId};
 use crate::http::{Head, Method, Query, Status};
@@ -263,7 +264,7 @@ impl Admin {
             Operation::DistMetrics => writer.json(Status::Ok, &DistMetrics(&self.snapshot())),
             Operation::Owners => {
                 let key = Query::first(head.query, b"key").unwrap_or_default();
-                let stored = key_requests::stored(&Namespace::DEFAULT, &key)?;
+                let stored = keys::stored(&Namespace::DEFAULT, &key)?;
                 let (text, owners) = (as_text(&key), OwnerIds::of(view, &stored));
                 writer.json(Status::Ok, &json!({"key": text, "owners": owners}));
             }

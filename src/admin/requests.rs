@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::clients::http::key_requests;
+use crate::clients::keyspace::keys;
 use crate::hash::{PARTITION_COUNT, PartitionId};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
@@ -155,7 +155,7 @@ pub fn cursor(query: Option<&[u8]>) -> Result<PartitionId, ApiError> {
 /// The namespace to clear; `None` for everything.
 pub fn cleared_namespace(query: Option<&[u8]>) -> Result<Option<Namespace>, ApiError> {
     let name = Query::first(query, b"namespace");
-    name.map(|name| key_requests::namespace(&name)).transpose()
+    name.map(|name| keys::namespace(&name)).transpose()
 }
 
 fn hot_key(core: usize, looked_at: u64, hot: &HotKey) -> Value {

@@ -1,7 +1,7 @@
 //! Client protocols: they translate requests to [`commands`](crate::commands), and outcomes to
 //! responses.
 //!
-//! Each protocol has a folder. To add one:
+//! Each protocol has a folder, and [`keyspace`] has what they all need to know about keys. To add one:
 //!
 //! 1. **Parser.** Implement [`KeyProtocol`](requests::KeyProtocol) to parse requests from received
 //!    bytes. It must do no I/O, never panic, and limit every length that a client controls. Add a
@@ -23,6 +23,7 @@
 //! expresses, add an [`Action`] that all protocols can use.
 
 pub mod http;
+pub mod keyspace;
 pub mod memcached;
 pub mod redis;
 pub mod requests;

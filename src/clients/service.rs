@@ -16,7 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::http::list;
+use super::keyspace::scan;
 use crate::auth::{Identity, Scope};
 use crate::clock::Version;
 use crate::cluster::Coordinator;
@@ -99,7 +99,7 @@ pub enum Step {
     /// The outcomes of the commands that the job added to the fanout.
     Commands,
     /// A cluster-wide key listing.
-    Keys(list::Request),
+    Keys(scan::Request),
     /// A cluster-wide clear of one namespace, or of all (`None`).
     Clear(Option<Namespace>),
     /// Nothing: the response is written.

@@ -1,6 +1,6 @@
 //! Limits and timeouts of connections, derived from the settings.
 
-use crate::clients::http::batch::COPIES_BYTES_MAX;
+use crate::clients::keyspace::batch::COPIES_BYTES_MAX;
 use crate::hash::CoreCount;
 use crate::http;
 use crate::peers::BODY_BYTES_MAX;

@@ -16,7 +16,7 @@ use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
 use super::security::Security;
 use crate::clients::ClientProtocol;
-use crate::clients::http::list::KeyScan;
+use crate::clients::keyspace::scan::KeyScan;
 use crate::clock::Version;
 use crate::cluster::{Forget, View};
 use crate::commands::{Batch, ReplyTo};

@@ -19,10 +19,12 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::key_requests::{check_right, expiry, stored, value_in, with_tags};
+use super::key_requests::{expiry, with_tags};
 use super::owners::OwnerIds;
 use super::render::ItemFields;
 use crate::auth::{Identity, Scope};
+use crate::clients::keyspace::batch::{COPIES_BYTES_MAX, ITEM_BYTES, Kind, RESPONSE_BYTES_MAX};
+use crate::clients::keyspace::keys::{check_right, stored, value_in};
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
 use crate::commands::{Action, Command, CommandId, Condition, Fanout, Outcome};
@@ -32,17 +34,6 @@ use crate::server::errors::WriteOutcome;
 use crate::server::response::{as_text, to_json};
 use crate::server::{ApiError, Context, ResponseWriter};
 use crate::store::NewAttributes;
-use crate::telemetry::latency;
-
-/// The largest JSON response to one batch.
-pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
-
-/// The limit on value bytes that one batch copies between cores and nodes. In base64, this many
-/// fill the largest response.
-pub const COPIES_BYTES_MAX: usize = RESPONSE_BYTES_MAX / 4 * 3;
-
-/// The memory overhead per item while a batch is in progress.
-pub const ITEM_BYTES: usize = 256;
 
 /// The length of the shortest item in JSON: `"",`.
 const ITEM_TEXT_MIN: usize = 3;
@@ -55,25 +46,6 @@ const VALUES_PER_ITEM: usize = 20;
 
 /// Values allowed beyond that, for unknown members.
 const VALUES_SPARE: usize = 10_000;
-
-/// The operation that a batch applies to its items.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Get,
-    Put,
-    Delete,
-}
-
-impl Kind {
-    /// The label for latency metrics.
-    pub fn operation(self) -> latency::Operation {
-        match self {
-            Self::Get => latency::Operation::BatchGet,
-            Self::Put => latency::Operation::BatchPut,
-            Self::Delete => latency::Operation::BatchDelete,
-        }
-    }
-}
 
 /// A batch request with its unparsed body.
 #[derive(Debug)]

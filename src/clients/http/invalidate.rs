@@ -5,6 +5,7 @@ use serde::Deserialize;
 use super::batch::parse;
 use super::key_requests;
 use crate::auth::{Identity, Scope};
+use crate::clients::keyspace::keys;
 use crate::commands::NotCleared;
 use crate::http::Status;
 use crate::namespace::Namespace;
@@ -35,11 +36,11 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
     let body: Body = parse(&mut body, 1, EXPECTED)?;
     let namespace = match &body.namespace {
         None => Namespace::DEFAULT,
-        Some(name) => key_requests::namespace(name.as_bytes())?,
+        Some(name) => keys::namespace(name.as_bytes())?,
     };
     // A tag can be on any item, so it needs write access to the whole namespace.
     let beginning = body.prefix.as_deref().unwrap_or_default();
-    key_requests::check_right(caller, Scope::Write, &namespace, beginning.as_bytes())?;
+    keys::check_right(caller, Scope::Write, &namespace, beginning.as_bytes())?;
     let too_long = || {
         ApiError::bad_request(format!(
             "the prefix is too long: the limit is {PREFIX_BYTES_MAX} bytes, including the namespace"

@@ -1,23 +1,20 @@
 //! Translates requests on `/v1/cache/{key}` to commands, and parses their TTLs.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use super::condition::given_twice;
 use super::render::Body;
 use super::router::Operation;
 use super::{Request, condition};
-use crate::auth::{Identity, Refusal, Scope};
+use crate::clients::keyspace::keys::value_in;
 use crate::clock::UnixMs;
 use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
 use crate::duration::GoDuration;
 use crate::http::{Head, Query, fields, percent_decode, says_type};
-use crate::namespace::{NAME_BYTES_MAX, Namespace};
+use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
-use crate::store::{
-    KEY_BYTES_MAX, NewAttributes, SHARED_VALUE_BYTES, TAGS_MAX, Tag, TooLarge, ValueIn,
-};
+use crate::store::{NewAttributes, TAGS_MAX, Tag, TooLarge};
 
 /// The maximum tag length. Items store only part of a tag's hash.
 pub const TAG_BYTES_MAX: usize = 256;
@@ -310,73 +307,6 @@ pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
     })
 }
 
-/// Parses a namespace name.
-///
-/// # Errors
-///
-/// 400 for an invalid name.
-pub fn namespace(name: &[u8]) -> Result<Namespace, ApiError> {
-    Namespace::parse(name).ok_or_else(|| {
-        ApiError::bad_request(format!(
-            "invalid namespace {:?}: expected 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-', starting with a letter or digit",
-            as_text(name)
-        ))
-    })
-}
-
-/// Checks that the caller has `scope` for all keys in `namespace` with the prefix `beginning`.
-///
-/// # Errors
-///
-/// 403.
-#[inline]
-pub fn check_right(
-    caller: Option<&Identity>,
-    scope: Scope,
-    namespace: &Namespace,
-    beginning: &[u8],
-) -> Result<(), ApiError> {
-    match caller {
-        Some(caller) if !caller.may(scope, namespace, beginning) => {
-            Err(ApiError::refused(Refusal::ForbiddenHere(scope)))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Validates a key and returns its stored form.
-///
-/// # Errors
-///
-/// As [`check`].
-#[inline]
-pub fn stored<'k>(namespace: &Namespace, key: &'k [u8]) -> Result<Cow<'k, [u8]>, ApiError> {
-    check(namespace, key)?;
-    Ok(namespace.stored(key))
-}
-
-/// Checks that a key of this namespace can be stored.
-///
-/// # Errors
-///
-/// 400 if the key is empty or too long.
-#[inline]
-pub fn check(namespace: &Namespace, key: &[u8]) -> Result<(), ApiError> {
-    match namespace.stored_bytes(key) {
-        1..=KEY_BYTES_MAX if !key.is_empty() => Ok(()),
-        stored_bytes => Err(bad_length(key.len(), stored_bytes)),
-    }
-}
-
-#[cold]
-fn bad_length(length: usize, stored_bytes: usize) -> ApiError {
-    if length == 0 {
-        return ApiError::bad_request("missing key");
-    }
-    let most = KEY_BYTES_MAX - (stored_bytes - length);
-    ApiError::bad_request(format!("the key has {length} bytes, more than {most}"))
-}
-
 /// Percent-decodes the key in a path.
 ///
 /// # Errors
@@ -397,15 +327,6 @@ fn accepts_json(accept: &[u8]) -> bool {
             .is_some_and(|name| name.eq_ignore_ascii_case(b"application/json"));
         names_json && !parts.any(|part| matches!(part, b"q=0" | b"q=0.0" | b"q=0.00" | b"q=0.000"))
     })
-}
-
-/// Wraps a value for a put. A large one is copied into the allocation that the store will keep.
-pub fn value_in(body: &[u8]) -> ValueIn<'_> {
-    if body.len() >= SHARED_VALUE_BYTES {
-        ValueIn::Shared(Arc::from(body))
-    } else {
-        ValueIn::Bytes(body)
-    }
 }
 
 /// When a value put now with this `ttl_ms` expires; `None` for 0.

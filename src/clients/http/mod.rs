@@ -17,7 +17,6 @@
 
 pub mod batch;
 pub mod condition;
-pub mod glob;
 pub mod identity;
 pub mod invalidate;
 pub mod key_requests;
@@ -35,6 +34,8 @@ use std::borrow::Cow;
 
 use super::execute;
 use crate::auth::Scope;
+use crate::clients::keyspace::batch::Kind;
+use crate::clients::keyspace::keys;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
 use crate::http::{Head, Status};
@@ -81,7 +82,7 @@ impl Job {
     pub fn weight(&self, batch_items_max: usize) -> usize {
         match self {
             Self::Batch(request) => request.weight(batch_items_max),
-            Self::List(request) => request.weight(),
+            Self::List(request) => request.scan.weight(),
             Self::Invalidate(names) => names.len() * NAME_BYTES_MAX,
             Self::Lease(request) => request.key.len(),
         }
@@ -130,7 +131,7 @@ fn respond(
     }
     let namespace = match router::in_namespace(head.path) {
         None => &Namespace::DEFAULT,
-        Some((name, _)) => &key_requests::namespace(name)?,
+        Some((name, _)) => &keys::namespace(name)?,
     };
     match operation.is_on_key() {
         true => respond_on_key(
@@ -158,8 +159,8 @@ fn respond_on_key(
     let scope = if writes { Scope::Write } else { Scope::Read };
     let consistency = key_requests::consistency(head, writes, context)?;
     let plain_key = key_requests::decode(raw_key)?;
-    key_requests::check_right(caller, scope, namespace, &plain_key)?;
-    let key = &*key_requests::stored(namespace, &plain_key)?;
+    keys::check_right(caller, scope, namespace, &plain_key)?;
+    let key = &*keys::stored(namespace, &plain_key)?;
     let format = HttpFormat {
         body: Body::Value,
         form: request.form,
@@ -185,7 +186,7 @@ fn respond_on_key(
         && head.query.is_some()
         && let Some(asked) = leases::asked(head.query)?
     {
-        key_requests::check_right(caller, Scope::Write, namespace, &plain_key)?;
+        keys::check_right(caller, Scope::Write, namespace, &plain_key)?;
         command.action = Action::Lease(asked.ask);
         if asked.wait_ms > 0 && !cluster.has_fresh(&command, &asked.ask, now) {
             let request = leases::Request {
@@ -231,24 +232,24 @@ fn respond_otherwise(
     let writer = &mut ResponseWriter::new(&mut pipeline.responses, context, form);
     match operation {
         Operation::ListKeys => {
-            key_requests::check_right(caller, Scope::Read, namespace, b"")?;
-            let request = list::Request::parse(head.query)?.within(*namespace);
+            keys::check_right(caller, Scope::Read, namespace, b"")?;
+            let request = list::Request::parse(head.query, *namespace)?;
             // Until it has joined, a node knows neither its peers nor whether its data is current.
             if !context.view.joined() {
                 return Err(ApiError::joining());
             }
             return Ok(Some(Job::List(Box::new(request))));
         }
-        Operation::BatchGet => return batch(batch::Kind::Get, request.body),
-        Operation::BatchPut => return batch(batch::Kind::Put, request.body),
-        Operation::BatchDelete => return batch(batch::Kind::Delete, request.body),
+        Operation::BatchGet => return batch(Kind::Get, request.body),
+        Operation::BatchPut => return batch(Kind::Put, request.body),
+        Operation::BatchDelete => return batch(Kind::Delete, request.body),
         Operation::Invalidate => {
             let names = invalidate::names(request.body.into_owned(), caller)?;
             return Ok(Some(Job::Invalidate(names)));
         }
         Operation::Owners => {
             let key = key_requests::decode(raw_key)?;
-            owners::owners(&key_requests::stored(&Namespace::DEFAULT, &key)?, writer);
+            owners::owners(&keys::stored(&Namespace::DEFAULT, &key)?, writer);
         }
         Operation::Members => owners::members(head, writer),
         Operation::Me => identity::me(known_caller()?, writer),

@@ -4,7 +4,7 @@ use super::render::MemcachedFormat;
 use super::request::{KeyRequest, Verb};
 use super::revise::Revise;
 use super::style::Style;
-use crate::clients::http::key_requests::value_in;
+use crate::clients::keyspace::keys::value_in;
 use crate::clock::{UnixMs, Version};
 use crate::commands::{Action, Addition, Beyond, Change, Condition, LeaseToken};
 use crate::server::Context;

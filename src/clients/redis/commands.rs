@@ -14,7 +14,7 @@ use super::{Job, connected, hash, keyspace, one_key, scripts, several, transacti
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::execute;
-use crate::clients::http::batch::ITEM_BYTES;
+use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::update::Update;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};

@@ -7,8 +7,8 @@ use super::one_key::integer;
 use super::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_word,
 };
-use crate::clients::http::glob::KeyFilter;
-use crate::clients::http::list;
+use crate::clients::keyspace::glob::KeyFilter;
+use crate::clients::keyspace::scan;
 use crate::namespace::Namespace;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 
@@ -212,7 +212,7 @@ pub fn config(call: Call<'_, '_>) -> Called {
         ));
     }
     let filters = call.args.from(2).map(|text| {
-        list::check_pattern(text).map(|text| KeyFilter::Redis(text.to_ascii_lowercase()))
+        scan::check_pattern(text).map(|text| KeyFilter::Redis(text.to_ascii_lowercase()))
     });
     let filters = filters.collect::<Result<Vec<_>, _>>()?;
     // Benchmarks and clients ask for these.

@@ -22,7 +22,7 @@ use super::transactions::{Queue, Watched};
 use super::{Job, RedisFormat, login};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
-use crate::clients::http::key_requests;
+use crate::clients::keyspace::keys;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
 use crate::namespace::Namespace;
@@ -67,7 +67,7 @@ impl Session {
     /// If the key is empty or too long.
     #[inline]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
-        Ok(key_requests::stored(&self.database, key)?)
+        Ok(keys::stored(&self.database, key)?)
     }
 
     /// Replies with an error. Inside MULTI, this also makes EXEC abort.

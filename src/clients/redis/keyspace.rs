@@ -10,7 +10,7 @@ use super::one_key::integer;
 use super::render::RedisFormat;
 use super::reply::{Error, OK, Resp, push_array, push_bulk, push_integer, push_null};
 use crate::auth::Scope;
-use crate::clients::http::list;
+use crate::clients::keyspace::scan;
 use crate::clients::service::{Answer, Keys, Step};
 use crate::commands::{Consistency, NotCleared};
 use crate::hash::{PARTITION_COUNT, PartitionId, splitmix64};
@@ -118,7 +118,7 @@ fn push_page(out: &mut Vec<u8>, next: usize, keys: &[Box<[u8]>]) {
 }
 
 fn work(call: &Call<'_, '_>, wanted: Wanted, pattern: &[u8], next: usize, keys: usize) -> Called {
-    let pattern = list::check_pattern(pattern)?.into();
+    let pattern = scan::check_pattern(pattern)?.into();
     if !call.context.view.joined() {
         return Err(Error::joining());
     }
@@ -212,7 +212,7 @@ impl Work {
             return Ok(Step::Done);
         }
         let end = (self.next + self.partitions).min(PARTITION_COUNT);
-        let request = list::Request::of_partitions(self.next..end, &self.pattern);
+        let request = scan::Request::of_partitions(self.next..end, &self.pattern);
         Ok(Step::Keys(request.within(self.database)))
     }
 

@@ -7,7 +7,7 @@ use super::commands::{Call, Called};
 use super::parser::Args;
 use super::render::{ExpiryUnit, Reply};
 use super::reply::Error;
-use crate::clients::http::key_requests::value_in;
+use crate::clients::keyspace::keys::value_in;
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Addition, Beyond, Change, Condition};

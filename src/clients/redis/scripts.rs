@@ -25,7 +25,7 @@ use super::render::{RedisFormat, Reply};
 use super::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null, push_word};
 use super::{Job, keyspace};
 use crate::clients::execute;
-use crate::clients::http::key_requests::value_in;
+use crate::clients::keyspace::keys::value_in;
 use crate::clients::service::Step;
 use crate::clients::update::Update;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};

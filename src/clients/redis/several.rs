@@ -11,8 +11,8 @@ use super::commands::{Call, Called};
 use super::parser::OwnedArgs;
 use super::render::{RedisFormat, Reply};
 use super::reply::{Error, OK, push_array, push_integer};
-use crate::clients::http::batch::{ITEM_BYTES, Kind};
-use crate::clients::http::key_requests::{self, value_in};
+use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
+use crate::clients::keyspace::keys::{self, value_in};
 use crate::clients::service::Step;
 use crate::clients::{execute, expect};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
@@ -31,7 +31,7 @@ pub fn mget(call: Call<'_, '_>) -> Called {
     let database = &call.session.database;
     // Validate all keys before starting the array reply.
     for key in call.args.from(1) {
-        key_requests::check(database, key)?;
+        keys::check(database, key)?;
     }
     let (reply, resp) = (Reply::Value, call.session.resp);
     let consistency = call.read_level();

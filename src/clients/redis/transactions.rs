@@ -14,7 +14,7 @@ use super::parser::{Args, OwnedArgs, Parsed, Parser};
 use super::reply::{Error, push_array, push_no_array};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
-use crate::clients::http::key_requests::check_right;
+use crate::clients::keyspace::keys::check_right;
 use crate::server::ApiError;
 
 /// Requests that are waiting for EXEC, or being replayed by it.

@@ -20,6 +20,7 @@ use crate::auth::Scope;
 use crate::clients::http::{
     self, HttpFormat, Job, Request, Route, batch, invalidate, leases, list, prefetch, router,
 };
+use crate::clients::keyspace::scan;
 use crate::clock::UnixMs;
 use crate::cluster::membership::State;
 use crate::commands::{Fanout, Outcome, Via};
@@ -322,7 +323,7 @@ impl Core {
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Done {
         let (started, now) = self.meter.now();
-        let (scans, silent) = self.list_everywhere(state, request).await;
+        let (scans, silent) = self.list_everywhere(state, &request.scan).await;
         let piece = self.meter.begin(Work::Jobs);
         self.with_context(now, |context| {
             let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
@@ -341,8 +342,8 @@ impl Core {
     pub(super) async fn list_everywhere(
         &self,
         state: &ConnectionState,
-        request: &list::Request,
-    ) -> (Vec<list::KeyScan>, Vec<String>) {
+        request: &scan::Request,
+    ) -> (Vec<scan::KeyScan>, Vec<String>) {
         self.listings.acquire().await;
         let view = self.view();
         let silent: Rc<RefCell<Vec<String>>> = Rc::default();

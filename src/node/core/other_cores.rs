@@ -22,7 +22,7 @@ use super::Core;
 use super::admin::ADMIN_REQUESTS_MAX;
 use super::balance::MOVING_MAX;
 use super::peer_service::PeerFrame;
-use crate::clients::http::list::{self, KeyScan};
+use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::UnixMs;
 use crate::commands::{Fanout, ReplyTo};
 use crate::hash::{CoreId, KeyHash};
@@ -345,7 +345,7 @@ impl Core {
     pub(super) async fn list_here(
         &self,
         state: &ConnectionState,
-        request: &list::Request,
+        request: &scan::Request,
     ) -> Vec<KeyScan> {
         for core in self.cores.cores().filter(|&core| core != self.id) {
             let scan = Box::new(request.scan());

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use super::Core;
-use crate::clients::http::list::{self, KeyScan};
+use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::view::Node;
@@ -175,7 +175,7 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
 pub async fn keys_of(
     dialing: Dialing,
     address: PeerAddress,
-    request: &list::Request,
+    request: &scan::Request,
 ) -> Option<KeyScan> {
     let mut client = Client::new(dialing, address, None);
     let target = format!("{KEYS_PATH}?{}", request.query());

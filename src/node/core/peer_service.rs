@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use super::Core;
 use super::other_cores::ConnectionState;
 use crate::auth::Scope;
-use crate::clients::http::list;
+use crate::clients::keyspace::scan;
 use crate::clock::{NodeHash, UnixMs};
 use crate::cluster::Coordinator;
 use crate::cluster::membership::ProcessId;
@@ -92,7 +92,7 @@ pub enum PeerJob {
     Frame(PeerFrame),
     /// A message, and the address it came from.
     Membership(Vec<u8>, Option<IpAddr>),
-    Keys(list::Request),
+    Keys(scan::Request),
     Drain,
 }
 
@@ -231,7 +231,7 @@ impl PeerService {
             }
             PeerRoute::Keys => {
                 checks::parameters(head.query, KEYS_PARAMETERS)?;
-                PeerJob::Keys(list::Request::parse(head.query)?)
+                PeerJob::Keys(scan::Request::parse(head.query)?)
             }
             PeerRoute::Unknown => return Err(ApiError::not_found("no such route")),
         };

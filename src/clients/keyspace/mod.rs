@@ -1,0 +1,13 @@
+//! What all client protocols need to know about keys.
+//!
+//! | file | |
+//! |---|---|
+//! | [`keys`] | valid keys and namespaces, and who may use them |
+//! | [`glob`] | patterns that select keys |
+//! | [`scan`] | finds the matching keys of a core, and merges those of cores and nodes |
+//! | [`batch`] | the kinds and limits of requests with many keys |
+
+pub mod batch;
+pub mod glob;
+pub mod keys;
+pub mod scan;
