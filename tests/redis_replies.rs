@@ -387,11 +387,11 @@ fn clients_are_greeted_as_they_expect() {
         ),
         (
             "COMMAND DOCS ttl lpush SELECT",
-            "*4 $6 select *8 $7 summary $46 As in Redis; docs/clients.md says what differs \
-             $5 since $1 - $5 group $10 hypercache \
+            "*4 $6 select *8 $7 summary $32 Selects a database from 0 to 15. \
+             $5 since $1 - $5 group $10 connection \
              $9 arguments *1 *4 $4 name $8 database $4 type $6 string \
-             $3 ttl *8 $7 summary $46 As in Redis; docs/clients.md says what differs \
-             $5 since $1 - $5 group $10 hypercache \
+             $3 ttl *8 $7 summary $31 Returns a key's TTL in seconds. \
+             $5 since $1 - $5 group $7 generic \
              $9 arguments *1 *4 $4 name $3 key $4 type $6 string",
         ),
         ("HELLO 4", "-NOPROTO unsupported protocol version"),
@@ -633,6 +633,27 @@ fn entries_of_the_cache_of_net_are_hashes_of_three_fields() {
             "-WRONGTYPE Operation against a key holding the wrong kind of value",
         ),
         ("DEL e", ":1"),
+    ]);
+}
+
+#[test]
+fn reads_that_return_arrays_work_in_scripts_and_after_watch() {
+    converse(&[
+        ("HSET e absexp -1 sldexp 600 data d", ":3"),
+        (
+            "EVAL 'return redis.call(\"hmget\", KEYS[1], \"absexp\", \"sldexp\")' 1 e",
+            "*2 $2 -1 $3 600",
+        ),
+        ("SET s v", "+OK"),
+        (
+            "EVAL 'return redis.call(\"hget\", KEYS[1], \"data\")' 1 s",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value",
+        ),
+        ("WATCH s", "+OK"),
+        ("MULTI", "+OK"),
+        ("MGET s", "+QUEUED"),
+        ("OBJECT ENCODING s", "+QUEUED"),
+        ("EXEC", "*2 *1 $1 v $3 raw"),
     ]);
 }
 

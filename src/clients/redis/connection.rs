@@ -11,18 +11,14 @@
 //! stays open.
 //!
 //! EXEC replays the queued requests as if they had just arrived
-//! ([`transactions`](super::transactions)).
+//! ([`transaction`](super::execution::transaction)).
 
-use std::borrow::Cow;
-
-use super::commands::{self, Call, Command};
+use super::execution::{Call, Command, Session};
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
-use super::reply::{Error, Resp};
-use super::transactions::{Queue, Watched};
-use super::{Job, RedisFormat, login};
+use super::reply::Error;
+use super::{Job, RedisFormat, login, table};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
-use crate::clients::keyspace::keys;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
 use crate::namespace::Namespace;
@@ -38,52 +34,6 @@ pub struct Connection {
     request_bytes_max: usize,
     parser: Parser,
     session: Session,
-}
-
-/// A connection's client settings and transaction state.
-#[derive(Debug, Default)]
-pub struct Session {
-    /// The negotiated protocol version.
-    pub resp: Resp,
-    /// The credentials from AUTH or HELLO, as an HTTP `Authorization` value.
-    pub authorization: Option<Box<[u8]>>,
-    /// The connection's name, visible only to this client.
-    pub name: Box<[u8]>,
-    /// The selected database.
-    pub database: Namespace,
-    /// The requests queued since MULTI.
-    pub queue: Option<Box<Queue>>,
-    /// The queue that EXEC is replaying.
-    pub running: Option<Box<Queue>>,
-    /// The key named by WATCH.
-    pub watched: Option<Box<Watched>>,
-}
-
-impl Session {
-    /// The stored form of a key in the selected database.
-    ///
-    /// # Errors
-    ///
-    /// If the key is empty or too long.
-    #[inline]
-    pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
-        Ok(keys::stored(&self.database, key)?)
-    }
-
-    /// Replies with an error. Inside MULTI, this also makes EXEC abort.
-    #[cold]
-    fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
-        if let Some(queue) = &mut self.queue {
-            queue.is_refused = true;
-        }
-        error.write(&mut pipeline.responses.bytes);
-    }
-
-    fn held(&self) -> usize {
-        let queues = self.queue.iter().chain(&self.running);
-        let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
-        told + queues.map(|queue| queue.held()).sum::<usize>()
-    }
 }
 
 impl Connection {
@@ -176,7 +126,7 @@ impl Connection {
 /// Looks up a command, and checks the request's argument count and size.
 #[inline]
 fn command_of(name: &[u8], arguments: usize, bytes: usize) -> Result<&'static Command, Error> {
-    let command = commands::find(name)?;
+    let command = table::find(name)?;
     command.check(arguments)?;
     if command.scope.is_none() && bytes > OPEN_BYTES_MAX {
         return Err(Error::new(format!(
@@ -243,7 +193,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         if context.draining && command.writes() {
             return Err(ApiError::draining().into());
         }
-        command.answer(Call {
+        let call = Call {
+            command,
+            table: &table::TABLE,
             args,
             session,
             cluster,
@@ -252,7 +204,8 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             budget,
             uptime: &|| service.uptime(),
             counters: service.counters(),
-        })
+        };
+        call.answer()
     })?;
     Ok(match job {
         None => Handled::Done(request.len()),

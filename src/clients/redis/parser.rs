@@ -11,6 +11,8 @@
 //! Limits: [`ARGUMENTS_MAX`], [`NAME_BYTES_MAX`], [`INLINE_BYTES_MAX`] and the total request size.
 //! An oversized request can be [skipped](Parser::pass_over), because arguments are length-prefixed.
 
+use super::reply::Error;
+
 /// How many arguments a request may have, its name included.
 pub const ARGUMENTS_MAX: usize = 1 << 16;
 
@@ -121,6 +123,18 @@ impl OwnedArgs {
     pub fn held(&self) -> usize {
         self.bytes.len() + size_of_val(&*self.spans)
     }
+}
+
+/// Parses an integer.
+///
+/// # Errors
+///
+/// If it is malformed or out of range.
+pub fn integer(text: &[u8]) -> Result<i64, Error> {
+    let text = std::str::from_utf8(text).ok();
+    let number = text.filter(|text| !text.starts_with('+'));
+    let number = number.and_then(|text| text.parse().ok());
+    number.ok_or_else(Error::not_an_integer)
 }
 
 /// The result of [`Parser::parse`].

@@ -1,13 +1,11 @@
 //! Writes the outcomes of commands as replies.
 
-use super::change::Moment;
-use super::hash;
-use super::one_key::part;
+use super::entry;
 use super::parser::keys_to_prefetch;
 use super::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_null, push_word,
 };
-use crate::clock::UnixMs;
+use super::time::{ExpiryUnit, Moment};
 use crate::commands::{Found, LeaseToken, Outcome};
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Responses};
@@ -49,7 +47,7 @@ pub enum Reply {
     /// The TTL or expiry time.
     Expiry(ExpiryUnit),
     /// An entry of .NET's cache.
-    Entry(hash::Fields),
+    Entry(entry::Fields),
     /// OK, or null if the condition failed. Holds the value's length.
     Stored(u32),
     /// 1 if written, otherwise 0. Holds the value's length.
@@ -58,43 +56,6 @@ pub enum Reply {
     IsDeleted,
     /// The counter's new value, or the length after APPEND.
     Number,
-}
-
-/// How an expiry is expressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExpiryUnit {
-    /// A Unix time instead of a TTL.
-    pub is_absolute: bool,
-    /// In milliseconds, not in seconds.
-    pub in_ms: bool,
-}
-
-impl ExpiryUnit {
-    /// Derives the unit from a command name: `P…` is milliseconds, `…AT` and `…TIME` are absolute.
-    pub fn of(command: &[u8]) -> Self {
-        let ends = |end: &[u8]| {
-            let start = command.len().saturating_sub(end.len());
-            command[start..].eq_ignore_ascii_case(end)
-        };
-        Self {
-            is_absolute: ends(b"AT") || ends(b"TIME"),
-            in_ms: matches!(command.first(), Some(b'P' | b'p')),
-        }
-    }
-
-    /// The reply of the TTL family: the expiry in this unit, -2 for a missing key, -1 for no
-    /// expiry.
-    pub fn told(self, expires_at: Option<Option<UnixMs>>, moment: &Moment) -> i64 {
-        let ms = match expires_at {
-            None => return -2,
-            Some(None) => return -1,
-            Some(Some(end)) if self.is_absolute => moment.calendar.shown(end).0.0,
-            Some(Some(end)) => end.0.saturating_sub(moment.now.0),
-        };
-        // A stale period can take the expiry beyond the largest integer of the protocol.
-        let ms = ms.min(i64::MAX as u64);
-        (if self.in_ms { ms } else { (ms + 500) / 1000 }) as i64
-    }
 }
 
 /// The average memory overhead of a small item (docs/memory.md).
@@ -243,7 +204,7 @@ impl RedisFormat {
         let out = &mut responses.bytes;
         match self.reply {
             Reply::Part { .. } => push_bulk(out, b""),
-            Reply::Entry(fields) => hash::push(None, fields, self.resp, out),
+            Reply::Entry(fields) => entry::push(None, fields, self.resp, out),
             Reply::Type => push_word(out, "none"),
             Reply::Expiry(expiry) => push_integer(out, expiry.told(None, moment)),
             Reply::Length | Reply::IsThere => push_integer(out, 0),
@@ -271,10 +232,10 @@ impl RedisFormat {
                 }
             }
             Reply::Length => push_integer(out, bytes.len() as i64),
-            Reply::Type if hash::Entry::of(bytes).is_some() => push_word(out, "hash"),
+            Reply::Type if entry::Entry::of(bytes).is_some() => push_word(out, "hash"),
             Reply::Type => push_word(out, "string"),
             Reply::Entry(fields) => match responses.has_room_for(bytes.len()) {
-                true => hash::push(Some(bytes), fields, self.resp, &mut responses.bytes),
+                true => entry::push(Some(bytes), fields, self.resp, &mut responses.bytes),
                 false => over_budget(responses),
             },
             Reply::Encoding => push_bulk(out, b"raw"),
@@ -283,4 +244,16 @@ impl RedisFormat {
             _ => push_integer(out, 1),
         }
     }
+}
+
+/// The bytes between two offsets, inclusive. Negative offsets count from the end.
+fn part(bytes: &[u8], first: i32, last: i32) -> &[u8] {
+    let (first, last, length) = (i64::from(first), i64::from(last), bytes.len() as i64);
+    let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
+    if first < 0 && last < 0 && first > last {
+        return &[];
+    }
+    let (first, last) = (place(first), place(last).min(length - 1));
+    let part = bytes.get(first as usize..(last + 1) as usize);
+    part.unwrap_or_default()
 }

@@ -47,6 +47,16 @@ impl Error {
         Self { code, message }
     }
 
+    /// Reads back the line of an error that a command wrote as its reply.
+    pub fn parse(line: &[u8]) -> Self {
+        let line = String::from_utf8_lossy(line);
+        match line.split_once(' ') {
+            Some(("WRONGTYPE", message)) => Self::coded("WRONGTYPE", message.to_owned()),
+            Some(("ERR", message)) => Self::new(message.to_owned()),
+            _ => Self::new(line.into_owned()),
+        }
+    }
+
     pub fn syntax() -> Self {
         Self::new("syntax error")
     }
@@ -165,6 +175,12 @@ pub fn push_map(out: &mut Vec<u8>, length: usize, resp: Resp) {
         Resp::V2 => push_array(out, 2 * length),
         Resp::V3 => push_length(out, b'%', length),
     }
+}
+
+/// Writes one entry of a map.
+pub fn push_pair(out: &mut Vec<u8>, name: &str, value: &str) {
+    push_bulk(out, name.as_bytes());
+    push_bulk(out, value.as_bytes());
 }
 
 /// Writes a simple string.

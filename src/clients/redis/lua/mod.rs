@@ -37,9 +37,17 @@ mod tests {
 
     use super::*;
 
+    /// Parses a script for a server that lacks LPUSH.
+    fn parse(text: &str) -> Result<Script, Error> {
+        Script::parse(text.as_bytes(), &|command| match command {
+            b"LPUSH" => Err(Error::syntax()),
+            _ => Ok(()),
+        })
+    }
+
     /// Runs a script with a `redis.call` that echoes its arguments.
     fn run(text: &str, arguments: &[&str]) -> Result<String, Error> {
-        let script = Script::parse(text.as_bytes())?;
+        let script = parse(text)?;
         let texts =
             |texts: &[&str]| Value::list(texts.iter().map(|text| Value::text(text.as_bytes())));
         let mut call = |arguments: &[std::rc::Rc<[u8]>]| {
@@ -156,7 +164,7 @@ mod tests {
             &"(".repeat(1000),
             &format!("return 1{}", "+1".repeat(1000)),
         ] {
-            assert!(Script::parse(text.as_bytes()).is_err(), "{text}");
+            assert!(parse(text).is_err(), "{text}");
         }
     }
 
@@ -187,7 +195,7 @@ mod tests {
         fn no_nesting_of_scopes_panics(body in scopes()) {
             let names = "local a, b = {}, {} local function g() end local function f() g() end";
             let text = format!("{names} {body} f() g()");
-            prop_assert!(Script::parse(text.as_bytes()).is_ok());
+            prop_assert!(parse(&text).is_ok());
             let _ = run(&text, &[]);
         }
     }

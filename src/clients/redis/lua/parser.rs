@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 
 use super::lexer::{Token, tokens};
 use super::{unserved, unsupported};
-use crate::clients::redis::commands;
 use crate::clients::redis::reply::Error;
 
 const SCRIPT_BYTES_MAX: usize = 16 << 10;
@@ -134,15 +133,19 @@ struct Parser<'t> {
     operators: usize,
     /// The functions that the script has defined so far.
     functions: Vec<&'t [u8]>,
+    check_command: &'t dyn Fn(&[u8]) -> Result<(), Error>,
 }
 
 impl Script {
-    /// Parses a script.
+    /// Parses a script. `check_command` sees each command that the script calls by a literal name.
     ///
     /// # Errors
     ///
     /// If it is malformed, exceeds a limit, or uses an unsupported feature.
-    pub fn parse(text: &[u8]) -> Result<Self, Error> {
+    pub fn parse(
+        text: &[u8],
+        check_command: &dyn Fn(&[u8]) -> Result<(), Error>,
+    ) -> Result<Self, Error> {
         if text.len() > SCRIPT_BYTES_MAX {
             return Err(unserved(format!(
                 "it has more than {SCRIPT_BYTES_MAX} bytes"
@@ -154,6 +157,7 @@ impl Script {
             depth: 0,
             operators: 0,
             functions: Vec::new(),
+            check_command,
         };
         let block = parser.block()?;
         match parser.next() {
@@ -440,7 +444,7 @@ impl<'t> Parser<'t> {
             if let (b"redis.call" | b"redis.pcall", Some(Expression::Text(command))) =
                 (&*path, arguments.first())
             {
-                commands::find(command)?.check_part()?;
+                (self.check_command)(command)?;
             }
             return Ok(Expression::Call(path.into(), arguments));
         }

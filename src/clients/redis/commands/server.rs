@@ -1,124 +1,40 @@
-//! Connection and server commands: handshakes, database selection and introspection.
+//! Commands that describe the node, and that flush it.
 
-use super::commands::{self, COMMANDS, Call, Called};
-use super::connection::Session;
-use super::login::{Hello, client_name};
-use super::one_key::integer;
-use super::reply::{
-    Error, OK, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_word,
-};
+use crate::auth::Scope;
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan;
+use crate::clients::redis::execution::flush::flush;
+use crate::clients::redis::execution::{Call, Called, Command};
+use crate::clients::redis::reply::{
+    Error, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_pair, push_word,
+};
 use crate::namespace::Namespace;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 
 /// The Redis version reported to clients, which use it to choose their commands.
-const REDIS_VERSION: &str = "7.2.4";
-
-/// All connections report the same id, since no supported command takes one.
-const CONNECTION_ID: i64 = 1;
+pub const REDIS_VERSION: &str = "7.2.4";
 
 /// The number of databases. It matches Redis's default and is not a technical limit.
-const DATABASES: u32 = 16;
+pub const DATABASES: u32 = 16;
 
-/// Writes one entry of a map.
-fn push_pair(out: &mut Vec<u8>, name: &str, value: &str) {
-    push_bulk(out, name.as_bytes());
-    push_bulk(out, value.as_bytes());
+/// FLUSHALL
+pub fn flushall(call: Call<'_, '_>) -> Called {
+    flush(&call, 1, None)
 }
 
-/// HELLO. Any credentials have already been verified.
-pub fn hello(call: Call<'_, '_>) -> Called {
-    let session = call.session;
-    let hello = Hello::parse(call.args)?;
-    if let Some(name) = hello.name {
-        session.name = name.into();
+/// FLUSHDB
+pub fn flushdb(call: Call<'_, '_>) -> Called {
+    let database = call.session.database;
+    // Database 0 is shared with HTTP and memcached clients.
+    let is_common = database == Namespace::DEFAULT;
+    let caller = call.context.caller;
+    if is_common && !caller.is_some_and(|caller| caller.scopes.contains(Scope::Admin)) {
+        return Err(Error::coded(
+            "NOPERM",
+            "flushing database 0 requires the admin scope",
+        ));
     }
-    let resp = hello.resp.unwrap_or(session.resp);
-    session.resp = resp;
-    let out = &mut call.pipeline.responses.bytes;
-    push_map(out, 7, resp);
-    push_pair(out, "server", "hypercache");
-    push_pair(out, "version", REDIS_VERSION);
-    push_pair(out, "mode", "standalone");
-    push_pair(out, "role", "master");
-    push_bulk(out, b"proto");
-    push_integer(out, resp.number());
-    push_bulk(out, b"id");
-    push_integer(out, CONNECTION_ID);
-    push_bulk(out, b"modules");
-    push_array(out, 0);
-    Ok(None)
-}
-
-/// CLIENT
-pub fn client(call: Call<'_, '_>) -> Called {
-    let (session, args) = (call.session, call.args);
-    let out = &mut call.pipeline.responses.bytes;
-    match (args.get(1).to_ascii_uppercase().as_slice(), args.len()) {
-        (b"ID", 2) => push_integer(out, CONNECTION_ID),
-        (b"GETNAME", 2) if session.name.is_empty() => push_null(out, session.resp),
-        (b"GETNAME", 2) => push_bulk(out, &session.name),
-        (b"SETNAME", 3) => {
-            session.name = client_name(args.get(2))?.into();
-            out.extend_from_slice(OK);
-        }
-        // The client library's name and version are ignored.
-        (b"SETINFO", 4) => out.extend_from_slice(OK),
-        (b"INFO", 2) => {
-            let caller = call.context.caller.map_or("default", |caller| &caller.id);
-            let (name, database) = (session.name.escape_ascii(), session.database.name());
-            let resp = session.resp.number();
-            let told =
-                format!("id={CONNECTION_ID} name={name} db={database} user={caller} resp={resp}\n");
-            push_bulk(out, told.as_bytes());
-        }
-        _ => {
-            return Err(Error::new(
-                "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME and SETINFO; use INFO clients for the connection count",
-            ));
-        }
-    }
-    Ok(None)
-}
-
-/// SELECT
-pub fn select(call: Call<'_, '_>) -> Called {
-    let number = u32::try_from(integer(call.args.get(1))?).ok();
-    let number = number.filter(|&number| number < DATABASES);
-    let number = number.ok_or_else(|| Error::new("DB index is out of range"))?;
-    call.session.database = Namespace::of_database(number);
-    call.ok()
-}
-
-/// PING
-pub fn ping(call: Call<'_, '_>) -> Called {
-    let out = &mut call.pipeline.responses.bytes;
-    match call.args.len() {
-        1 => push_word(out, "PONG"),
-        2 => push_bulk(out, call.args.get(1)),
-        _ => return Err(Error::new("wrong number of arguments for 'ping' command")),
-    }
-    Ok(None)
-}
-
-/// ECHO
-pub fn echo(call: Call<'_, '_>) -> Called {
-    push_bulk(&mut call.pipeline.responses.bytes, call.args.get(1));
-    Ok(None)
-}
-
-/// QUIT
-pub fn quit(call: Call<'_, '_>) -> Called {
-    call.pipeline.closes = true;
-    call.ok()
-}
-
-/// RESET
-pub fn reset(call: Call<'_, '_>) -> Called {
-    *call.session = Session::default();
-    push_word(&mut call.pipeline.responses.bytes, "RESET");
-    Ok(None)
+    flush(&call, 1, Some(database))
 }
 
 /// TIME
@@ -235,39 +151,39 @@ pub fn config(call: Call<'_, '_>) -> Called {
 
 /// COMMAND
 pub fn command(call: Call<'_, '_>) -> Called {
-    let (args, resp) = (call.args, call.session.resp);
+    let (args, resp, commands) = (call.args, call.session.resp, call.table.commands);
     let out = &mut call.pipeline.responses.bytes;
     match args.get(1).to_ascii_uppercase().as_slice() {
         b"" | b"INFO" if args.len() <= 2 => {
-            push_array(out, COMMANDS.len());
-            for command in COMMANDS {
+            push_array(out, commands.len());
+            for command in commands {
                 push_command(out, command);
             }
         }
         b"INFO" => {
             push_array(out, args.len() - 2);
             for name in args.from(2) {
-                match commands::find(name) {
+                match (call.table.find)(name) {
                     Ok(command) => push_command(out, command),
                     Err(_) => push_null(out, resp),
                 }
             }
         }
-        b"COUNT" => push_integer(out, COMMANDS.len() as i64),
+        b"COUNT" => push_integer(out, commands.len() as i64),
         b"LIST" if args.len() > 2 => return Err(Error::new("COMMAND LIST takes no filter here")),
         b"LIST" => {
-            push_array(out, COMMANDS.len());
-            for command in COMMANDS {
+            push_array(out, commands.len());
+            for command in commands {
                 push_bulk(out, command.name.as_bytes());
             }
         }
         b"DOCS" => {
-            let is_asked = |command: &&commands::Command| {
+            let is_asked = |command: &&Command| {
                 let mut names = args.from(2);
                 args.len() == 2
                     || names.any(|name| name.eq_ignore_ascii_case(command.name.as_bytes()))
             };
-            let told = COMMANDS.iter().filter(is_asked);
+            let told = commands.iter().filter(is_asked);
             push_map(out, told.clone().count(), resp);
             told.for_each(|command| push_docs(out, command, resp));
         }
@@ -280,7 +196,7 @@ pub fn command(call: Call<'_, '_>) -> Called {
     Ok(None)
 }
 
-fn push_command(out: &mut Vec<u8>, command: &commands::Command) {
+fn push_command(out: &mut Vec<u8>, command: &Command) {
     let (arity, keys) = command.described();
     push_array(out, 6);
     push_bulk(out, command.name.as_bytes());
@@ -296,13 +212,12 @@ fn push_command(out: &mut Vec<u8>, command: &commands::Command) {
 }
 
 /// Writes a COMMAND DOCS entry for redis-cli's help and hints. It requires all these fields.
-fn push_docs(out: &mut Vec<u8>, command: &commands::Command, resp: Resp) {
+fn push_docs(out: &mut Vec<u8>, command: &Command, resp: Resp) {
     push_bulk(out, command.name.as_bytes());
     push_map(out, 4, resp);
-    let summary = "As in Redis; docs/clients.md says what differs";
-    push_pair(out, "summary", summary);
+    push_pair(out, "summary", command.summary);
     push_pair(out, "since", "-");
-    push_pair(out, "group", "hypercache");
+    push_pair(out, "group", command.group.name());
     push_bulk(out, b"arguments");
     push_array(out, command.arguments().count());
     for argument in command.arguments() {

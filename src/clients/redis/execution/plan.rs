@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
-use super::change::{Lookup, Moment};
-use super::commands;
-use super::lua::Script;
-use super::one_key::Effect;
-use super::parser::{Args, OwnedArgs};
-use super::render::{RedisFormat, Reply};
-use super::reply::{Error, OK, Resp, push_array, push_no_array};
-use super::scripts;
+use super::command::{Combine, Run};
+use super::{Command, Effect, Lookup, Table, script};
+use crate::clients::redis::lua::Script;
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_no_array};
+use crate::clients::redis::time::Moment;
 use crate::clients::update::{self, Shared};
 use crate::clock::{Origin, Version};
 use crate::commands::change::{Change, Condition, Decide, Made, Present, Unchanged};
@@ -37,19 +36,20 @@ pub type Seen = Arc<Shared<Option<Option<Version>>>>;
 #[derive(Debug)]
 pub enum Work {
     /// A command.
-    Command(OwnedArgs),
-    /// A script and the arguments for [`scripts::run`].
+    Command(&'static Command, OwnedArgs),
+    /// A script and the arguments for [`script::run`].
     Script(Script, OwnedArgs),
     /// WATCH: records the key's version.
     Watch(Seen),
     /// EXEC: runs the commands if the key still has the watched version.
-    Transaction(Option<Version>, Vec<OwnedArgs>),
+    Transaction(Option<Version>, Vec<(&'static Command, OwnedArgs)>),
 }
 
 /// An atomic operation on one key, and its buffered reply.
 #[derive(Debug)]
 pub struct Plan {
     work: Work,
+    table: &'static Table,
     moment: Moment,
     resp: Resp,
     reply: Shared<Vec<u8>>,
@@ -72,9 +72,9 @@ impl Decide for Plan {
         let reply = &mut *self.reply.get();
         reply.clear();
         let done = match &self.work {
-            Work::Command(args) => draft.request(args.get(), reply),
+            Work::Command(command, args) => draft.request(command, args.get(), reply),
             Work::Script(script, args) => {
-                scripts::run(script, args.get(), &mut draft, self.resp, reply)
+                script::run(script, args.get(), self.table, &mut draft, self.resp, reply)
             }
             Work::Watch(seen) => {
                 *seen.get() = Some(version);
@@ -113,10 +113,11 @@ impl update::Decide for Plan {
 }
 
 impl Plan {
-    pub fn new(work: Work, mut moment: Moment, resp: Resp) -> Self {
-        moment.has_looked = !matches!(work, Work::Command(_));
+    pub fn new(work: Work, table: &'static Table, mut moment: Moment, resp: Resp) -> Self {
+        moment.has_looked = !matches!(work, Work::Command(..));
         Self {
             work,
+            table,
             moment,
             resp,
             reply: Shared::default(),
@@ -126,9 +127,9 @@ impl Plan {
     /// Estimated memory use: the request, plus a value built from it.
     pub fn weight(&self) -> usize {
         2 * match &self.work {
-            Work::Command(args) | Work::Script(_, args) => args.held(),
+            Work::Command(_, args) | Work::Script(_, args) => args.held(),
             Work::Watch(_) => 0,
-            Work::Transaction(_, requests) => requests.iter().map(OwnedArgs::held).sum(),
+            Work::Transaction(_, requests) => requests.iter().map(|(_, args)| args.held()).sum(),
         }
     }
 }
@@ -178,12 +179,20 @@ impl Draft<'_> {
     /// # Errors
     ///
     /// If the command fails, exceeds the copy budget, or is not a single-key command.
-    pub fn request(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Error> {
+    pub fn request(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
         let before = reply.len();
-        let command = commands::find(args.get(0))?;
-        let made = match command.part(args, &self.moment)? {
-            Effect::Action(action, tells) => self.act(action, tells, args.get(1), reply)?,
+        let effect = command.part(args, &self.moment)?;
+        if let Run::OnEachKey(_, Combine::Array) = command.run {
+            push_array(reply, 1);
+        }
+        let made = match effect {
+            Effect::Action(action, tells) => self.act(action, tells, command.key(args), reply)?,
             Effect::Decided(decide) => {
                 let lookup = Lookup {
                     args,
@@ -246,10 +255,14 @@ impl Draft<'_> {
         Ok(made.ok().map(Made::into_owned))
     }
 
-    fn transaction(&mut self, requests: &[OwnedArgs], reply: &mut Vec<u8>) -> Result<(), Error> {
+    fn transaction(
+        &mut self,
+        requests: &[(&Command, OwnedArgs)],
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
         push_array(reply, requests.len());
-        for args in requests {
-            match self.request(args.get(), reply) {
+        for (command, args) in requests {
+            match self.request(command, args.get(), reply) {
                 Ok(()) => {}
                 // Only an exhausted copy budget aborts. Other errors become replies, as in Redis.
                 Err(error) if self.bytes_left == 0 => return Err(error),

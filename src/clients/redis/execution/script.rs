@@ -1,6 +1,6 @@
-//! EVAL, EVALSHA and SCRIPT, for the single-key scripts that lock and counter libraries use.
+//! Runs and stores the single-key scripts that lock and counter libraries use.
 //!
-//! [`lua`](super::lua) interprets a script against a [`Draft`] of its key, so its effects are
+//! [`lua`](crate::clients::redis::lua) interprets a script against a [`Draft`] of its key, so its effects are
 //! atomic on any node.
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. An
@@ -15,17 +15,16 @@ use std::rc::Rc;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::atomic::{Draft, Plan, Work as KeyWork};
-use super::change::Moment;
-use super::commands::{Call, Called};
-use super::lua::{Run, Script, Value};
-use super::one_key::integer;
-use super::parser::{Args, OwnedArgs};
-use super::render::{RedisFormat, Reply};
-use super::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null, push_word};
-use super::{Job, keyspace};
-use crate::clients::execute;
+use super::plan::{Draft, Plan, Work as KeyWork};
+use super::{Call, Called, Job, Table};
 use crate::clients::keyspace::keys::value_in;
+use crate::clients::redis::lua::{Run, Script, Value};
+use crate::clients::redis::parser::{Args, OwnedArgs, integer};
+use crate::clients::redis::render::RedisFormat;
+use crate::clients::redis::reply::{
+    Error, Resp, push_array, push_bulk, push_integer, push_null, push_word,
+};
+use crate::clients::redis::time::Moment;
 use crate::clients::service::Step;
 use crate::clients::update::Update;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
@@ -34,10 +33,10 @@ use crate::server::{Context, Pipeline};
 use crate::store::ValueView;
 
 /// The length of a SHA-1 in hexadecimal.
-const HASH_DIGITS: usize = 40;
+pub const HASH_DIGITS: usize = 40;
 
 /// The stored key of the script with this SHA-1.
-fn script_key(hash: &[u8]) -> Vec<u8> {
+pub fn script_key(hash: &[u8]) -> Vec<u8> {
     let hash = hash.to_ascii_lowercase();
     Namespace::SCRIPTS.stored(&hash).into_owned()
 }
@@ -56,6 +55,7 @@ fn hash_of(text: &[u8]) -> Vec<u8> {
 pub fn run(
     script: &Script,
     args: Args<'_>,
+    table: &Table,
     draft: &mut Draft<'_>,
     resp: Resp,
     reply: &mut Vec<u8>,
@@ -63,12 +63,15 @@ pub fn run(
     let (keys, args) = (number_of_keys(args.get(0))?, args.without(1));
     let texts = |args: Args<'_>| Value::list(args.from(0).map(Value::text));
     let mut call = |parts: &[Rc<[u8]>]| {
-        if parts.get(1).is_none_or(|key| **key != *args.get(0)) {
+        let request = OwnedArgs::of(parts);
+        let request = request.get();
+        let command = (table.find)(request.get(0))?;
+        if request.len() < 2 || command.key(request) != args.get(0) {
             return Err(Error::new("a script may access only KEYS[1]"));
         }
         let mut reply = Vec::new();
-        draft.request(OwnedArgs::of(parts).get(), &mut reply)?;
-        Ok(value_of(&reply))
+        draft.request(command, request, &mut reply)?;
+        value_of(&mut &reply[..])
     };
     let mut run = Run::new(&mut call);
     run.define("KEYS", texts(args.first(keys)));
@@ -88,19 +91,28 @@ fn number_of_keys(text: &[u8]) -> Result<usize, Error> {
     }
 }
 
-/// Converts a RESP2 reply to a Lua value.
-fn value_of(reply: &[u8]) -> Value {
-    let end = memchr::memchr(b'\r', reply).unwrap_or(reply.len());
-    let line = reply.get(1..end).unwrap_or_default();
-    let number = || std::str::from_utf8(line).ok()?.parse::<i64>().ok();
-    match reply.first() {
-        Some(b':') => number().map_or(Value::Nil, |number| Value::Number(number as f64)),
-        Some(b'$') => match number().and_then(|length| usize::try_from(length).ok()) {
-            Some(length) => Value::text(reply.get(end + 2..end + 2 + length).unwrap_or_default()),
-            None => Value::Boolean(false),
-        },
+/// Converts the first RESP2 reply in `rest` to a Lua value, and advances past it.
+fn value_of(rest: &mut &[u8]) -> Result<Value, Error> {
+    let end = memchr::memchr(b'\r', rest).unwrap_or(rest.len());
+    let (kind, line) = (rest.first().copied(), rest.get(1..end).unwrap_or_default());
+    *rest = rest.get(end + 2..).unwrap_or_default();
+    let number = integer(line).ok();
+    let length = number.and_then(|length| usize::try_from(length).ok());
+    Ok(match (kind, length) {
+        (Some(b':'), _) => number.map_or(Value::Nil, |number| Value::Number(number as f64)),
+        (Some(b'$'), Some(length)) => {
+            let text = Value::text(rest.get(..length).unwrap_or_default());
+            *rest = rest.get(length + 2..).unwrap_or_default();
+            text
+        }
+        (Some(b'*'), Some(length)) => {
+            let items: Result<Vec<_>, _> = (0..length).map(|_| value_of(rest)).collect();
+            Value::List(Rc::new(items?))
+        }
+        (Some(b'$' | b'*'), None) => Value::Boolean(false),
+        (Some(b'-'), _) => return Err(Error::parse(line)),
         _ => Value::Status(line.into()),
-    }
+    })
 }
 
 /// Writes a script's return value as a reply.
@@ -129,6 +141,7 @@ fn push(value: &Value, resp: Resp, out: &mut Vec<u8>) {
 pub struct Work {
     /// The script's SHA-1 in hexadecimal.
     hash: Vec<u8>,
+    table: &'static Table,
     stage: Stage,
     /// The pending command that reads or stores the script's source.
     asked: Option<CommandId>,
@@ -159,23 +172,38 @@ struct ToRun {
     resp: Resp,
 }
 
-/// EVAL
-pub fn eval(call: Call<'_, '_>) -> Called {
+/// Runs the script whose source is argument 1, and stores it.
+pub fn run_source(call: Call<'_, '_>) -> Called {
     let text = call.args.get(1);
-    let script = Script::parse(text)?;
+    let script = parse(text, call.table)?;
     let ToRun { key, args, .. } = to_run(&call)?;
     let update = call.update(&key, KeyWork::Script(script, args));
-    start(hash_of(text), Stage::Runs(update, Some(text.into())))
+    start(&call, hash_of(text), Stage::Runs(update, Some(text.into())))
 }
 
-/// EVALSHA
-pub fn evalsha(call: Call<'_, '_>) -> Called {
+/// Runs the script whose SHA-1 is argument 1.
+pub fn run_stored(call: Call<'_, '_>) -> Called {
     let hash = call.args.get(1);
     if hash.len() != HASH_DIGITS {
         return Err(no_script());
     }
     let stage = Stage::LooksUp(Consistency::One, to_run(&call)?);
-    start(hash.to_vec(), stage)
+    start(&call, hash.to_vec(), stage)
+}
+
+/// Stores a script, if it parses.
+pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
+    parse(text, call.table)?;
+    let stage = Stage::Keeps {
+        text: text.into(),
+        loads: true,
+    };
+    start(call, hash_of(text), stage)
+}
+
+/// Parses a script, and checks the commands that it names.
+fn parse(text: &[u8], table: &Table) -> Result<Script, Error> {
+    Script::parse(text, &|name| (table.find)(name)?.check_part())
 }
 
 fn no_script() -> Error {
@@ -196,48 +224,14 @@ fn to_run(call: &Call<'_, '_>) -> Result<ToRun, Error> {
     })
 }
 
-fn start(hash: Vec<u8>, stage: Stage) -> Called {
+fn start(call: &Call<'_, '_>, hash: Vec<u8>, stage: Stage) -> Called {
     let work = Work {
         hash,
+        table: call.table,
         stage,
         asked: None,
     };
     Ok(Some(Job::Script(work)))
-}
-
-/// SCRIPT
-pub fn script(call: Call<'_, '_>) -> Called {
-    let args = call.args;
-    match args.get(1).to_ascii_uppercase().as_slice() {
-        b"LOAD" if args.len() == 3 => {
-            let text = args.get(2);
-            // Store only scripts that parse.
-            Script::parse(text)?;
-            let stage = Stage::Keeps {
-                text: text.into(),
-                loads: true,
-            };
-            start(hash_of(text), stage)
-        }
-        b"EXISTS" if args.len() > 2 => {
-            call.check_keys(args.len() - 2)?;
-            push_array(&mut call.pipeline.responses.bytes, args.len() - 2);
-            for hash in args.from(2) {
-                let key = script_key(&hash[..hash.len().min(HASH_DIGITS)]);
-                let command = Command::new(&key, Action::Get, Consistency::Quorum);
-                let format = RedisFormat {
-                    reply: Reply::IsThere,
-                    resp: call.session.resp,
-                };
-                execute(&command, format, call.cluster, call.pipeline, call.context);
-            }
-            Ok(None)
-        }
-        b"FLUSH" => keyspace::flush(&call, 2, Some(Namespace::SCRIPTS)),
-        _ => Err(Error::new(
-            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH; unused scripts may be evicted",
-        )),
-    }
 }
 
 impl Work {
@@ -269,7 +263,7 @@ impl Work {
                     return Ok(Step::Commands);
                 };
                 let script = match outcome(pipeline, asked) {
-                    Outcome::Found(found) => Script::parse(found.value.bytes())?,
+                    Outcome::Found(found) => parse(found.value.bytes(), self.table)?,
                     Outcome::Missing if level == Consistency::One => {
                         self.stage = Stage::LooksUp(Consistency::Quorum, to_run);
                         return self.step(pipeline, context);
@@ -277,7 +271,12 @@ impl Work {
                     failed => return Err(Error::of(&failed, true).unwrap_or_else(no_script)),
                 };
                 let ToRun { key, args, resp } = to_run;
-                let plan = Plan::new(KeyWork::Script(script, args), Moment::of(context), resp);
+                let plan = Plan::new(
+                    KeyWork::Script(script, args),
+                    self.table,
+                    Moment::of(context),
+                    resp,
+                );
                 self.stage = Stage::Runs(Update::new(&key, plan), None);
                 self.step(pipeline, context)
             }

@@ -1,0 +1,108 @@
+//! Commands that delete, inspect and list keys, whatever their values.
+
+use crate::clients::redis::execution::effect::read;
+use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Wanted, push_page};
+use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
+use crate::clients::redis::parser::{Args, integer};
+use crate::clients::redis::render::Reply;
+use crate::clients::redis::reply::{Error, push_integer};
+use crate::clients::redis::time::Moment;
+use crate::commands::{Action, Change, Condition};
+use crate::hash::{PARTITION_COUNT, splitmix64};
+
+/// The lower bound for SCAN's COUNT, because every call queries all nodes.
+const SCANNED_MIN: usize = 100;
+
+/// DEL and UNLINK
+pub fn delete<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    let delete = Action::Change(Condition::Present, Change::Delete);
+    Ok(Effect::Action(delete, Reply::IsDeleted))
+}
+
+/// DELIFEQ, used to release locks
+pub fn delete_if_equal<'a>(
+    lookup: &Lookup<'a>,
+    reply: &mut Vec<u8>,
+) -> Result<Decision<'a>, Error> {
+    let is_equal = lookup.value() == Some(lookup.args.get(2));
+    push_integer(reply, is_equal.into());
+    Ok(lookup.deleted().filter(|_| is_equal))
+}
+
+/// EXISTS and TOUCH
+pub fn exists<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    read(Reply::IsThere)
+}
+
+/// TYPE
+pub fn type_of<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    read(Reply::Type)
+}
+
+/// OBJECT
+pub fn object<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    match args.get(1).to_ascii_uppercase().as_slice() {
+        b"ENCODING" => read(Reply::Encoding),
+        b"FREQ" | b"IDLETIME" | b"REFCOUNT" => Err(Error::new(
+            "per-key usage statistics are not available; the management API lists hot keys",
+        )),
+        _ => Err(Error::new("only OBJECT ENCODING key is supported")),
+    }
+}
+
+/// MEMORY
+pub fn memory<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    match args.get(1).eq_ignore_ascii_case(b"USAGE") {
+        true => read(Reply::Memory),
+        false => Err(Error::new("only MEMORY USAGE key is supported")),
+    }
+}
+
+/// KEYS
+pub fn keys(call: Call<'_, '_>) -> Called {
+    let all = Wanted::All(Vec::new(), 0);
+    listing::start(&call, all, call.args.get(1), 0, KEYS_AT_ONCE)
+}
+
+/// DBSIZE
+pub fn dbsize(call: Call<'_, '_>) -> Called {
+    listing::start(&call, Wanted::Count(0), b"*", 0, KEYS_AT_ONCE)
+}
+
+/// RANDOMKEY
+pub fn randomkey(call: Call<'_, '_>) -> Called {
+    let random = splitmix64(call.context.now.0 ^ call.cluster.local().shard().len() as u64);
+    let start = random as usize % PARTITION_COUNT;
+    listing::start(&call, Wanted::Any(random), b"*", start, SCANNED_MIN)
+}
+
+/// SCAN
+pub fn scan(call: Call<'_, '_>) -> Called {
+    let cursor = std::str::from_utf8(call.args.get(1)).ok();
+    let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
+    let cursor = cursor.ok_or_else(|| Error::new("invalid cursor"))?;
+    let (mut pattern, mut count, mut has_strings) = (&b"*"[..], 0, true);
+    for index in (2..call.args.len()).step_by(2) {
+        let argument = call.args.get(index + 1);
+        match call.args.get(index).to_ascii_uppercase().as_slice() {
+            _ if index + 1 == call.args.len() => return Err(Error::syntax()),
+            b"MATCH" => pattern = argument,
+            b"COUNT" => {
+                let number = integer(argument)?;
+                count = usize::try_from(number).map_err(|_| Error::syntax())?;
+            }
+            b"TYPE" if argument.eq_ignore_ascii_case(b"hash") => {
+                return Err(Error::new("SCAN cannot tell hashes from strings here"));
+            }
+            b"TYPE" => has_strings = argument.eq_ignore_ascii_case(b"string"),
+            _ => return Err(Error::syntax()),
+        }
+    }
+    let next = usize::try_from(cursor).unwrap_or(PARTITION_COUNT);
+    if next >= PARTITION_COUNT || !has_strings {
+        push_page(&mut call.pipeline.responses.bytes, PARTITION_COUNT, &[]);
+        return Ok(None);
+    }
+    let count = count.clamp(SCANNED_MIN, KEYS_AT_ONCE);
+    listing::start(&call, Wanted::Some, pattern, next, count)
+}

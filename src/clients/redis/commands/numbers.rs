@@ -1,0 +1,39 @@
+//! Commands that count.
+
+use crate::clients::redis::decimal::Decimal;
+use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
+use crate::clients::redis::parser::{Args, integer};
+use crate::clients::redis::render::Reply;
+use crate::clients::redis::reply::{Error, push_bulk};
+use crate::clients::redis::time::Moment;
+use crate::commands::{Action, Addition, Beyond, Change, Condition};
+
+/// INCR, INCRBY, DECR and DECRBY
+pub fn add<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    let mut by = args.from(2).next().map_or(Ok(1), integer)?;
+    if let [b'D' | b'd', ..] = args.get(0) {
+        by = by.checked_neg().ok_or_else(Error::not_an_integer)?;
+    }
+    let addition = Addition {
+        by: by.into(),
+        min: i64::MIN.into(),
+        max: i64::MAX.into(),
+        beyond: Beyond::Refuse,
+        initial: Some(by.into()),
+        expires_at: None,
+    };
+    let add = Action::Change(Condition::Any, Change::Add(addition));
+    Ok(Effect::Action(add, Reply::Number))
+}
+
+/// INCRBYFLOAT
+pub fn incrbyfloat<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    let number =
+        |text| Decimal::parse(text).ok_or_else(|| Error::new("value is not a valid float"));
+    let by = number(lookup.args.get(2))?;
+    let sum = number(lookup.value().unwrap_or(b"0"))?.plus(by);
+    let sum = sum.ok_or_else(|| Error::new("increment would produce a number out of range"))?;
+    let text = sum.to_string().into_bytes();
+    push_bulk(reply, &text);
+    Ok(Some(lookup.revised(text)))
+}

@@ -1,0 +1,45 @@
+//! Commands that run and manage scripts.
+
+use crate::clients::execute;
+use crate::clients::redis::execution::script::{self, HASH_DIGITS, script_key};
+use crate::clients::redis::execution::{Call, Called, flush};
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, push_array};
+use crate::commands::{Action, Command, Consistency};
+use crate::namespace::Namespace;
+
+/// EVAL
+pub fn eval(call: Call<'_, '_>) -> Called {
+    script::run_source(call)
+}
+
+/// EVALSHA
+pub fn evalsha(call: Call<'_, '_>) -> Called {
+    script::run_stored(call)
+}
+
+/// SCRIPT
+pub fn script(call: Call<'_, '_>) -> Called {
+    let args = call.args;
+    match args.get(1).to_ascii_uppercase().as_slice() {
+        b"LOAD" if args.len() == 3 => script::load(&call, args.get(2)),
+        b"EXISTS" if args.len() > 2 => {
+            call.check_keys(args.len() - 2)?;
+            push_array(&mut call.pipeline.responses.bytes, args.len() - 2);
+            for hash in args.from(2) {
+                let key = script_key(&hash[..hash.len().min(HASH_DIGITS)]);
+                let command = Command::new(&key, Action::Get, Consistency::Quorum);
+                let format = RedisFormat {
+                    reply: Reply::IsThere,
+                    resp: call.session.resp,
+                };
+                execute(&command, format, call.cluster, call.pipeline, call.context);
+            }
+            Ok(None)
+        }
+        b"FLUSH" => flush::flush(&call, 2, Some(Namespace::SCRIPTS)),
+        _ => Err(Error::new(
+            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH; unused scripts may be evicted",
+        )),
+    }
+}

@@ -1,0 +1,280 @@
+//! Commands that read and write values.
+
+use std::borrow::Cow;
+
+use crate::clients::keyspace::keys::value_in;
+use crate::clients::redis::execution::effect::read;
+use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
+use crate::clients::redis::parser::{Args, integer};
+use crate::clients::redis::render::Reply;
+use crate::clients::redis::reply::{Error, OK, push_integer, push_null};
+use crate::clients::redis::time::{Moment, NewExpiry, expiry_argument, invalid_expiry};
+use crate::clock::UnixMs;
+use crate::commands::change::Made;
+use crate::commands::{Action, Change, Condition};
+use crate::store::{Attributes, ValueIn};
+
+/// The longest value that is treated as a lock.
+const LOCK_BYTES_MAX: usize = 256;
+
+/// GET and MGET
+pub fn get<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    read(Reply::Value)
+}
+
+/// STRLEN
+pub fn strlen<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    read(Reply::Length)
+}
+
+/// The options of SET.
+#[derive(Clone, Copy, Debug)]
+struct SetOptions<'a> {
+    when: When<'a>,
+    /// GET: reply with the old value.
+    returns_former: bool,
+    expiry: NewExpiry,
+}
+
+/// The condition of a SET.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum When<'a> {
+    Always,
+    /// NX
+    Absent,
+    /// XX
+    Present,
+    /// IFEQ
+    Equals(&'a [u8]),
+    /// IFNE
+    Differs(&'a [u8]),
+}
+
+impl<'a> SetOptions<'a> {
+    /// Parses the arguments after the key and value.
+    ///
+    /// # Errors
+    ///
+    /// For invalid or conflicting options.
+    fn parse(args: Args<'a>, moment: &Moment) -> Result<Self, Error> {
+        let (mut when, mut expiry, mut returns_former) = (None, None, false);
+        let mut index = 3;
+        while index < args.len() {
+            let (option, next) = (args.get(index), args.get(index + 1));
+            index += 1;
+            let is_first = match option.to_ascii_uppercase().as_slice() {
+                b"GET" => !std::mem::replace(&mut returns_former, true),
+                b"KEEPTTL" => expiry.replace(NewExpiry::Kept).is_none(),
+                b"NX" => when.replace(When::Absent).is_none(),
+                b"XX" => when.replace(When::Present).is_none(),
+                // All other options take an argument.
+                _ if index == args.len() => false,
+                name => {
+                    index += 1;
+                    match name {
+                        b"IFEQ" => when.replace(When::Equals(next)).is_none(),
+                        b"IFNE" => when.replace(When::Differs(next)).is_none(),
+                        _ => {
+                            let end = NewExpiry::parse(option, next, moment)?;
+                            expiry.replace(end.ok_or_else(Error::syntax)?).is_none()
+                        }
+                    }
+                }
+            };
+            if !is_first {
+                return Err(Error::syntax());
+            }
+        }
+        Ok(Self {
+            when: when.unwrap_or(When::Always),
+            returns_former,
+            expiry: expiry.unwrap_or(NewExpiry::Endless),
+        })
+    }
+}
+
+/// SET and MSET
+pub fn set<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
+    let value = args.get(2);
+    if args.len() == 3 {
+        return Ok(put(value, Condition::Any, None, moment));
+    }
+    let options = SetOptions::parse(args, moment)?;
+    let condition = match options.when {
+        When::Always => Some(Condition::Any),
+        When::Absent => Some(Condition::Absent),
+        When::Present => Some(Condition::Present),
+        When::Equals(_) | When::Differs(_) => None,
+    };
+    Ok(match condition {
+        Some(condition) if !options.returns_former && options.expiry != NewExpiry::Kept => {
+            put(value, condition, options.expiry.end(None), moment)
+        }
+        _ => Effect::Decided(set_after_reading),
+    })
+}
+
+/// SET with GET, KEEPTTL, IFEQ or IFNE, which no single action expresses
+fn set_after_reading<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    let options = SetOptions::parse(lookup.args, &lookup.moment)?;
+    let former = lookup.value();
+    let is_met = match options.when {
+        When::Always => true,
+        When::Absent => former.is_none(),
+        When::Present => former.is_some(),
+        When::Equals(expected) => former == Some(expected),
+        When::Differs(other) => former != Some(other),
+    };
+    match (options.returns_former, is_met) {
+        (true, _) => lookup.push_value(reply),
+        (false, true) => reply.extend_from_slice(OK),
+        (false, false) => push_null(reply, lookup.resp),
+    }
+    let value = lookup.args.get(2);
+    let expires_at = options.expiry.end(lookup.expires_at());
+    let has_looked = options.when != When::Always || lookup.moment.has_looked;
+    let attributes = put_attributes(value, expires_at, has_looked);
+    Ok(is_met.then(|| Made {
+        value: Some(Cow::Borrowed(value)),
+        attributes: Cow::Borrowed(attributes.unwrap_or_default()),
+        expires_at,
+        number: None,
+    }))
+}
+
+#[inline]
+fn put<'a>(
+    value: &'a [u8],
+    condition: Condition,
+    expires_at: Option<UnixMs>,
+    moment: &Moment,
+) -> Effect<'a> {
+    let reply = Reply::Stored(value.len() as u32);
+    let has_looked = condition != Condition::Any || moment.has_looked;
+    let attributes = put_attributes(value, expires_at, has_looked).map(ValueIn::Bytes);
+    let put = Action::put_if(condition, value_in(value), attributes, expires_at);
+    Effect::Action(put, reply)
+}
+
+/// Protects a value from eviction if it looks like a lock: it is short, expires, and is written by
+/// a request that read the key first. An evicted lock could end up with two holders.
+#[inline]
+fn put_attributes(
+    value: &[u8],
+    expires_at: Option<UnixMs>,
+    has_looked: bool,
+) -> Option<&'static [u8]> {
+    let is_lock = has_looked && expires_at.is_some() && value.len() <= LOCK_BYTES_MAX;
+    is_lock.then(|| Attributes::KEPT.bytes())
+}
+
+/// SETEX and PSETEX
+pub fn setex<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
+    let end = expiry_argument(args, moment)?;
+    match end > moment.now {
+        true => Ok(put(args.get(3), Condition::Any, Some(end), moment)),
+        false => Err(invalid_expiry()),
+    }
+}
+
+/// SETNX
+pub fn setnx<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    let value = args.get(2);
+    let put = Action::put_if(Condition::Absent, value_in(value), None, None);
+    Ok(Effect::Action(put, Reply::IsStored(value.len() as u32)))
+}
+
+/// MSETNX
+pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
+    match args.len() {
+        3 => setnx(args, moment),
+        _ => Err(Error::new(
+            "MSETNX supports only one key: multi-key writes are not atomic",
+        )),
+    }
+}
+
+/// GETSET
+pub fn getset<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    lookup.push_value(reply);
+    Ok(Some(Made {
+        value: Some(Cow::Borrowed(lookup.args.get(2))),
+        ..Made::default()
+    }))
+}
+
+/// GETDEL
+pub fn getdel<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    lookup.push_value(reply);
+    Ok(lookup.deleted())
+}
+
+/// GETEX
+pub fn getex<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    match args.len() {
+        2 => read(Reply::Value),
+        _ => Ok(Effect::Decided(getex_with_option)),
+    }
+}
+
+fn getex_with_option<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    let (args, option) = (lookup.args, lookup.args.get(2));
+    let expiry = match args.len() {
+        3 if option.eq_ignore_ascii_case(b"PERSIST") => NewExpiry::Endless,
+        4 => NewExpiry::parse(option, args.get(3), &lookup.moment)?.ok_or_else(Error::syntax)?,
+        _ => return Err(Error::syntax()),
+    };
+    lookup.push_value(reply);
+    let end = expiry.end(None);
+    // PERSIST on a key without expiry is no write, and must not abort a transaction on it.
+    let is_write = end.is_some() || lookup.expires_at().is_some();
+    Ok(lookup.touched(end).filter(|_| is_write))
+}
+
+/// APPEND
+pub fn append<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    let more = Change::Append(value_in(args.get(2)));
+    let append = Action::Change(Condition::Any, more);
+    Ok(Effect::Action(append, Reply::Number))
+}
+
+/// GETRANGE and SUBSTR
+pub fn getrange<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
+    let (first, last) = (place(args.get(2))?, place(args.get(3))?);
+    read(Reply::Part { first, last })
+}
+
+/// Parses a byte offset. Negative offsets count from the end.
+///
+/// # Errors
+///
+/// If it is not an integer.
+fn place(text: &[u8]) -> Result<i32, Error> {
+    // No value is long enough for the clamping to matter.
+    let place = integer(text)?.clamp(i32::MIN.into(), i32::MAX.into());
+    Ok(place as i32)
+}
+
+/// SETRANGE
+pub fn setrange<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+    let part = lookup.args.get(3);
+    let start = usize::try_from(integer(lookup.args.get(2))?)
+        .map_err(|_| Error::new("offset is out of range"))?;
+    let former = lookup.value().unwrap_or_default();
+    if part.is_empty() {
+        push_integer(reply, former.len() as i64);
+        return Ok(None);
+    }
+    let end = start.saturating_add(part.len());
+    let limit = lookup.moment.value_bytes_max;
+    if end as u64 > limit {
+        return Err(Error::new(format!(
+            "the value would have {end} bytes, more than {limit}"
+        )));
+    }
+    let mut value = former.to_vec();
+    value.resize(value.len().max(end), 0);
+    value[start..end].copy_from_slice(part);
+    push_integer(reply, value.len() as i64);
+    Ok(Some(lookup.revised(value)))
+}

@@ -1,0 +1,94 @@
+//! Commands that begin, guard and end a [transaction](crate::clients::redis::execution::transaction).
+
+use std::sync::Arc;
+
+use crate::auth::Scope;
+use crate::clients::keyspace::keys::check_right;
+use crate::clients::redis::execution::plan::{Seen, Work};
+use crate::clients::redis::execution::transaction::Watched;
+use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::reply::{Error, push_array, push_no_array};
+use crate::server::ApiError;
+
+/// MULTI
+pub fn multi(call: Call<'_, '_>) -> Called {
+    if call.session.queue.is_some() {
+        return Err(Error::new("MULTI calls can not be nested"));
+    }
+    call.session.queue = Some(Box::default());
+    call.ok()
+}
+
+/// EXEC
+pub fn exec(call: Call<'_, '_>) -> Called {
+    let session = &mut *call.session;
+    let queue = session.queue.take();
+    let queue = queue.ok_or_else(|| Error::new("EXEC without MULTI"))?;
+    let watched = session.watched.take();
+    if queue.is_refused {
+        return Err(Error::coded(
+            "EXECABORT",
+            "Transaction discarded because of previous errors.",
+        ));
+    }
+    if call.context.draining && queue.scopes.iter().any(|scope| *scope != Scope::Read) {
+        return Err(ApiError::draining().into());
+    }
+    let out = &mut call.pipeline.responses.bytes;
+    let Some(watched) = watched else {
+        push_array(out, queue.count);
+        session.running = Some(queue).filter(|queue| queue.count > 0);
+        return Ok(None);
+    };
+    let seen = *watched.seen.get();
+    let Some(seen) = seen else {
+        // WATCH failed and already replied with an error.
+        push_no_array(out, session.resp);
+        return Ok(None);
+    };
+    // The policy may have changed since the requests were queued.
+    let key = session.database.key(&watched.key).unwrap_or_default();
+    for &scope in &queue.scopes {
+        check_right(call.context.caller, scope, &session.database, key)?;
+    }
+    let work = Work::Transaction(seen, queue.split(call.table)?);
+    Ok(Some(Job::Change(call.update(&watched.key, work))))
+}
+
+/// DISCARD
+pub fn discard(call: Call<'_, '_>) -> Called {
+    match call.session.discard() {
+        true => call.ok(),
+        false => Err(Error::new("DISCARD without MULTI")),
+    }
+}
+
+/// WATCH
+pub fn watch(call: Call<'_, '_>) -> Called {
+    let key = call.session.stored(call.args.get(1))?;
+    if call.session.queue.is_some() {
+        return Err(Error::new("WATCH inside MULTI is not allowed"));
+    }
+    let watched = call.session.watched.as_ref();
+    if call.args.len() > 2 || watched.is_some_and(|watched| *watched.key != *key) {
+        return Err(Error::new(
+            "WATCH supports only one key: multi-key transactions are not atomic",
+        ));
+    }
+    if watched.is_some() {
+        // Watching the key again keeps the version seen first.
+        return call.ok();
+    }
+    let seen = Seen::default();
+    call.session.watched = Some(Box::new(Watched {
+        key: (&*key).into(),
+        seen: Arc::clone(&seen),
+    }));
+    Ok(Some(Job::Change(call.update(&key, Work::Watch(seen)))))
+}
+
+/// UNWATCH
+pub fn unwatch(call: Call<'_, '_>) -> Called {
+    call.session.watched = None;
+    call.ok()
+}

@@ -1,0 +1,149 @@
+//! Runs a request that is not part of a script.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command::{Combine, Run};
+use super::plan::{Plan, Work};
+use super::{Command, Effect, Job, Session, Table, multi_key};
+use crate::budget::ConnectionBudget;
+use crate::clients::execute;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, OK};
+use crate::clients::redis::time::Moment;
+use crate::clients::update::Update;
+use crate::cluster::Coordinator;
+use crate::commands::{Action, Command as KeyCommand, Consistency};
+use crate::server::{ApiError, Context, Pipeline};
+use crate::telemetry::counters::CoreCounters;
+
+/// A request and everything that its handler needs.
+pub struct Call<'a, 'c> {
+    pub command: &'static Command,
+    pub table: &'static Table,
+    /// The arguments, starting with the command name.
+    pub args: Args<'a>,
+    pub session: &'a mut Session,
+    /// This core's coordinator.
+    pub cluster: &'a mut Coordinator,
+    /// Where the reply goes.
+    pub pipeline: &'a mut Pipeline<RedisFormat>,
+    pub context: &'a Context<'c>,
+    /// The connection's memory budget.
+    pub budget: &'a ConnectionBudget,
+    /// How long the node has been running.
+    pub uptime: &'a dyn Fn() -> Duration,
+    /// The counters of every core on this node.
+    pub counters: &'a [Arc<CoreCounters>],
+}
+
+/// A handler's result. `None` means that the reply is written or has a reserved slot.
+pub type Called = Result<Option<Job>, Error>;
+
+/// The function of a command that needs the connection or the node.
+pub type Respond = fn(Call<'_, '_>) -> Called;
+
+impl Call<'_, '_> {
+    /// Runs the request.
+    ///
+    /// # Errors
+    ///
+    /// If the arguments are invalid.
+    #[inline]
+    pub fn answer(self) -> Called {
+        match self.command.run {
+            Run::Handler(respond) => respond(self),
+            Run::ReadModifyWrite(_) => self.read_modify_write(),
+            Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
+            Run::OnEachKey(translate, _) if !self.command.has_one_key(self.args) => {
+                multi_key::combined(self, translate)
+            }
+            Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
+                match translate(self.args, &Moment::of(self.context))? {
+                    Effect::Action(action, reply) => self.run(action, reply),
+                    Effect::Decided(_) => self.read_modify_write(),
+                }
+            }
+        }
+    }
+
+    /// Replies `OK`. Never fails.
+    pub fn ok(self) -> Called {
+        self.pipeline.responses.bytes.extend_from_slice(OK);
+        Ok(None)
+    }
+
+    /// The consistency level for reads.
+    #[inline]
+    pub fn read_level(&self) -> Consistency {
+        let settings = self.context.settings;
+        match self.session.watched {
+            None => settings
+                .redis_consistency
+                .unwrap_or(settings.read_consistency),
+            // A read after WATCH must not be older than the version that EXEC checks.
+            Some(_) => Consistency::Linearizable,
+        }
+    }
+
+    /// The consistency level for writes.
+    #[inline]
+    pub fn write_level(&self) -> Consistency {
+        let settings = self.context.settings;
+        settings
+            .redis_consistency
+            .unwrap_or(settings.write_consistency)
+    }
+
+    /// Runs an action on the key.
+    ///
+    /// # Errors
+    ///
+    /// For a bad key.
+    #[inline]
+    pub fn run(self, action: Action<'_>, reply: Reply) -> Called {
+        let key = &*self.session.stored(self.command.key(self.args))?;
+        let consistency = match action.reads() {
+            true => self.read_level(),
+            false => self.write_level(),
+        };
+        let command = KeyCommand::new(key, action, consistency);
+        let resp = self.session.resp;
+        let format = RedisFormat { reply, resp };
+        execute(&command, format, self.cluster, self.pipeline, self.context);
+        Ok(None)
+    }
+
+    /// Returns the job that runs the request atomically on its key.
+    fn read_modify_write(self) -> Called {
+        let key = self.session.stored(self.command.key(self.args))?;
+        let work = Work::Command(self.command, OwnedArgs::new(self.args));
+        Ok(Some(Job::Change(self.update(&key, work))))
+    }
+
+    /// Checks the key count of a multi-key request.
+    ///
+    /// # Errors
+    ///
+    /// If it exceeds the batch limit, or the commands would exceed the memory budget.
+    pub fn check_keys(&self, keys: usize) -> Result<(), Error> {
+        let most = self.context.settings.batch_limit;
+        if keys > most {
+            return Err(Error::new(format!(
+                "the request has {keys} keys, more than {most}"
+            )));
+        }
+        match self.budget.may_grow(keys * ITEM_BYTES) {
+            true => Ok(()),
+            false => Err(ApiError::over_budget().into()),
+        }
+    }
+
+    /// Creates the job that runs `work` atomically on `key`, given in stored form.
+    pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
+        let (moment, resp) = (Moment::of(self.context), self.session.resp);
+        Update::new(key, Plan::new(work, self.table, moment, resp))
+    }
+}

@@ -1,0 +1,352 @@
+//! What a row of the table says about a command.
+
+use super::call::Respond;
+use super::effect::{Decide, Effect, Translate, Translated};
+use crate::auth::Scope;
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::Error;
+use crate::clients::redis::time::Moment;
+
+/// All commands, for those that name others: scripts and COMMAND.
+#[derive(Debug)]
+pub struct Table {
+    /// Sorted by name.
+    pub commands: &'static [Command],
+    /// Looks up a command by name, ignoring case.
+    pub find: fn(&[u8]) -> Result<&'static Command, Error>,
+}
+
+/// A row of the command table.
+#[derive(Debug)]
+pub struct Command {
+    /// The lowercase name, then the arguments, with optional ones in brackets.
+    syntax: &'static str,
+    pub name: &'static str,
+    pub group: Group,
+    /// One sentence for COMMAND DOCS and the reference page.
+    pub summary: &'static str,
+    /// The number of arguments, including the name. As in Redis, -N means at least N.
+    arity: i8,
+    /// The required scope, or `None` if the command needs no authentication.
+    pub scope: Option<Scope>,
+    pub returns_value: ReturnsValue,
+    keys: Keys,
+    /// Whether the command runs immediately even between MULTI and EXEC.
+    pub is_never_queued: bool,
+    /// Whether the command can carry credentials.
+    pub may_log_in: bool,
+    pub run: Run,
+}
+
+/// A family of commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Group {
+    Strings,
+    Numbers,
+    Keys,
+    Expiry,
+    Hashes,
+    Leases,
+    Transactions,
+    Scripts,
+    Connection,
+    Server,
+}
+
+impl Group {
+    /// The name that Redis has for the group, as in redis-cli's `help @string`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Strings | Self::Numbers => "string",
+            Self::Keys | Self::Expiry => "generic",
+            Self::Hashes => "hash",
+            Self::Leases => "lease",
+            Self::Transactions => "transactions",
+            Self::Scripts => "scripting",
+            Self::Connection => "connection",
+            Self::Server => "server",
+        }
+    }
+}
+
+/// A command's function. All but a `Handler` also work in scripts and after WATCH.
+#[derive(Clone, Copy, Debug)]
+pub enum Run {
+    /// Translates a request on one key to an [`Effect`].
+    OnKey(Translate),
+    /// Computes the new value of one key.
+    ReadModifyWrite(Decide),
+    /// Translates the request for each of its keys, which it sees as argument 1.
+    OnEachKey(Translate, Combine),
+    /// Needs the connection or the node.
+    Handler(Respond),
+}
+
+/// How the replies for several keys become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Combine {
+    Array,
+    /// The number of keys that existed.
+    Count,
+    /// `OK`, unless one failed.
+    AllOk,
+}
+
+/// Whether a write returns the stored value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReturnsValue {
+    Never,
+    Always,
+    /// Only with the GET option.
+    IfAsked,
+}
+
+/// Which arguments of a command are keys. Used to authorize callers restricted to some keys.
+#[derive(Clone, Copy, Debug)]
+pub enum Keys {
+    None,
+    /// The first argument.
+    One,
+    /// Every argument.
+    All,
+    /// The first of each key-value pair.
+    Pairs,
+    /// The argument after the subcommand.
+    OfSubcommand,
+    /// The argument after the script and its key count.
+    OfScript,
+    /// No argument, but the command covers the whole database.
+    Database,
+}
+
+/// Returns the first word and the number of words outside brackets, negated if there are brackets.
+const fn name_and_arity(syntax: &'static str) -> (&'static str, i8) {
+    let bytes = syntax.as_bytes();
+    let (mut name_bytes, mut words, mut depth, mut has_options) = (0, 0, 0, false);
+    let mut index = 0;
+    while index < bytes.len() {
+        match bytes[index] {
+            b'[' => {
+                depth += 1;
+                has_options = true;
+            }
+            b']' => depth -= 1,
+            _ if depth == 0 && (index == 0 || bytes[index - 1] == b' ') => words += 1,
+            _ => {}
+        }
+        index += 1;
+        if words == 1 && name_bytes == 0 && (index == bytes.len() || bytes[index] == b' ') {
+            name_bytes = index;
+        }
+    }
+    let (name, _) = syntax.split_at(name_bytes);
+    (name, if has_options { -words } else { words })
+}
+
+impl Command {
+    /// A command without keys that needs no authentication.
+    pub const fn new(group: Group, syntax: &'static str, run: Run, summary: &'static str) -> Self {
+        let (name, arity) = name_and_arity(syntax);
+        Self {
+            syntax,
+            name,
+            group,
+            summary,
+            arity,
+            scope: None,
+            returns_value: ReturnsValue::Never,
+            keys: Keys::None,
+            is_never_queued: false,
+            may_log_in: false,
+            run,
+        }
+    }
+
+    /// Requires `scope` for `keys`.
+    pub const fn needs(mut self, scope: Scope, keys: Keys) -> Self {
+        self.scope = Some(scope);
+        self.keys = keys;
+        self
+    }
+
+    pub const fn returns(mut self, value: ReturnsValue) -> Self {
+        self.returns_value = value;
+        self
+    }
+
+    pub const fn never_queued(mut self) -> Self {
+        self.is_never_queued = true;
+        self
+    }
+
+    pub const fn logs_in(mut self) -> Self {
+        self.may_log_in = true;
+        self
+    }
+
+    /// Checks the number of arguments.
+    ///
+    /// # Errors
+    ///
+    /// Redis's "wrong number of arguments".
+    #[inline]
+    pub fn check(&self, arguments: usize) -> Result<(), Error> {
+        let least = usize::from(self.arity.unsigned_abs());
+        if arguments == least || self.arity < 0 && arguments > least {
+            return Ok(());
+        }
+        Err(self.wrong_arity())
+    }
+
+    #[cold]
+    pub fn wrong_arity(&self) -> Error {
+        let name = self.name;
+        Error::new(format!("wrong number of arguments for '{name}' command"))
+    }
+
+    /// Checks that the command can run in a script, or in a transaction on a watched key.
+    ///
+    /// # Errors
+    ///
+    /// If it has no single-key form.
+    pub fn check_part(&self) -> Result<(), Error> {
+        match self.run {
+            Run::Handler(_) => {
+                let name = self.name;
+                Err(Error::new(format!(
+                    "'{name}' is not allowed in a script or in a transaction after WATCH"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Translates the command for atomic execution on one key.
+    ///
+    /// # Errors
+    ///
+    /// If the command is not on exactly one key, or its arguments are invalid.
+    pub fn part<'a>(&self, args: Args<'a>, moment: &Moment) -> Translated<'a> {
+        self.check(args.len())?;
+        self.check_part()?;
+        match self.run {
+            Run::OnKey(translate) => translate(args, moment),
+            Run::OnEachKey(translate, _) if self.has_one_key(args) => translate(args, moment),
+            Run::ReadModifyWrite(decide) => Ok(Effect::Decided(decide)),
+            _ => {
+                let name = self.name;
+                Err(Error::new(format!(
+                    "'{name}' accepts only one key in a script or in a transaction after WATCH"
+                )))
+            }
+        }
+    }
+
+    /// The request's first key.
+    #[inline]
+    pub fn key<'a>(&self, args: Args<'a>) -> &'a [u8] {
+        args.get(match self.keys {
+            Keys::OfSubcommand => 2,
+            Keys::OfScript => 3,
+            _ => 1,
+        })
+    }
+
+    /// Whether [`Command::key`] is the request's only key.
+    #[inline]
+    pub fn has_one_key(&self, args: Args<'_>) -> bool {
+        match self.keys {
+            Keys::One | Keys::OfSubcommand => true,
+            Keys::All => args.len() == 2,
+            Keys::Pairs => args.len() == 3,
+            _ => false,
+        }
+    }
+
+    /// How many arguments belong to each key of a multi-key request.
+    #[inline]
+    pub fn arguments_per_key(&self) -> usize {
+        if matches!(self.keys, Keys::Pairs) {
+            2
+        } else {
+            1
+        }
+    }
+
+    /// How many keys a multi-key request has.
+    ///
+    /// # Errors
+    ///
+    /// If the last key lacks its value.
+    pub fn key_count(&self, args: Args<'_>) -> Result<usize, Error> {
+        let (arguments, per_key) = (args.len() - 1, self.arguments_per_key());
+        match arguments.is_multiple_of(per_key) {
+            true => Ok(arguments / per_key),
+            false => Err(self.wrong_arity()),
+        }
+    }
+
+    /// The arguments for key number `index` of a multi-key request, with the key at index 1.
+    #[inline]
+    pub fn for_key<'a>(&self, args: Args<'a>, index: usize) -> Args<'a> {
+        let per_key = self.arguments_per_key();
+        args.without(index * per_key).first(1 + per_key)
+    }
+
+    /// The key prefixes to authorize: each of the request's keys, or the empty prefix for a
+    /// database-wide command.
+    pub fn concerns<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+        let end = args.len();
+        let places = match self.keys {
+            Keys::None => 0..0,
+            Keys::One => 1..2,
+            Keys::All | Keys::Pairs => 1..end,
+            Keys::OfSubcommand => 2..3,
+            Keys::OfScript => 3..4,
+            // An out-of-range index yields the empty prefix.
+            Keys::Database => end..end + 1,
+        };
+        let step = self.arguments_per_key();
+        places.step_by(step).map(move |place| args.get(place))
+    }
+
+    /// Whether the request is a write that returns the stored value, and so needs the read scope.
+    #[inline]
+    pub fn also_reads(&self, args: Args<'_>) -> bool {
+        match self.returns_value {
+            ReturnsValue::Never => false,
+            ReturnsValue::Always => true,
+            ReturnsValue::IfAsked => args
+                .from(3)
+                .any(|option| option.eq_ignore_ascii_case(b"GET")),
+        }
+    }
+
+    /// Whether the command modifies data.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        !matches!(self.scope, None | Some(Scope::Read))
+    }
+
+    /// The syntax of each argument.
+    pub fn arguments(&self) -> impl Iterator<Item = &'static str> {
+        let mut depth = 0;
+        let ends = move |letter| {
+            depth += i32::from(letter == '[') - i32::from(letter == ']');
+            letter == ' ' && depth == 0
+        };
+        self.syntax.split(ends).skip(1)
+    }
+
+    /// The fields for COMMAND: the arity, and `[first key, last key, step]`.
+    pub fn described(&self) -> (i64, [i64; 3]) {
+        let keys = match self.keys {
+            Keys::None | Keys::OfScript | Keys::Database => [0, 0, 0],
+            Keys::One => [1, 1, 1],
+            Keys::OfSubcommand => [2, 2, 1],
+            Keys::All => [1, -1, 1],
+            Keys::Pairs => [1, -1, 2],
+        };
+        (self.arity.into(), keys)
+    }
+}

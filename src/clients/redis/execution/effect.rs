@@ -1,0 +1,94 @@
+//! What a command does with its key.
+//!
+//! A command's function either translates the request to an [`Effect`], or computes the new value
+//! from a [`Lookup`]. Neither touches the store, so the same function serves a request alone, in a
+//! transaction and in a script.
+
+use std::borrow::Cow;
+
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::render::Reply;
+use crate::clients::redis::reply::{Error, Resp, push_bulk, push_null};
+use crate::clients::redis::time::Moment;
+use crate::clock::UnixMs;
+use crate::commands::Action;
+use crate::commands::change::{Made, Present};
+
+/// What a request does with its key.
+pub enum Effect<'a> {
+    /// An action, and how to reply to its outcome.
+    Action(Action<'a>, Reply),
+    /// A read-modify-write function.
+    Decided(Decide),
+}
+
+/// Translates a request's arguments to an [`Effect`].
+pub type Translate = for<'a> fn(Args<'a>, &Moment) -> Translated<'a>;
+
+/// See [`Translate`].
+pub type Translated<'a> = Result<Effect<'a>, Error>;
+
+/// A read of the key. `reply` selects what to return.
+#[inline]
+pub fn read<'a>(reply: Reply) -> Translated<'a> {
+    Ok(Effect::Action(Action::Get, reply))
+}
+
+/// The input of a read-modify-write command.
+pub struct Lookup<'a> {
+    /// The request's arguments. The key is at index 1.
+    pub args: Args<'a>,
+    /// The current item, if any.
+    pub present: Option<Present<'a>>,
+    pub moment: Moment,
+    /// The client's protocol version.
+    pub resp: Resp,
+}
+
+/// The write to commit, or `None` to leave the key unchanged.
+pub type Decision<'a> = Option<Made<'a>>;
+
+/// Computes the write, and the reply to send once it is committed.
+pub type Decide = for<'a> fn(&Lookup<'a>, &mut Vec<u8>) -> Result<Decision<'a>, Error>;
+
+impl<'a> Lookup<'a> {
+    /// The current value.
+    pub fn value(&self) -> Option<&'a [u8]> {
+        self.present.map(|known| known.value)
+    }
+
+    pub fn expires_at(&self) -> Option<UnixMs> {
+        self.present.and_then(|known| known.expires_at)
+    }
+
+    /// Replies with the current value, or null.
+    pub fn push_value(&self, reply: &mut Vec<u8>) {
+        match self.value() {
+            Some(value) => push_bulk(reply, value),
+            None => push_null(reply, self.resp),
+        }
+    }
+
+    /// Replaces the value, keeping the expiry and attributes.
+    pub fn revised(&self, value: Vec<u8>) -> Made<'a> {
+        let attributes = self
+            .present
+            .map_or(&[][..], |known| known.attributes.bytes());
+        Made {
+            value: Some(Cow::Owned(value)),
+            attributes: Cow::Borrowed(attributes),
+            expires_at: self.expires_at(),
+            number: None,
+        }
+    }
+
+    /// Changes the expiry, if the key exists.
+    pub fn touched(&self, expires_at: Option<UnixMs>) -> Decision<'a> {
+        self.present.map(|known| known.touched(expires_at))
+    }
+
+    /// Deletes the key, if it exists.
+    pub fn deleted(&self) -> Decision<'a> {
+        self.present.map(|_| Made::default())
+    }
+}

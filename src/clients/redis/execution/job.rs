@@ -1,0 +1,64 @@
+//! Requests that take several steps.
+
+use super::{flush, listing, multi_key, plan, script};
+use crate::clients::redis::render::RedisFormat;
+use crate::clients::service::{self, Answer, Step};
+use crate::clients::update::Update;
+use crate::namespace::Namespace;
+use crate::server::{Context, Pipeline};
+use crate::telemetry::latency::Operation;
+
+/// A request that takes more than one command.
+#[derive(Debug)]
+pub enum Job {
+    /// A read-modify-write on one key.
+    Change(Update<plan::Plan>),
+    /// EVAL, EVALSHA or SCRIPT LOAD.
+    Script(script::Work),
+    /// A multi-key command with one combined reply.
+    Several(multi_key::Work),
+    /// A key listing.
+    Keys(listing::Work),
+    /// A flush of one database, or of all.
+    Clear(Option<Namespace>),
+}
+
+impl service::Job<RedisFormat> for Job {
+    fn operation(&self) -> Operation {
+        match self {
+            Self::Change(_) | Self::Script(_) => Operation::Put,
+            Self::Several(work) => work.kind().operation(),
+            Self::Keys(_) => Operation::List,
+            Self::Clear(_) => Operation::BatchDelete,
+        }
+    }
+
+    fn weight(&self) -> usize {
+        match self {
+            Self::Change(update) => update.decides.weight(),
+            Self::Script(work) => work.weight(),
+            Self::Several(work) => work.weight(),
+            Self::Keys(work) => work.weight,
+            Self::Clear(_) => 0,
+        }
+    }
+
+    fn step(
+        &mut self,
+        pipeline: &mut Pipeline<RedisFormat>,
+        answer: Option<Answer>,
+        context: &Context<'_>,
+    ) -> Step {
+        let step = match self {
+            Self::Change(update) => Ok(update.step(pipeline, context)),
+            Self::Script(work) => work.step(pipeline, context),
+            Self::Several(work) => work.step(pipeline),
+            Self::Keys(work) => work.step(pipeline, answer, context),
+            Self::Clear(database) => flush::clear(*database, answer, pipeline),
+        };
+        step.unwrap_or_else(|error| {
+            error.write(&mut pipeline.responses.bytes);
+            Step::Done
+        })
+    }
+}

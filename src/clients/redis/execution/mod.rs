@@ -1,0 +1,33 @@
+//! Runs commands. It knows no command by name: it gets rows of the table.
+//!
+//! | file | |
+//! |---|---|
+//! | [`command`] | what a row says about a command |
+//! | [`effect`] | what the function of a command on a key returns |
+//! | [`call`], [`session`] | a request, and the state of its connection |
+//! | [`plan`] | atomic execution on one key |
+//! | [`multi_key`] | requests on several keys |
+//! | [`transaction`] | MULTI and EXEC |
+//! | [`script`] | runs and stores scripts |
+//! | [`listing`], [`flush`] | requests on all keys |
+//! | [`job`] | requests that take several steps |
+//!
+//! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
+
+pub mod call;
+pub mod command;
+pub mod effect;
+pub mod flush;
+pub mod job;
+pub mod listing;
+pub mod multi_key;
+pub mod plan;
+pub mod script;
+pub mod session;
+pub mod transaction;
+
+pub use call::{Call, Called};
+pub use command::{Command, Table};
+pub use effect::{Decision, Effect, Lookup, Translated};
+pub use job::Job;
+pub use session::Session;

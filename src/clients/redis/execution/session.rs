@@ -1,0 +1,56 @@
+//! What a connection remembers between requests.
+
+use std::borrow::Cow;
+
+use super::transaction::{Queue, Watched};
+use crate::clients::keyspace::keys;
+use crate::clients::redis::render::RedisFormat;
+use crate::clients::redis::reply::{Error, Resp};
+use crate::namespace::Namespace;
+use crate::server::Pipeline;
+
+/// A connection's client settings and transaction state.
+#[derive(Debug, Default)]
+pub struct Session {
+    /// The negotiated protocol version.
+    pub resp: Resp,
+    /// The credentials from AUTH or HELLO, as an HTTP `Authorization` value.
+    pub authorization: Option<Box<[u8]>>,
+    /// The connection's name, visible only to this client.
+    pub name: Box<[u8]>,
+    /// The selected database.
+    pub database: Namespace,
+    /// The requests queued since MULTI.
+    pub queue: Option<Box<Queue>>,
+    /// The queue that EXEC is replaying.
+    pub running: Option<Box<Queue>>,
+    /// The key named by WATCH.
+    pub watched: Option<Box<Watched>>,
+}
+
+impl Session {
+    /// The stored form of a key in the selected database.
+    ///
+    /// # Errors
+    ///
+    /// If the key is empty or too long.
+    #[inline]
+    pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
+        Ok(keys::stored(&self.database, key)?)
+    }
+
+    /// Replies with an error. Inside MULTI, this also makes EXEC abort.
+    #[cold]
+    pub fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_refused = true;
+        }
+        error.write(&mut pipeline.responses.bytes);
+    }
+
+    pub fn held(&self) -> usize {
+        let queues = self.queue.iter().chain(&self.running);
+        let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
+        told + queues.map(|queue| queue.held()).sum::<usize>()
+    }
+}

@@ -1,0 +1,250 @@
+//! The supported commands, one row each.
+
+use super::commands::{
+    connection, expiry, hashes, keys, leases, numbers, scripts, server, strings, transactions,
+};
+use super::execution::command::Combine::{AllOk, Array, Count};
+use super::execution::command::Group::{
+    self, Connection, Expiry, Hashes, Keys, Leases, Numbers, Scripts, Server, Strings, Transactions,
+};
+use super::execution::command::Keys::{
+    All, Database, None as NoKeys, OfScript, OfSubcommand, One, Pairs,
+};
+use super::execution::command::ReturnsValue::{Always, IfAsked};
+use super::execution::command::Run::{self, Handler, OnEachKey, OnKey, ReadModifyWrite};
+use super::execution::{Command, Table};
+use super::reply::Error;
+use crate::auth::Scope::{Admin, Read, Write};
+
+/// The table, as execution sees it.
+pub static TABLE: Table = Table {
+    commands: COMMANDS,
+    find,
+};
+
+const fn row(group: Group, syntax: &'static str, run: Run, summary: &'static str) -> Command {
+    Command::new(group, syntax, run, summary)
+}
+
+/// All commands, sorted by name.
+#[rustfmt::skip]
+const COMMANDS: &[Command] = &[
+    row(Server, "acl subcommand [argument ...]", Handler(server::acl),
+        "Returns the caller's identity (WHOAMI).").needs(Read, NoKeys),
+    row(Strings, "append key value", OnKey(strings::append),
+        "Appends to a value, creating it if it is missing.").needs(Write, One),
+    row(Connection, "auth [user] password", Handler(connection::ok),
+        "Authenticates with a token, or with a user name and password.").logs_in(),
+    row(Connection, "client subcommand [argument ...]", Handler(connection::client),
+        "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO)."),
+    row(Server, "command [subcommand [argument ...]]", Handler(server::command),
+        "Describes the supported commands (INFO, DOCS, LIST, COUNT)."),
+    row(Server, "config get [pattern ...]", Handler(server::config),
+        "Returns the few parameters that clients and benchmarks ask for.").needs(Read, NoKeys),
+    row(Server, "dbsize", Handler(keys::dbsize),
+        "Counts the keys of the database; an estimate above a few thousand.").needs(Read, Database),
+    row(Numbers, "decr key", OnKey(numbers::add),
+        "Subtracts 1 from an integer. A missing key counts as 0.").needs(Write, One),
+    row(Numbers, "decrby key number", OnKey(numbers::add),
+        "Subtracts from an integer. A missing key counts as 0.").needs(Write, One),
+    row(Keys, "del key [key ...]", OnEachKey(keys::delete, Count),
+        "Deletes keys, and returns how many existed.").needs(Write, All),
+    row(Keys, "delifeq key value", ReadModifyWrite(keys::delete_if_equal),
+        "Deletes a key if it holds the given value.").needs(Write, One),
+    row(Transactions, "discard", Handler(transactions::discard),
+        "Drops the queued commands and the watch.").never_queued(),
+    row(Connection, "echo message", Handler(connection::echo),
+        "Returns the message."),
+    row(Scripts, "eval script key-count [key ...] [argument ...]", Handler(scripts::eval),
+        "Runs a script atomically on its first key.").needs(Write, OfScript).returns(Always),
+    row(Scripts, "evalsha sha1 key-count [key ...] [argument ...]", Handler(scripts::evalsha),
+        "Runs a loaded script atomically on its first key.").needs(Write, OfScript).returns(Always),
+    row(Transactions, "exec", Handler(transactions::exec),
+        "Runs the commands queued since MULTI.").never_queued(),
+    row(Keys, "exists key [key ...]", OnEachKey(keys::exists, Count),
+        "Returns how many of the keys exist.").needs(Read, All),
+    row(Expiry, "expire key seconds [NX|XX|GT|LT]", OnKey(expiry::expire),
+        "Sets a key's TTL in seconds.").needs(Write, One),
+    row(Expiry, "expireat key unix-seconds [NX|XX|GT|LT]", OnKey(expiry::expire),
+        "Sets when a key expires, as a Unix time in seconds.").needs(Write, One),
+    row(Expiry, "expiretime key", OnKey(expiry::ttl),
+        "Returns when a key expires, as a Unix time in seconds.").needs(Read, One),
+    row(Server, "flushall [ASYNC|SYNC]", Handler(server::flushall),
+        "Deletes the keys of all databases and namespaces.").needs(Admin, NoKeys),
+    row(Server, "flushdb [ASYNC|SYNC]", Handler(server::flushdb),
+        "Deletes the keys of the database. Database 0 needs the admin scope.").needs(Write, Database),
+    row(Strings, "get key", OnKey(strings::get),
+        "Returns a value.").needs(Read, One),
+    row(Strings, "getdel key", ReadModifyWrite(strings::getdel),
+        "Returns a value and deletes its key.").needs(Write, One).returns(Always),
+    row(Strings, "getex key [PERSIST|EX|PX|EXAT|PXAT time]", OnKey(strings::getex),
+        "Returns a value and changes its expiry.").needs(Write, One).returns(Always),
+    row(Leases, "getlease key milliseconds", Handler(leases::getlease),
+        "Returns a value, and a lease to recompute it if it is missing or stale.").needs(Write, One).returns(Always),
+    row(Strings, "getrange key start end", OnKey(strings::getrange),
+        "Returns a range of a value's bytes.").needs(Read, One),
+    row(Strings, "getset key value", ReadModifyWrite(strings::getset),
+        "Stores a value and returns the previous one.").needs(Write, One).returns(Always),
+    row(Connection, "hello [version [AUTH user password] [SETNAME name]]", Handler(connection::hello),
+        "Selects RESP2 or RESP3, and describes the server.").logs_in(),
+    row(Hashes, "hget key field", OnKey(hashes::get),
+        "Returns the data field of an entry of .NET's cache.").needs(Read, One),
+    row(Hashes, "hmget key field field [field]", OnKey(hashes::get),
+        "Returns absexp, sldexp and optionally data of an entry of .NET's cache.").needs(Read, One),
+    row(Hashes, "hmset key field value [field value ...]", ReadModifyWrite(hashes::set),
+        "Like HSET, but returns OK.").needs(Write, One),
+    row(Hashes, "hset key field value [field value ...]", ReadModifyWrite(hashes::set),
+        "Stores an entry of .NET's cache: the fields absexp, sldexp and data.").needs(Write, One),
+    row(Numbers, "incr key", OnKey(numbers::add),
+        "Adds 1 to an integer. A missing key counts as 0.").needs(Write, One),
+    row(Numbers, "incrby key number", OnKey(numbers::add),
+        "Adds to an integer. A missing key counts as 0.").needs(Write, One),
+    row(Numbers, "incrbyfloat key number", ReadModifyWrite(numbers::incrbyfloat),
+        "Adds to a decimal number. A missing key counts as 0.").needs(Write, One),
+    row(Server, "info [section ...]", Handler(server::info),
+        "Returns statistics of the connected node.").needs(Read, NoKeys),
+    row(Keys, "keys pattern", Handler(keys::keys),
+        "Returns all keys that match a pattern.").needs(Read, Database),
+    row(Server, "memory subcommand [key]", OnKey(keys::memory),
+        "Estimates the bytes that a key takes on one replica (USAGE).").needs(Read, OfSubcommand),
+    row(Strings, "mget key [key ...]", OnEachKey(strings::get, Array),
+        "Returns the values of several keys.").needs(Read, All),
+    row(Strings, "mset key value [key value ...]", OnEachKey(strings::set, AllOk),
+        "Stores several values, each on its own.").needs(Write, Pairs),
+    row(Strings, "msetnx key value [key value ...]", OnKey(strings::msetnx),
+        "Like SETNX. Only one key is supported.").needs(Write, Pairs),
+    row(Transactions, "multi", Handler(transactions::multi),
+        "Begins a transaction: commands are queued until EXEC.").needs(Read, NoKeys).never_queued(),
+    row(Keys, "object subcommand [key]", OnKey(keys::object),
+        "Returns a value's encoding, which is always raw (ENCODING).").needs(Read, OfSubcommand),
+    row(Expiry, "persist key", ReadModifyWrite(expiry::persist),
+        "Removes a key's expiry.").needs(Write, One),
+    row(Expiry, "pexpire key milliseconds [NX|XX|GT|LT]", OnKey(expiry::expire),
+        "Sets a key's TTL in milliseconds.").needs(Write, One),
+    row(Expiry, "pexpireat key unix-milliseconds [NX|XX|GT|LT]", OnKey(expiry::expire),
+        "Sets when a key expires, as a Unix time in milliseconds.").needs(Write, One),
+    row(Expiry, "pexpiretime key", OnKey(expiry::ttl),
+        "Returns when a key expires, as a Unix time in milliseconds.").needs(Read, One),
+    row(Connection, "ping [message]", Handler(connection::ping),
+        "Returns PONG, or the message."),
+    row(Strings, "psetex key milliseconds value", OnKey(strings::setex),
+        "Stores a value with a TTL in milliseconds.").needs(Write, One),
+    row(Expiry, "pttl key", OnKey(expiry::ttl),
+        "Returns a key's TTL in milliseconds.").needs(Read, One),
+    row(Connection, "quit", Handler(connection::quit),
+        "Closes the connection.").never_queued(),
+    row(Keys, "randomkey", Handler(keys::randomkey),
+        "Returns a random key of the database.").needs(Read, Database),
+    row(Connection, "readonly", Handler(connection::ok),
+        "Has no effect: every node serves reads and writes."),
+    row(Connection, "readwrite", Handler(connection::ok),
+        "Has no effect: every node serves reads and writes."),
+    row(Connection, "reset", Handler(connection::reset),
+        "Returns the connection to the state of a new one.").never_queued(),
+    row(Keys, "scan cursor [MATCH pattern] [COUNT number] [TYPE type]", Handler(keys::scan),
+        "Returns some keys, and the cursor for the next ones.").needs(Read, Database),
+    row(Scripts, "script subcommand [argument ...]", Handler(scripts::script),
+        "Manages the scripts of the cluster (LOAD, EXISTS, FLUSH).").needs(Write, NoKeys),
+    row(Connection, "select database", Handler(connection::select),
+        "Selects a database from 0 to 15."),
+    row(Strings, "set key value [NX|XX|IFEQ value|IFNE value] [GET] [KEEPTTL|EX|PX|EXAT|PXAT time]", OnKey(strings::set),
+        "Stores a value, optionally with a condition and an expiry.").needs(Write, One).returns(IfAsked),
+    row(Strings, "setex key seconds value", OnKey(strings::setex),
+        "Stores a value with a TTL in seconds.").needs(Write, One),
+    row(Leases, "setlease key token value [EX|PX|EXAT|PXAT time [STALE milliseconds]]", Handler(leases::setlease),
+        "Stores a value computed under a lease, unless the key has changed since.").needs(Write, One),
+    row(Strings, "setnx key value", OnKey(strings::setnx),
+        "Stores a value if the key is missing.").needs(Write, One),
+    row(Strings, "setrange key offset value", ReadModifyWrite(strings::setrange),
+        "Overwrites a value from an offset on.").needs(Write, One),
+    row(Strings, "strlen key", OnKey(strings::strlen),
+        "Returns a value's length in bytes.").needs(Read, One),
+    row(Strings, "substr key start end", OnKey(strings::getrange),
+        "Like GETRANGE.").needs(Read, One),
+    row(Server, "time", Handler(server::time),
+        "Returns the node's time."),
+    row(Keys, "touch key [key ...]", OnEachKey(keys::exists, Count),
+        "Like EXISTS. Every read counts as a use for eviction.").needs(Read, All),
+    row(Expiry, "ttl key", OnKey(expiry::ttl),
+        "Returns a key's TTL in seconds.").needs(Read, One),
+    row(Keys, "type key", OnKey(keys::type_of),
+        "Returns a value's type: string, hash or none.").needs(Read, One),
+    row(Keys, "unlink key [key ...]", OnEachKey(keys::delete, Count),
+        "Like DEL.").needs(Write, All),
+    row(Transactions, "unwatch", Handler(transactions::unwatch),
+        "Drops the watch."),
+    row(Transactions, "watch key [key ...]", Handler(transactions::watch),
+        "Makes EXEC fail if the key changes. Only one key is supported.").needs(Read, All).never_queued(),
+];
+
+/// The names packed into integers, for a fast binary search.
+const WORDS: [u128; COMMANDS.len()] = {
+    let mut words = [0; COMMANDS.len()];
+    let mut index = 0;
+    while index < words.len() {
+        words[index] = word(COMMANDS[index].name.as_bytes());
+        assert!(index == 0 || words[index - 1] < words[index], "sorted");
+        index += 1;
+    }
+    words
+};
+
+/// The longest name that fits in a `u128`.
+const NAME_BYTES_MAX: usize = 16;
+
+/// Packs a lowercased name into an integer, preserving sort order. Returns 0 if it is too long.
+#[inline]
+const fn word(name: &[u8]) -> u128 {
+    let mut word = 0;
+    let mut index = 0;
+    if name.len() > NAME_BYTES_MAX {
+        return 0;
+    }
+    while index < name.len() {
+        let letter = name[index].to_ascii_lowercase() as u128;
+        word |= letter << (8 * (NAME_BYTES_MAX - 1 - index));
+        index += 1;
+    }
+    word
+}
+
+/// Looks up a command by name, ignoring case.
+///
+/// # Errors
+///
+/// If the command is unknown.
+#[inline]
+pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
+    match WORDS.binary_search(&word(name)) {
+        // Trailing zero bytes do not change the packed name, so compare the length too.
+        Ok(index) if COMMANDS[index].name.len() == name.len() => Ok(&COMMANDS[index]),
+        _ => Err(unknown(name)),
+    }
+}
+
+#[cold]
+fn unknown(name: &[u8]) -> Error {
+    let name = name[..name.len().min(64)].escape_ascii();
+    Error::new(format!(
+        "unknown command '{name}': this cache stores only strings; see COMMAND LIST"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_found_in_either_case_and_others_are_named() {
+        for command in COMMANDS {
+            let name = command.name.to_uppercase();
+            assert_eq!(find(name.as_bytes()).ok().unwrap().name, command.name);
+        }
+        for name in [&b"lpush"[..], b"", b"g", b"getgetgetgetgetgetget"] {
+            let error = find(name).err().unwrap();
+            let name = String::from_utf8_lossy(name);
+            let begins = format!("unknown command '{name}'");
+            assert!(format!("{error:?}").contains(&begins), "{error:?}");
+        }
+    }
+}

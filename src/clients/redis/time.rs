@@ -1,0 +1,133 @@
+//! Expiries as commands give and report them, and the time at which a request runs.
+
+use super::parser::{Args, integer};
+use super::reply::Error;
+use crate::clock::UnixMs;
+use crate::server::{Calendar, Context};
+
+/// A snapshot of the time and limits that apply to a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// Cluster time.
+    pub now: UnixMs,
+    /// Converts between cluster time and wall-clock time.
+    pub calendar: Calendar,
+    pub value_bytes_max: u64,
+    /// Whether the request is part of a script or transaction, which may already have read the key.
+    pub has_looked: bool,
+}
+
+impl Moment {
+    #[inline]
+    pub fn of(context: &Context<'_>) -> Self {
+        Self {
+            now: context.now,
+            calendar: *context.calendar,
+            value_bytes_max: context.settings.value_limit.0,
+            has_looked: false,
+        }
+    }
+}
+
+/// How an expiry is expressed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiryUnit {
+    /// A Unix time instead of a TTL.
+    pub is_absolute: bool,
+    /// In milliseconds, not in seconds.
+    pub in_ms: bool,
+}
+
+impl ExpiryUnit {
+    /// Derives the unit from a command name: `P…` is milliseconds, `…AT` and `…TIME` are absolute.
+    pub fn of(command: &[u8]) -> Self {
+        let ends = |end: &[u8]| {
+            let start = command.len().saturating_sub(end.len());
+            command[start..].eq_ignore_ascii_case(end)
+        };
+        Self {
+            is_absolute: ends(b"AT") || ends(b"TIME"),
+            in_ms: matches!(command.first(), Some(b'P' | b'p')),
+        }
+    }
+
+    /// The reply of the TTL family: the expiry in this unit, -2 for a missing key, -1 for no
+    /// expiry.
+    pub fn told(self, expires_at: Option<Option<UnixMs>>, moment: &Moment) -> i64 {
+        let ms = match expires_at {
+            None => return -2,
+            Some(None) => return -1,
+            Some(Some(end)) if self.is_absolute => moment.calendar.shown(end).0.0,
+            Some(Some(end)) => end.0.saturating_sub(moment.now.0),
+        };
+        // A stale period can take the expiry beyond the largest integer of the protocol.
+        let ms = ms.min(i64::MAX as u64);
+        (if self.in_ms { ms } else { (ms + 500) / 1000 }) as i64
+    }
+}
+
+/// The expiry that a write sets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewExpiry {
+    /// KEEPTTL: keep the current expiry.
+    Kept,
+    /// No expiry.
+    Endless,
+    /// A deadline in cluster time.
+    Until(UnixMs),
+}
+
+impl NewExpiry {
+    /// Parses EX, PX, EXAT or PXAT and its argument. Returns `None` for any other option.
+    ///
+    /// # Errors
+    ///
+    /// If the argument is not a positive integer, or overflows.
+    pub fn parse(option: &[u8], number: &[u8], moment: &Moment) -> Result<Option<Self>, Error> {
+        let unit = |is_absolute, in_ms| ExpiryUnit { is_absolute, in_ms };
+        let unit = match option.to_ascii_uppercase().as_slice() {
+            b"EX" => unit(false, false),
+            b"PX" => unit(false, true),
+            b"EXAT" => unit(true, false),
+            b"PXAT" => unit(true, true),
+            _ => return Ok(None),
+        };
+        let number = integer(number)?;
+        let end = (number > 0).then(|| end_of_life(number, unit, moment));
+        let end = end.flatten().ok_or_else(invalid_expiry)?;
+        Ok(Some(Self::Until(end)))
+    }
+
+    /// The resulting expiry, given the `former` one.
+    pub fn end(self, former: Option<UnixMs>) -> Option<UnixMs> {
+        match self {
+            Self::Kept => former,
+            Self::Endless => None,
+            Self::Until(end) => Some(end),
+        }
+    }
+}
+
+pub fn invalid_expiry() -> Error {
+    Error::new("invalid expire time")
+}
+
+/// Converts an expiry argument to cluster time. Returns `None` on overflow.
+fn end_of_life(number: i64, unit: ExpiryUnit, moment: &Moment) -> Option<UnixMs> {
+    let ms = number.checked_mul(if unit.in_ms { 1 } else { 1000 })?;
+    let time = |ms| UnixMs(u64::try_from(ms).unwrap_or(0));
+    Some(match unit.is_absolute {
+        true => moment.calendar.in_cluster_time(time(ms)),
+        false => time(ms.checked_add_unsigned(moment.now.0)?),
+    })
+}
+
+/// Parses argument 2 as an expiry in the command's unit. The result may be in the past.
+///
+/// # Errors
+///
+/// If it is not an integer, or overflows.
+pub fn expiry_argument(args: Args<'_>, moment: &Moment) -> Result<UnixMs, Error> {
+    let number = integer(args.get(2))?;
+    end_of_life(number, ExpiryUnit::of(args.get(0)), moment).ok_or_else(invalid_expiry)
+}
