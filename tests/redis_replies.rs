@@ -1014,6 +1014,37 @@ fn who_has_a_right_to_some_keys_has_none_to_others() {
 }
 
 #[test]
+fn script_flush_needs_the_write_scope_for_all_keys() {
+    let folder = files::Folder::new();
+    let policy = "tokens:
+  - {id: cart, token: cart, scopes: [read, 'write:0/cart:']}
+  - {id: writer, token: write, scopes: [write]}
+";
+    let policy = folder.file("policy.yaml", policy);
+    let node = node::Node::start(&[
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_AUTH_CONFIG", &policy),
+    ]);
+    let hash = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
+    let exists = format!("SCRIPT EXISTS {hash}");
+    converse_with(
+        &node,
+        &[
+            ("AUTH cart", "+OK"),
+            ("SCRIPT LOAD 'return 1'", &format!("$40 {hash}")),
+            (
+                "SCRIPT FLUSH",
+                "-NOPERM SCRIPT FLUSH affects all clients and requires the write scope for all keys",
+            ),
+            (&exists, "*1 :1"),
+            ("AUTH write", "+OK"),
+            ("SCRIPT FLUSH", "+OK"),
+            (&exists, "*1 :0"),
+        ],
+    );
+}
+
+#[test]
 fn who_may_only_write_is_not_told_what_a_key_has_held() {
     let folder = files::Folder::new();
     let policy = "tokens: [{id: writer, token: write, scopes: [write]}]\n";

@@ -1,5 +1,6 @@
 //! Commands that run and manage scripts.
 
+use crate::auth::Scope;
 use crate::clients::execute;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, script_key};
 use crate::clients::redis::execution::{Call, Called, flush};
@@ -37,7 +38,17 @@ pub fn script(call: Call<'_, '_>) -> Called {
             }
             Ok(None)
         }
-        b"FLUSH" => flush::flush(&call, 2, Some(Namespace::SCRIPTS)),
+        b"FLUSH" => {
+            // Scripts belong to no database, so a right to some keys does not cover them.
+            let caller = call.context.caller;
+            if caller.is_some_and(|caller| !caller.scopes.contains(Scope::Write)) {
+                return Err(Error::coded(
+                    "NOPERM",
+                    "SCRIPT FLUSH affects all clients and requires the write scope for all keys",
+                ));
+            }
+            flush::flush(&call, 2, Some(Namespace::SCRIPTS))
+        }
         _ => Err(Error::new(
             "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH; unused scripts may be evicted",
         )),
