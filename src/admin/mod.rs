@@ -309,7 +309,7 @@ impl Admin {
     /// Clears everything, or one namespace.
     async fn clear(&self, namespace: Option<Namespace>) -> Result<Value, ApiError> {
         let cleared = self.control.clear(namespace).await;
-        let version = cleared.map_err(invalidate::refused)?;
+        let version = cleared.map_err(invalidate::refused)?.version;
         Ok(json!({"cleared": true, "version": version.get()}))
     }
 }

@@ -66,6 +66,8 @@ pub enum Mutation {
     CountFormerProcess,
     /// Marks are announced once, and their digests are never compared.
     TellClearsOnce,
+    /// A clear or mark is not repeated when a peer confirms it with a newer version.
+    SkipRepeat,
     /// A node keeps its items after an absence longer than the lifetime of marks.
     KeepForgotten,
     /// Soft-marked items become fresh again when the mark expires.

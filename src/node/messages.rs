@@ -50,8 +50,8 @@ pub enum CoreMessage {
     /// Forget this, and return the version up to which it is forgotten. The control thread sends
     /// one of these, or of the next, at a time.
     Forget(Arc<Forget>, oneshot::Sender<Version>),
-    /// Confirm that all earlier messages were taken in.
-    Reached(oneshot::Sender<()>),
+    /// Confirm that all earlier messages were taken in, with the newest version on this core.
+    Reached(oneshot::Sender<Version>),
     /// Accept nothing more, and close connections as they become idle.
     Stop,
     /// End now.

@@ -156,7 +156,7 @@ settings! {
             "how long to keep a tombstone; auto is 5m, or twice HYPERCACHE_HINT_TTL if that is longer";
         pub marks: usize = "HYPERCACHE_MARKS", "4096",
             accepts("a whole number from 1 to 65536", |v| number(v, 1..=MARKS_MAX as u64)),
-            "maximum invalidated tags, prefixes and namespaces to track; each lasts as long as a tombstone and uses 100 to 400 bytes on every node";
+            "maximum invalidated tags and prefixes to track in one namespace; each lasts as long as a tombstone and uses 100 to 400 bytes on every node";
         pub read_consistency: Consistency = "HYPERCACHE_READ_CONSISTENCY", "ONE", LEVEL,
             "default consistency level for reads: how many replicas must respond";
         pub write_consistency: Consistency = "HYPERCACHE_WRITE_CONSISTENCY", "QUORUM", LEVEL,

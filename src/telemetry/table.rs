@@ -90,6 +90,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.roster.epoch", "Epoch of partition ownership, which increases with each rebalance", Node(|s| s.node.view.epoch())).field("RosterEpoch"),
     gauge("dist.roster.changing", "1 while a rebalance is in progress", Node(|s| (s.node.view.stage() != Stage::Settled).into())).field("RosterChanging"),
     gauge("dist.marks", "Invalidated namespaces, prefixes and tags currently tracked", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
+    counter("dist.marks.refused", "Invalidation requests refused because their namespace, or the cluster, tracks too many names", Node(|s| s.node.membership.marks_refused)),
     counter("dist.clears.refused", "Invalidations from other nodes rejected because their version was in the future, or there were too many", Node(|s| s.node.membership.clears_refused)),
     gauge("dist.fenced", "1 while this node refuses quorum requests because it cannot reach a majority", Node(|s| s.node.view.fenced().into())).field("Fenced"),
     counter("dist.heartbeat.success", "Heartbeats answered directly", Node(|s| s.node.membership.heartbeat_success)).field("HeartbeatSuccess"),

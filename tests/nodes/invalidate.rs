@@ -2,6 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use hypercache::clock::Version;
+use hypercache::cluster::membership::{Action, Config, Identity, Membership, ProcessId, Seed};
+use hypercache::cluster::rng::Rng;
+use hypercache::cluster::zone::Zone;
+use hypercache::peers::MEMBERSHIP_PATH;
 use serde_json::json;
 
 use crate::support::cluster::{Cluster, until};
@@ -359,4 +364,117 @@ fn who_counts_meanwhile_counts_from_nothing_once_a_namespace_is_invalidated() {
         is_over.store(true, Ordering::Relaxed);
         assert!(survived.is_empty(), "{survived:?}");
     });
+}
+
+/// Moves the clocks of one node's cores to `version`, as a burst of writes does. An unoptimised node
+/// cannot write fast enough for that, so a starting node tells it of a clear.
+fn move_clock(cluster: &Cluster, node: usize, version: Version) {
+    let config = Config {
+        heartbeat_ms: 1_000,
+        gossip_interval_ms: 1_000,
+        indirect_probes: 0,
+        dead_grace_ms: 1_000,
+        join_timeout_ms: 1_000,
+        remember_ms: 1_000,
+        replication: 3,
+        zone: Zone::NONE,
+    };
+    let me = Identity {
+        id: "starting".into(),
+        peer_address: cluster.peer_address(cluster.count()).into(),
+        client_address: "".into(),
+        process: ProcessId(1),
+    };
+    let (id, address) = (None, cluster.peer_address(node).into());
+    let mut starting = Membership::new(config, me, 1, vec![Seed { id, address }], 0);
+    starting.tick(0, &mut Rng::new(1));
+    let ping = std::iter::from_fn(|| starting.poll_action()).find_map(|action| match action {
+        Action::Send { message, .. } => Some(message),
+        _ => None,
+    });
+    let (mut ping, mut body) = (ping.unwrap(), Vec::new());
+    // The reply to this waits for the cores.
+    (ping.cleared, ping.wants_confirmation) = (version, true);
+    ping.encode(&mut body);
+    let mut peer = Client::connect(&cluster.peer_address(node));
+    assert_eq!(peer.request("POST", MEMBERSHIP_PATH, "", &body).status, 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_invalidation_through_a_non_owner_covers_versions_far_ahead_of_the_clock() {
+    let cluster = Cluster::start(4, &[("HYPERCACHE_HEARTBEAT", "2s")]);
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys.find(|key| !cluster.owners(key).contains(&3)).unwrap();
+    let path = format!("/v1/cache/{key}");
+    let (mut owner, mut other) = (cluster.connect(0), cluster.connect(3));
+    let mut management = cluster.connect_management(3);
+    for round in 0..8 {
+        let last = invalidate(&mut other, r#"{"tags":["other"]}"#).json();
+        let last = Version::new(last["version"].as_u64().unwrap()).unwrap();
+        move_clock(&cluster, 0, last.later(60_000));
+        assert_eq!(put(&mut owner, &path, "t").status, 200);
+        match round % 2 {
+            0 => drop(invalidate(&mut other, r#"{"tags":["t"]}"#)),
+            _ => assert_eq!(management.post("/clear", "").status, 200),
+        }
+        let read = owner.request("GET", &path, "X-Cache-Consistency: ALL\r\n", b"");
+        assert_eq!(read.status, 404, "round {round}");
+    }
+}
+
+/// Invalidates the tags with these numbers, and returns the status.
+fn invalidate_tags(client: &mut Client, namespace: &str, numbers: std::ops::Range<usize>) -> u16 {
+    let tags = Vec::from_iter(numbers.map(|number| number.to_string()));
+    let body = json!({"namespace": namespace, "tags": tags});
+    client.post("/v1/invalidate", &body.to_string()).status
+}
+
+fn use_up_room(client: &mut Client, namespace: &str) {
+    for from in (0..4096).step_by(128) {
+        assert_eq!(invalidate_tags(client, namespace, from..from + 128), 200);
+    }
+    assert_eq!(invalidate_tags(client, namespace, 4096..4097), 409);
+}
+
+#[test]
+fn flushes_work_in_a_namespace_that_has_no_room_for_tags() {
+    let node = Node::start(&[
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
+    ]);
+    let mut client = node.connect();
+    use_up_room(&mut client, "0");
+    assert_eq!(node.metric("dist_marks_refused_total"), 1);
+    for (listener, request, reply) in [
+        ("memcached", "flush_all noreply\r\nmn\r\n", "MN"),
+        ("memcached", "flush_all\r\n", "OK"),
+        ("redis", "FLUSHDB\r\n", "+OK"),
+    ] {
+        client.put("/v1/cache/k", b"v");
+        let mut flusher = Client::connect(node.serving[listener].as_str().unwrap());
+        flusher.send(request);
+        assert_eq!(flusher.line(), reply, "{request}");
+        assert_eq!(client.get("/v1/cache/k").status, 404, "{request}");
+    }
+    invalidate(&mut client, r#"{"namespace":"0","soft":true}"#);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_namespace_has_its_own_room_on_every_node() {
+    let mut cluster = Cluster::start(3, &[]);
+    use_up_room(&mut cluster.connect(0), "greedy");
+    // It learns the marks from a full list, the others from announcements.
+    cluster.kill(2);
+    cluster.launch(2);
+    cluster.settle();
+    for node in 0..3 {
+        until("it has all marks", || cluster.metric(node, "Marks") >= 4096);
+        let mut client = cluster.connect(node);
+        assert_eq!(invalidate_tags(&mut client, "greedy", 5000..5001), 409);
+        assert_eq!(invalidate_tags(&mut client, "greedy", 0..128), 200);
+        assert_eq!(invalidate_tags(&mut client, "other", node..node + 128), 200);
+        invalidate(&mut client, r#"{"prefix":"p"}"#);
+    }
 }

@@ -398,7 +398,8 @@ fn check_invalidation(client: &mut Client, checker: &mut Checker) {
     ask(&tags(0..129), 413);
     ask(r#"{"prefix":"b","soft":true}"#, 200);
     ask(&tags(0..128), 200);
-    ask(&tags(127..129), 409);
+    ask(&tags(127..129), 200);
+    ask(&tags(128..130), 409);
 }
 
 #[test]

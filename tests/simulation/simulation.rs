@@ -7,6 +7,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
+mod confirmations;
 #[path = "../support/history.rs"]
 mod history;
 mod leases;

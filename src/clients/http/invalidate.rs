@@ -57,7 +57,8 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
         ))),
         (Some(tags), None) => {
             let tag = |text: &String| key_requests::tag(&namespace, text.as_bytes());
-            tags.iter().map(|text| tag(text).map(Name::tag)).collect()
+            let name = |tag| Name::tag_in(&namespace, tag);
+            tags.iter().map(|text| tag(text).map(name)).collect()
         }
         (None, Some(prefix)) if !prefix.is_empty() => {
             let name = Name::prefix(&namespace, prefix.as_bytes());
@@ -81,7 +82,9 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
 pub fn refused(not_cleared: NotCleared) -> ApiError {
     let message = not_cleared.to_string();
     match not_cleared {
-        NotCleared::TooMany => ApiError::new(Status::Conflict, "CONFLICT", message),
+        NotCleared::TooMany | NotCleared::TableFull => {
+            ApiError::new(Status::Conflict, "CONFLICT", message)
+        }
         _ => ApiError::unavailable(message),
     }
 }

@@ -373,7 +373,7 @@ paths:
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
         "409":
-          description: The cluster cannot track any more names; nothing was invalidated.
+          description: The cluster cannot track any more names in this namespace; nothing was invalidated.
           content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
         "413": { $ref: "#/components/responses/TooLarge" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }

@@ -90,6 +90,7 @@ use crate::clock::{SteadyClock, UnixMs};
 
 mod beliefs;
 mod clearing;
+mod confirmation;
 mod founding;
 mod message;
 mod news;
@@ -101,6 +102,7 @@ mod twins;
 
 use clearing::Cleared;
 pub use clearing::{CoresKnow, knows_mark};
+pub use confirmation::Confirmation;
 pub use message::{Kind, Malformed, Message, Update};
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Roster, RosterId, Stage, Standing, Terms};
@@ -358,6 +360,8 @@ pub struct Counters {
     pub messages_dropped: u64,
     /// Clears and marks refused for an implausible version, or at the mark limit.
     pub clears_refused: u64,
+    /// Clients' invalidations refused for lack of [room](crate::store::Room).
+    pub marks_refused: u64,
 }
 
 /// One node's membership state machine.

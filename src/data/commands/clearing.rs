@@ -15,10 +15,15 @@ pub enum NotCleared {
     /// A node runs a release that does not know this kind of invalidation.
     #[error("this can be invalidated once all nodes run a release that knows how")]
     OldRelease,
-    /// The table of marks is full.
+    /// The marks of all namespaces together are at their limit.
     #[error(
-        "as many tags, prefixes and namespaces are remembered as invalidated as HYPERCACHE_MARKS allows; nothing \
-         was: wait for a minute, or invalidate a whole namespace that is among them"
+        "nothing was invalidated: too many namespaces have recent invalidations; try again later"
+    )]
+    TableFull,
+    /// The namespace has as many marks as it may.
+    #[error(
+        "nothing was invalidated: this namespace has as many recently invalidated tags and prefixes as \
+         HYPERCACHE_MARKS allows; try again later, or invalidate the whole namespace"
     )]
     TooMany,
 }

@@ -26,9 +26,11 @@
 //! **Marks expire.** Membership retires a mark after [`Mark::until`]. By then the shards have
 //! removed the items it covers or, for a soft mark, flagged them as stale.
 //!
-//! **Limits**: `HYPERCACHE_MARKS` marks, with names of up to [`NAME_BYTES_MAX`] bytes.
+//! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and [`Room`](super::Room) bounds their
+//! number.
 
 use std::borrow::{Borrow, Cow};
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
@@ -38,7 +40,7 @@ use crate::clock::{UnixMs, Version};
 use crate::hash::{KeyHash, splitmix64};
 use crate::namespace::{self, Namespace};
 
-/// The highest configurable number of marks. The table is copied whenever a mark is added, and sent
+/// The highest configurable number of marks in a namespace. The table is copied whenever a mark is added, and sent
 /// in full to any node that missed one.
 pub const MARKS_MAX: usize = 65_536;
 
@@ -77,9 +79,47 @@ impl Tag {
     }
 }
 
-/// Identifies the items a mark covers, and whether the mark is soft.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name(Arc<[u8]>);
+/// A hash of a namespace's name, by which marks are counted. It takes no part in matching items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NamespaceId(pub u32);
+
+impl NamespaceId {
+    /// For a tag mark that came from, or through, a release that sends no namespace with it.
+    pub const UNKNOWN: Self = Self(0);
+
+    /// The id for a namespace's stored name, which is empty for the default one.
+    fn of(stored_name: &[u8]) -> Self {
+        Self((KeyHash::of(stored_name).0 as u32).max(1))
+    }
+}
+
+/// Identifies the items a mark covers, and whether the mark is soft. Names compare by their bytes.
+#[derive(Clone, Debug, Default)]
+pub struct Name {
+    bytes: Arc<[u8]>,
+    /// Only for a tag, whose bytes do not reveal its namespace.
+    tag_namespace: NamespaceId,
+}
+
+impl PartialEq for Name {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for Name {}
+
+impl PartialOrd for Name {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Name {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.bytes.cmp(&other.bytes)
+    }
+}
 
 impl Name {
     /// All keys of a namespace. The name is their stored prefix, empty for the default namespace.
@@ -101,39 +141,72 @@ impl Name {
 
     /// The items with a tag.
     pub fn tag(tag: Tag) -> Self {
-        Self(Arc::from(&tag.soft_name()[SOFT.len()..]))
+        Self::from(Cow::Borrowed(&tag.soft_name()[SOFT.len()..]))
+    }
+
+    /// The same, counted against the room of `namespace`, which must be the tag's.
+    pub fn tag_in(namespace: &Namespace, tag: Tag) -> Self {
+        Self::tag(tag).with_tag_namespace(NamespaceId::of(namespace.borrow()))
+    }
+
+    /// Records the namespace of a tag's name, as received from a peer.
+    #[must_use]
+    pub fn with_tag_namespace(self, tag_namespace: NamespaceId) -> Self {
+        Self {
+            tag_namespace,
+            ..self
+        }
+    }
+
+    /// The namespace of a tag's name; unknown for other names.
+    pub fn tag_namespace(&self) -> NamespaceId {
+        self.tag_namespace
+    }
+
+    /// The namespace whose room this name takes; `None` if it names a whole namespace.
+    pub(super) fn counted_in(&self) -> Option<NamespaceId> {
+        let hard = self.bytes.strip_prefix(&SOFT).unwrap_or(&self.bytes);
+        if hard.starts_with(&TAG) {
+            return Some(self.tag_namespace);
+        }
+        let (namespace, prefix) = namespace::split(hard);
+        (!prefix.is_empty()).then(|| NamespaceId::of(namespace))
     }
 
     /// The soft variant of this name; `None` if it exceeds [`NAME_BYTES_MAX`].
     pub fn soft(&self) -> Option<Self> {
-        Self::of_bytes(&[&SOFT, self.bytes()].concat())
+        let soft = Self::of_bytes(&[&SOFT, self.bytes()].concat())?;
+        Some(soft.with_tag_namespace(self.tag_namespace))
     }
 
     /// Whether this names a soft mark.
     pub fn is_soft(&self) -> bool {
-        self.0.starts_with(&SOFT)
+        self.bytes.starts_with(&SOFT)
     }
 
     /// The inverse of [`Name::bytes`]; `None` if the input is too long.
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        (bytes.len() <= NAME_BYTES_MAX).then(|| Self(Arc::from(bytes)))
+        (bytes.len() <= NAME_BYTES_MAX).then(|| Self::from(Cow::Borrowed(bytes)))
     }
 
     /// The wire form.
     pub fn bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
 impl From<Cow<'_, [u8]>> for Name {
     fn from(bytes: Cow<'_, [u8]>) -> Self {
-        Self(bytes.into())
+        Self {
+            bytes: bytes.into(),
+            tag_namespace: NamespaceId::UNKNOWN,
+        }
     }
 }
 
 impl Borrow<[u8]> for Name {
     fn borrow(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 }
 
@@ -247,7 +320,7 @@ impl Marks {
         let mut from = Version::ZERO;
         let mut part = whole;
         // The greatest name <= `part` is its longest marked prefix, or bounds that prefix's length.
-        while let Some((Name(name), mark)) = self.last_up_to(part) {
+        while let Some((Name { bytes: name, .. }, mark)) = self.last_up_to(part) {
             let common = name.iter().zip(part).take_while(|(a, b)| a == b).count();
             let is_prefix = common == name.len();
             // The default namespace's name is empty, but must not match other namespaces' keys.
@@ -341,8 +414,8 @@ impl Marks {
     }
 
     fn note(&mut self, name: &Name, mark: Mark) {
-        let soft = name.0.strip_prefix(&SOFT);
-        let concerned = soft.unwrap_or(&name.0);
+        let soft = name.bytes.strip_prefix(&SOFT);
+        let concerned = soft.unwrap_or(&name.bytes);
         let (is_soft, is_tag) = (soft.is_some(), concerned.starts_with(&TAG));
         self.newest = self.newest.max(mark.version);
         if is_soft {
@@ -358,7 +431,7 @@ impl Marks {
 
 fn digest_of(name: &Name, mark: Mark) -> u64 {
     let said = splitmix64(mark.version.get() ^ splitmix64(mark.until.0));
-    splitmix64(KeyHash::of(&name.0).0 ^ said)
+    splitmix64(KeyHash::of(&name.bytes).0 ^ said)
 }
 
 #[cfg(test)]

@@ -40,6 +40,7 @@ mod origins;
 mod partition;
 mod permit;
 mod pool;
+mod room;
 mod shard;
 mod shared;
 mod slab;
@@ -57,8 +58,11 @@ pub use digest::Digest;
 pub use eviction::{EvictionPolicy, UnknownEvictionPolicy};
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
-pub use marks::{Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, PREFIX_BYTES_MAX, Tag};
+pub use marks::{
+    Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX, Tag,
+};
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
+pub use room::Room;
 pub use shard::{PREFETCHED_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

@@ -10,7 +10,8 @@
 //!
 //! One round runs at a time. Requests that arrive meanwhile are batched into the next, so each node
 //! gets one message per round trip. A node acknowledges marks only after its cores have applied
-//! them, so it serves no invalidated item after the response.
+//! them, so it serves no invalidated item after the response. If its [`Confirmation`] shows a write
+//! above the version, the requests go through one more round before they are answered.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,15 +20,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::Control;
+use super::{Control, encoded};
 use crate::clock::Version;
-use crate::cluster::membership::knows_mark;
+use crate::cluster::membership::{Confirmation, Message as Gossip, knows_mark};
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
 use crate::node::messages::CoreMessage;
 use crate::runtime::oneshot::{self, Receiver, Sender};
 use crate::runtime::{self, Alarm, boot_ms};
-use crate::store::Name;
+use crate::store::{Name, Room};
 
 #[derive(Debug)]
 pub struct Clear {
@@ -44,15 +45,22 @@ pub struct Cleared {
     pub everywhere: bool,
 }
 
-/// A reply to another node, held back until this node's cores know what that node told.
-type HeldReply = (Sender<Vec<u8>>, Vec<u8>);
+/// A request on its way through one or two rounds.
+struct Request {
+    clear: Clear,
+    /// The result of its first round, if that is being repeated.
+    first: Option<Cleared>,
+}
+
+/// Another node's message with a clear or marks, and where the reply goes.
+type Heard = (Gossip, Sender<Vec<u8>>);
 
 /// How far clearing is.
 #[derive(Default)]
 pub(super) struct Clearing {
     /// For the next round.
-    asked: RefCell<Vec<Clear>>,
-    held_replies: RefCell<Vec<HeldReply>>,
+    asked: RefCell<Vec<Request>>,
+    heard: RefCell<Vec<Heard>>,
     /// Whether a task runs rounds.
     is_running: Cell<bool>,
     /// Of the latest round.
@@ -101,27 +109,27 @@ impl Broadcast {
 }
 
 impl Control {
-    /// Clears everything, or one namespace. Returns once the cores of this node know.
+    /// Clears everything, or one namespace. Returns once all nodes know, or took too long.
     pub async fn clear(
         self: &Rc<Self>,
         namespace: Option<Namespace>,
-    ) -> Result<Version, NotCleared> {
+    ) -> Result<Cleared, NotCleared> {
         let (done, answer) = oneshot::channel();
         let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
         self.clear_soon(Clear { names, done });
-        let cleared = answer.await.unwrap_or(Err(NotCleared::Busy));
-        cleared.map(|cleared| cleared.version)
+        answer.await.unwrap_or(Err(NotCleared::Busy))
     }
 
     /// The same for a caller on another thread.
     pub(super) fn clear_soon(self: &Rc<Self>, clear: Clear) {
-        self.clearing.asked.borrow_mut().push(clear);
+        let request = Request { clear, first: None };
+        self.clearing.asked.borrow_mut().push(request);
         self.begin_rounds();
     }
 
-    /// Sends a reply once the cores know what this node knows now.
-    pub(super) fn reply_once_cores_know(self: &Rc<Self>, reply: HeldReply) {
-        self.clearing.held_replies.borrow_mut().push(reply);
+    /// Receives a message with a clear or marks, and replies once the cores have applied them.
+    pub(super) fn receive_with_cores(self: &Rc<Self>, message: Gossip, reply: Sender<Vec<u8>>) {
+        self.clearing.heard.borrow_mut().push((message, reply));
         self.begin_rounds();
     }
 
@@ -138,57 +146,100 @@ impl Control {
                 true => Vec::new(),
                 false => self.clearing.asked.take(),
             };
-            let replies = self.clearing.held_replies.take();
-            if asked.is_empty() && replies.is_empty() {
+            let heard = self.clearing.heard.take();
+            if asked.is_empty() && heard.is_empty() {
                 return self.clearing.is_running.set(false);
             }
-            let broadcast: Rc<Broadcast> = Rc::default();
-            let mut results = Vec::new();
-            if !asked.is_empty() {
-                self.clearing.broadcast.replace(Rc::clone(&broadcast));
-                results = self.clear_round(&asked).await;
+            if !heard.is_empty() {
+                self.apply_heard(heard).await;
             }
-            self.update_cores().await;
-            for (reply, message) in replies {
-                let _ = reply.send(message);
+            let accepted = self.accept(asked);
+            if !accepted.is_empty() {
+                self.run_round(accepted).await;
             }
-            if asked.is_empty() {
-                continue;
-            }
-            self.clearing.is_broadcasting.set(true);
-            let control = Rc::clone(&self);
-            // Not awaited here: two nodes that clear at the same time would wait for each other.
-            runtime::spawn(async move {
-                let everywhere = broadcast.is_acknowledged(control.answer_within()).await;
-                for (clear, version) in asked.into_iter().zip(results) {
-                    let cleared = version.map(|version| Cleared {
-                        version,
-                        everywhere,
-                    });
-                    let _ = clear.done.send(cleared);
-                }
-                control.clearing.is_broadcasting.set(false);
-                control.begin_rounds();
-            });
         }
     }
 
-    /// Clears on this node what was asked for, and tells the others. Returns up to which version
-    /// each is forgotten, or why not.
-    async fn clear_round(&self, asked: &[Clear]) -> Vec<Result<Version, NotCleared>> {
-        let (mut results, mut names) = (Vec::with_capacity(asked.len()), BTreeSet::new());
-        let everything = asked.iter().any(|clear| clear.names.is_none());
-        for clear in asked {
-            results.push(self.check(clear, &names).map(|()| {
-                names.extend(clear.names.iter().flatten().cloned());
+    async fn apply_heard(self: &Rc<Self>, heard: Vec<Heard>) {
+        // Ask first: once a core has a mark, all that it writes is newer than the mark.
+        let newest = self.wait_for_cores().await.unwrap_or_default();
+        let mut replies = Vec::with_capacity(heard.len());
+        for (message, reply) in heard {
+            let wants_confirmation = message.wants_confirmation;
+            let mut body = encoded(self.receive(message));
+            if wants_confirmation && body.is_empty() {
+                Confirmation { newest }.encode(&mut body);
+            }
+            replies.push((reply, body));
+        }
+        self.update_cores().await;
+        for (reply, body) in replies {
+            let _ = reply.send(body);
+        }
+    }
+
+    /// Answers the requests that are refused, and returns the others.
+    fn accept(&self, asked: Vec<Request>) -> Vec<Request> {
+        if asked.is_empty() {
+            return asked;
+        }
+        let marks = Arc::clone(self.membership.borrow().marks());
+        let mut room = Room::of(&marks, self.node.settings.marks);
+        let mut accepted = Vec::new();
+        for request in asked {
+            let checked = match request.first {
+                Some(_) => Ok(()),
+                None => self.check(&request.clear, &mut room),
+            };
+            match checked {
+                Ok(()) => accepted.push(request),
+                Err(refused) => drop(request.clear.done.send(Err(refused))),
+            }
+        }
+        accepted
+    }
+
+    /// Clears on this node what was asked for, and tells the others.
+    async fn run_round(self: &Rc<Self>, requests: Vec<Request>) {
+        let names = requests.iter().map(|request| &request.clear.names);
+        let everything = names.clone().any(Option::is_none);
+        let names: BTreeSet<_> = names.flatten().flatten().cloned().collect();
+        let broadcast: Rc<Broadcast> = Rc::default();
+        self.clearing.broadcast.replace(Rc::clone(&broadcast));
+        let version = self.forget(everything, Vec::from_iter(names)).await;
+        self.update_cores().await;
+        self.clearing.is_broadcasting.set(true);
+        let control = Rc::clone(self);
+        // Not awaited here: two nodes that clear at the same time would wait for each other.
+        runtime::spawn(async move {
+            let everywhere = broadcast.is_acknowledged(control.answer_within()).await;
+            let cleared = Cleared {
+                version,
+                everywhere,
+            };
+            control.end_round(requests, cleared);
+        });
+    }
+
+    /// Answers the requests of a round, or queues them for their repeat.
+    fn end_round(self: &Rc<Self>, requests: Vec<Request>, cleared: Cleared) {
+        let is_overtaken = self.membership.borrow().is_overtaken(cleared.version);
+        for Request { clear, first } in requests {
+            if is_overtaken && first.is_none() {
+                let first = Some(cleared);
+                let repeat = Request { clear, first };
+                self.clearing.asked.borrow_mut().push(repeat);
+                continue;
+            }
+            // A node that missed the first round may have had a write that neither round covers.
+            let everywhere = cleared.everywhere && first.is_none_or(|first| first.everywhere);
+            let _ = clear.done.send(Ok(Cleared {
+                everywhere,
+                ..cleared
             }));
         }
-        let version = match results.iter().any(Result::is_ok) {
-            true => self.forget(everything, names.into_iter().collect()).await,
-            false => Version::ZERO,
-        };
-        let results = results.into_iter();
-        results.map(|result| result.map(|()| version)).collect()
+        self.clearing.is_broadcasting.set(false);
+        self.begin_rounds();
     }
 
     /// Has all cores, and then membership, forget something. Returns the newest version up to which a
@@ -207,14 +258,14 @@ impl Control {
                 version = version.get(),
                 "clear requested: flushing all items in the cluster"
             );
+        } else {
+            membership.mark(boot_ms(), names, version);
         }
-        // Does no harm where another node has marked the same later.
-        membership.mark(boot_ms(), names, version);
         version
     }
 
-    /// Whether this can be cleared together with the names of `others`.
-    fn check(&self, clear: &Clear, others: &BTreeSet<Name>) -> Result<(), NotCleared> {
+    /// Takes room for a request, unless it must be refused.
+    fn check(&self, clear: &Clear, room: &mut Room<'_>) -> Result<(), NotCleared> {
         let view = self.view();
         if !view.joined() {
             return Err(NotCleared::Joining);
@@ -228,13 +279,8 @@ impl Control {
         if !names.iter().all(|name| knows_mark(view.protocol(), name)) {
             return Err(NotCleared::OldRelease);
         }
-        let membership = self.membership.borrow();
-        let is_new = |name: &&Name| membership.marks().get(name).is_none();
-        let new = BTreeSet::from_iter(others.iter().chain(names).filter(is_new));
-        match membership.marks().len() + new.len() <= self.node.settings.marks {
-            true => Ok(()),
-            false => Err(NotCleared::TooMany),
-        }
+        room.take(names)
+            .inspect_err(|_| self.membership.borrow_mut().count_marks_refused())
     }
 
     /// Sends every core a message. The answer of one whose mailbox refuses it is an error.
@@ -247,13 +293,14 @@ impl Control {
         answers.collect()
     }
 
-    /// Waits until the cores have taken in all that was sent to them; false if one has ended.
-    async fn wait_for_cores(&self) -> bool {
-        let mut all = true;
+    /// Waits until the cores have taken in all that was sent to them. Returns the newest version on
+    /// any of them; `None` if one has ended.
+    async fn wait_for_cores(&self) -> Option<Version> {
+        let mut newest = Some(Version::ZERO);
         for reached in self.ask_cores(CoreMessage::Reached) {
-            all &= reached.await.is_ok();
+            newest = newest.zip(reached.await.ok()).map(|(a, b)| a.max(b));
         }
-        all
+        newest
     }
 
     /// Makes a view of what membership knows, and waits until all cores have it.
@@ -266,7 +313,7 @@ impl Control {
             self.follow_membership();
             let is_told = self.cores.borrow().is_told();
             // A core answers once it has taken in the view that was sent before.
-            if !self.wait_for_cores().await || is_told {
+            if self.wait_for_cores().await.is_none() || is_told {
                 return;
             }
         }

@@ -193,15 +193,11 @@ impl Control {
                     ControlMessage::Membership(bytes, ip, reply) => {
                         // If it is malformed, `reply` is dropped, and the other node gets an error.
                         if let Ok(message) = Gossip::decode(&bytes) {
-                            let mut out = Vec::new();
-                            let brings_marks = !message.marks.is_empty();
-                            if let Some(answer) = self.receive(Gossip { ip, ..message }) {
-                                answer.encode(&mut out);
-                            }
-                            if brings_marks {
-                                self.reply_once_cores_know((reply, out));
+                            let message = Gossip { ip, ..message };
+                            if message.wants_confirmation || !message.marks.is_empty() {
+                                self.receive_with_cores(message, reply);
                             } else {
-                                let _ = reply.send(out);
+                                let _ = reply.send(encoded(self.receive(message)));
                             }
                         }
                     }
@@ -465,4 +461,13 @@ impl Control {
         let rest = (begun.elapsed() * VIEW_REST).max(VIEW_INTERVAL);
         self.next_renewal.set(Instant::now() + rest);
     }
+}
+
+/// The body of the reply to a membership message; empty if there is no answer.
+fn encoded(answer: Option<Gossip>) -> Vec<u8> {
+    let mut out = Vec::new();
+    if let Some(answer) = answer {
+        answer.encode(&mut out);
+    }
+    out
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::Control;
 use crate::cluster::View;
-use crate::cluster::membership::{Kind, Message as Gossip};
+use crate::cluster::membership::{Confirmation, Kind, Message as Gossip};
 use crate::peers::MEMBERSHIP_PATH;
 use crate::peers::address::PeerAddress;
 use crate::peers::client::Client;
@@ -28,8 +28,8 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 impl Control {
     /// Sends a message, unless [`SENDS_MAX`] are in flight to that address.
     pub(super) fn send(self: &Rc<Self>, to: Arc<str>, ip: Option<IpAddr>, message: &Gossip) {
-        let broadcast =
-            (!message.marks.is_empty()).then(|| Rc::clone(&self.clearing.broadcast.borrow()));
+        let latest = || Rc::clone(&self.clearing.broadcast.borrow());
+        let broadcast = message.wants_confirmation.then(latest);
         let Some(idle) = self.contacts.borrow_mut().begin(&to) else {
             broadcast.iter().for_each(|broadcast| broadcast.fail());
             return;
@@ -60,10 +60,13 @@ impl Control {
             let mut request = client.head("POST", MEMBERSHIP_PATH, body.len());
             request.extend_from_slice(&body);
             let answered = client.exchange(request).await;
-            broadcast
-                .iter()
-                .for_each(|broadcast| broadcast.end(answered.is_ok()));
             let reply = answered.as_ref().ok();
+            if let Some(broadcast) = broadcast {
+                if let Some(Ok(confirmation)) = reply.map(|reply| Confirmation::decode(reply)) {
+                    control.membership.borrow_mut().confirm(confirmation);
+                }
+                broadcast.end(reply.is_some());
+            }
             let reply = reply.and_then(|reply| Gossip::decode(reply).ok());
             let reply = reply.map(|message| Gossip {
                 ip: client.connected_to(),

@@ -263,7 +263,7 @@ impl Core {
                         let _ = told.send(cluster.local_mut().forget(&what, self.now()));
                     }
                     CoreMessage::Reached(told) => {
-                        let _ = told.send(());
+                        let _ = told.send(self.cluster.borrow().local().newest());
                     }
                     CoreMessage::Stop => {
                         closers.iter().for_each(Aborter::shutdown_both);

@@ -39,7 +39,7 @@ pub fn clear(
             NotCleared::Joining => "LOADING",
             NotCleared::Draining => "READONLY",
             NotCleared::Busy => "TRYAGAIN",
-            NotCleared::OldRelease | NotCleared::TooMany => "ERR",
+            NotCleared::OldRelease | NotCleared::TooMany | NotCleared::TableFull => "ERR",
         };
         return Err(Error::coded(code, why.to_string()));
     }

@@ -15,7 +15,8 @@
 //! **The version** must exceed every acknowledged write, so it is set slightly in the future to
 //! allow for clock skew. If versions have run ahead of the clock, every message carries the newest.
 //! A node that has learned the version stamps later writes above it. Most writes on nodes that have
-//! not learned it yet fall below it and are cleared too.
+//! not learned it yet fall below it and are cleared too. A burst of writes can still overtake it,
+//! which peers report in their [confirmations](super::confirmation).
 //!
 //! # How marks expire
 //!
@@ -82,6 +83,8 @@ pub(super) struct Cleared {
     in_touch_since: Option<UnixMs>,
     /// The newest version that any core of any node has seen, as far as this node knows.
     pub(super) newest: Version,
+    /// The newest version in any peer's confirmation.
+    pub(super) confirmed: Version,
 }
 
 /// Invalidation state aggregated over this node's cores.
@@ -107,41 +110,42 @@ impl CoresKnow {
 }
 
 impl Membership {
-    /// Clears all writes up to `version` cluster-wide. Live nodes are notified at once, others by
-    /// the first message that reaches them. Returns false if already cleared.
+    /// Clears all writes up to `version` cluster-wide. Live nodes are asked to confirm it; others
+    /// learn it from the first message that reaches them. Returns false if already cleared.
     pub fn clear(&mut self, now_ms: u64, version: Version) -> bool {
         self.advance(now_ms);
-        if version <= self.cleared.everything {
-            return false;
+        let is_new = version > self.cleared.everything;
+        if is_new {
+            self.set_cleared(version);
         }
-        self.set_cleared(version);
-        for id in self.ids_where(State::is_probed) {
-            self.send(&id, Kind::News, None);
-        }
-        true
+        self.announce(&[]);
+        is_new
     }
 
-    /// Marks `names` up to `version` and notifies live nodes. Returns false if nothing is new.
+    /// Marks `names` up to `version`, and asks live nodes to confirm it. Returns false if nothing
+    /// is new.
     pub fn mark(&mut self, now_ms: u64, names: Vec<Name>, version: Version) -> bool {
         self.advance(now_ms);
         let until = self.remembered_until();
         let mark = Mark { version, until };
-        let is_later = |name: &Name| {
-            let known = self.cleared.marks.get(name).unwrap_or_default();
-            version > known.version.max(self.cleared.everything)
+        let marks: Vec<_> = match version > self.cleared.everything {
+            true => names.into_iter().map(|name| (name, mark)).collect(),
+            false => Vec::new(),
         };
-        let names = names.into_iter().filter(is_later);
-        let marks: Vec<_> = names.map(|name| (name, mark)).collect();
-        if marks.is_empty() {
-            return false;
-        }
+        let before = self.version;
         for (name, mark) in &marks {
             self.add_mark(name.clone(), *mark);
         }
+        self.announce(&marks);
+        self.version != before
+    }
+
+    /// Sends the cleared version and `marks` to all live nodes. It does so even if another node's
+    /// later clear or mark covers them, because that one may not have reached every node yet.
+    fn announce(&mut self, marks: &[(Name, Mark)]) {
         for id in self.ids_where(State::is_probed) {
-            self.tell_marks(&id, marks.clone());
+            self.tell_marks(&id, marks.to_vec(), true);
         }
-        true
     }
 
     /// The version up to which everything is known to be cleared. It only grows.
@@ -152,6 +156,11 @@ impl Membership {
     /// All marks that this node knows.
     pub fn marks(&self) -> &Arc<Marks> {
         &self.cleared.marks
+    }
+
+    /// Counts a client's request that found no room among the marks.
+    pub fn count_marks_refused(&mut self) {
+        self.counters.marks_refused += 1;
     }
 
     /// Builds the request for the local cores to clear everything or mark `names`, at a version
@@ -310,7 +319,7 @@ impl Membership {
 
     /// Sends all marks to a peer.
     pub(super) fn list_marks_to(&mut self, id: &Arc<str>) {
-        self.tell_marks(id, self.all_marks());
+        self.tell_marks(id, self.all_marks(), false);
     }
 
     fn all_marks(&self) -> Vec<(Name, Mark)> {
@@ -318,13 +327,14 @@ impl Membership {
         marks.map(|(name, mark)| (name.clone(), mark)).collect()
     }
 
-    fn tell_marks(&mut self, id: &Arc<str>, marks: Vec<(Name, Mark)>) {
+    fn tell_marks(&mut self, id: &Arc<str>, marks: Vec<(Name, Mark)>, wants_confirmation: bool) {
         let Some(peer) = self.others.get(id) else {
             return;
         };
         let (address, ip) = peer.member.address();
         let mut message = self.compose(Kind::News, &[id]);
         message.marks = marks;
+        message.wants_confirmation = wants_confirmation;
         self.post(address, ip, message);
     }
 }

@@ -10,7 +10,7 @@ use super::{ADDRESS_BYTES_MAX, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
-use crate::store::{Mark, NAME_BYTES_MAX, Name};
+use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};
 
 pub use crate::bytes::Malformed;
 
@@ -77,6 +77,8 @@ pub struct Message {
     pub marks_digest: u64,
     /// New marks, or all marks if the digests differed.
     pub marks: Vec<(Name, Mark)>,
+    /// Whether the sender waits for a [`Confirmation`](super::Confirmation) of its clear or marks.
+    pub wants_confirmation: bool,
     /// Expiry of the last mark the sender knows to be retired.
     pub retired: UnixMs,
     /// The newest known version if it is ahead of the clock; else zero.
@@ -154,6 +156,8 @@ pub enum Kind {
 /// | 6 | for the sender and each update: places u8, own zone, zone in the old roster, zone in the new roster. A zone is a length u8 and a name; 255 repeats the previous zone. Left out when there are no zones; the field may repeat |
 /// | 7 | a digest of the sender's members and rosters, u64 |
 /// | 8 | the time since which the cluster remembers deletes, u64; left out if unknown |
+/// | 9 | no payload: the sender wants a confirmation |
+/// | 10 | follows a field 3: for each of its marks, the namespace id of a tag or 0, u32; left out if all are 0 |
 ///
 /// If the rosters have zones, places are sent only in field 6, because a release without zones
 /// would compute different owners from them.
@@ -215,6 +219,9 @@ impl Message {
                 out.extend(number.to_le_bytes());
             }
         }
+        if self.wants_confirmation {
+            out.extend([WANTS_CONFIRMATION, 0, 0]);
+        }
         for some in self.marks.chunks(MARKS_PER_FIELD) {
             let names = some.iter().map(|(name, _)| name.bytes().len());
             let length = names.sum::<usize>() + some.len() * MARK_BYTES_MIN;
@@ -226,6 +233,7 @@ impl Message {
                 out.extend(mark.version.get().to_le_bytes());
                 out.extend(mark.until.0.to_le_bytes());
             }
+            put_tag_namespaces(out, some);
         }
         if rosters_have_zones || told.iter().any(|(standing, _)| !standing.zone.is_none()) {
             for some in told.chunks(ZONED_PER_FIELD) {
@@ -260,6 +268,7 @@ impl Message {
             // Tagged fields may set the rest.
             marks_digest: 0,
             marks: Vec::new(),
+            wants_confirmation: false,
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: 0,
@@ -267,6 +276,8 @@ impl Message {
         };
         let updates = &mut message.updates;
         let mut zoned = 0;
+        // Where the marks of the last field with marks begin.
+        let mut marks_from = 0;
         while !reader.0.is_empty() {
             let tag = reader.u8()?;
             let length = usize::from(reader.u16()?);
@@ -301,7 +312,15 @@ impl Message {
                 }
                 MEMBERS_DIGEST => message.digest = field.u64()?,
                 REMEMBERED_FROM => message.remembered_from = UnixMs(field.u64()?),
+                WANTS_CONFIRMATION => message.wants_confirmation = true,
+                TAG_NAMESPACES => {
+                    for (name, _) in &mut message.marks[marks_from..] {
+                        let namespace = NamespaceId(field.u32()?);
+                        *name = name.clone().with_tag_namespace(namespace);
+                    }
+                }
                 SOME_MARKS => {
+                    marks_from = message.marks.len();
                     while !field.0.is_empty() {
                         message.marks.push(field.mark()?);
                     }
@@ -332,6 +351,10 @@ const ZONED_PER_FIELD: usize = u16::MAX as usize / (1 + 3 * (1 + ZONE_BYTES_MAX)
 const MEMBERS_DIGEST: u8 = 7;
 /// Field tag: the time since which deletes are remembered.
 const REMEMBERED_FROM: u8 = 8;
+/// Field tag: the sender wants a confirmation.
+const WANTS_CONFIRMATION: u8 = 9;
+/// Field tag: the namespaces of tag marks.
+const TAG_NAMESPACES: u8 = 10;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.
@@ -424,6 +447,16 @@ fn mapped(ip: IpAddr) -> Ipv6Addr {
 fn put_text(out: &mut Vec<u8>, text: &str) {
     out.extend(u16::try_from(text.len()).unwrap_or(u16::MAX).to_le_bytes());
     out.extend(text.as_bytes());
+}
+
+/// Appends a field with the namespaces of the marks just appended, if any is a tag.
+fn put_tag_namespaces(out: &mut Vec<u8>, marks: &[(Name, Mark)]) {
+    let namespaces = marks.iter().map(|(name, _)| name.tag_namespace());
+    if namespaces.clone().any(|id| id != NamespaceId::UNKNOWN) {
+        out.push(TAG_NAMESPACES);
+        out.extend(((marks.len() * size_of::<u32>()) as u16).to_le_bytes());
+        out.extend(namespaces.flat_map(|id| id.0.to_le_bytes()));
+    }
 }
 
 /// Appends a field with the places and zones of some members.

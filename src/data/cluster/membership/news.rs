@@ -164,6 +164,7 @@ impl Membership {
             cleared: self.cleared.everything,
             marks_digest: self.cleared.marks.digest(),
             marks: Vec::new(),
+            wants_confirmation: false,
             retired: self.cleared.retired,
             newest: self.newest_if_ahead(),
             digest: self.digest(),

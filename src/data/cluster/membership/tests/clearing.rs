@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::namespace::Namespace;
-use crate::store::{Mark, Name};
+use crate::store::{Mark, Name, Tag};
 
 fn name(number: u32) -> Name {
     Name::namespace(&Namespace::of_database(number))
@@ -206,4 +206,58 @@ fn a_long_list_of_long_names_is_read_as_it_was_written() {
         ..ping(identity("a"), 1)
     };
     assert_eq!(Message::decode(&encoded(&message)), Ok(message));
+}
+
+#[test]
+fn a_mark_that_a_later_one_covers_is_still_confirmed_by_every_peer() {
+    let mut net = Net::joined(3, CONFIG);
+    let later = mark(&mut net, 0, 1);
+    net.collect();
+    let now_ms = net.now_ms;
+    let machine = &mut net.node(0).machine;
+    assert!(!machine.mark(now_ms, vec![name(1)], later.previous()));
+    let asked = std::iter::from_fn(|| machine.poll_action()).filter(
+        |action| matches!(action, Action::Send { message, .. } if message.wants_confirmation),
+    );
+    assert_eq!(asked.count(), 2);
+}
+
+#[test]
+fn a_confirmation_with_an_impossible_version_is_refused() {
+    let mut machine = lone("a");
+    let newest = Version::MAX;
+    machine.confirm(Confirmation { newest });
+    assert!(!machine.is_overtaken(Version::ZERO));
+    assert_eq!(machine.counters().clears_refused, 1);
+}
+
+#[test]
+fn confirmations_and_messages_are_not_taken_for_each_other() {
+    let (mut bytes, newest) = (Vec::new(), Version::MAX);
+    Confirmation { newest }.encode(&mut bytes);
+    assert_eq!(Confirmation::decode(&bytes), Ok(Confirmation { newest }));
+    assert_eq!(Message::decode(&bytes), Err(Malformed));
+    for reply in [encoded(&ping(identity("a"), 1)), Vec::new()] {
+        assert_eq!(Confirmation::decode(&reply), Err(Malformed));
+    }
+}
+
+#[test]
+fn the_namespace_of_each_tag_travels_with_its_mark() {
+    let marks = (0..1_000).map(|number| {
+        let namespace = Namespace::of_database(number);
+        let tag = Name::tag_in(&namespace, Tag::of(&namespace, b"t"));
+        // Some fields have no tag at all.
+        let name = if number < 700 { name(number) } else { tag };
+        (name, Mark::default())
+    });
+    let sent = Message {
+        marks: marks.collect(),
+        ..ping(identity("a"), 1)
+    };
+    let namespaces = |message: &Message| {
+        Vec::from_iter(message.marks.iter().map(|(name, _)| name.tag_namespace()))
+    };
+    let received = Message::decode(&encoded(&sent)).unwrap();
+    assert_eq!(namespaces(&received), namespaces(&sent));
 }
