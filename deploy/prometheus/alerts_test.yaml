@@ -62,6 +62,34 @@ tests:
               description: "With three replicas, some keys have lost their quorum."
               runbook: docs/operations.md#replica-loss
 
+  - name: a lost majority, beside a node that has not joined
+    interval: 15s
+    input_series:
+      - {series: 'hypercache_dist_majority_lost{job="hypercache", instance="a"}', values: '0x8 1x32'}
+      - {series: 'hypercache_dist_roster_epoch{job="hypercache", instance="a"}', values: '1x40'}
+      - {series: 'hypercache_dist_majority_lost{job="hypercache", instance="new"}', values: '0x40'}
+      - {series: 'hypercache_dist_roster_epoch{job="hypercache", instance="new"}', values: '0x40'}
+    alert_rule_test:
+      - {eval_time: 2m30s, alertname: HypercacheMajorityLost}
+      - eval_time: 4m
+        alertname: HypercacheMajorityLost
+        exp_alerts:
+          - exp_labels: {severity: critical, job: hypercache}
+            exp_annotations:
+              summary: "No node of hypercache reaches a majority of the cluster"
+              description: "Writes fail, and new nodes cannot take over, until members return or an operator recovers the cluster."
+              runbook: docs/operations.md#lost-majority
+
+  - name: the majority is not lost while another side has it
+    interval: 15s
+    input_series:
+      - {series: 'hypercache_dist_majority_lost{job="hypercache", instance="a"}', values: '1x40'}
+      - {series: 'hypercache_dist_roster_epoch{job="hypercache", instance="a"}', values: '1x40'}
+      - {series: 'hypercache_dist_majority_lost{job="hypercache", instance="b"}', values: '0x40'}
+      - {series: 'hypercache_dist_roster_epoch{job="hypercache", instance="b"}', values: '2x40'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: HypercacheMajorityLost}
+
   - name: split brain, only a fenced node can be scraped
     interval: 15s
     input_series:

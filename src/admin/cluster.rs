@@ -48,6 +48,7 @@ pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bo
         "draining": draining,
         "drainingMembers": Vec::from_iter(draining_members.map(|node| &*node.id)),
         "fenced": view.fenced(),
+        "majorityLost": view.majority_lost(),
         "partitionsToGo": partitions_to_go,
         "secondsLeft": pace.seconds_left(partitions_to_go),
         "keysCopied": sum(cores, |core| core.sync.keys_copied),

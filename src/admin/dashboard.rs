@@ -139,6 +139,7 @@ mod tests {
             "Split brain",
             "Hint queue overflow",
             "Replica loss",
+            "Lost majority",
             "Memory",
             "Clocks apart",
         ];

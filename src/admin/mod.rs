@@ -8,6 +8,7 @@
 
 mod cluster;
 mod dashboard;
+mod recovery;
 mod requests;
 pub mod routes;
 mod stats;
@@ -252,13 +253,15 @@ impl Admin {
                 let readiness = &self.node.readiness;
                 writer.health(readiness.unready(self.is_draining()));
             }
-            Operation::Liveness => writer.health(None),
+            Operation::Liveness => writer.liveness(),
             Operation::Members => writer.json(Status::Ok, &Members::of(view)),
             Operation::Ring => writer.json(Status::Ok, &cluster::ring(view)),
             Operation::Heartbeat => writer.json(Status::Ok, &self.heartbeat()),
             Operation::Rebalance => {
                 let (pace, draining) = (self.pace.borrow(), self.is_draining());
-                let rebalance = cluster::rebalance(view, &self.counts(), &pace, draining);
+                let mut rebalance = cluster::rebalance(view, &self.counts(), &pace, draining);
+                let unreachable = self.control.unreachable_owners();
+                rebalance["unreachableOwners"] = unreachable.iter().map(|id| &**id).collect();
                 writer.json(Status::Ok, &rebalance);
             }
             Operation::DistMetrics => writer.json(Status::Ok, &DistMetrics(&self.snapshot())),
@@ -289,6 +292,9 @@ impl Admin {
                 let text = prometheus::render(&self.sources, format)
                     .map_err(|_| ApiError::internal("the metrics could not be written"))?;
                 writer.respond(Status::Ok, format.media_type(), text.as_bytes(), VARIES);
+            }
+            Operation::Recover => {
+                writer.json(Status::Ok, &recovery::recover(&self.control, head.query)?);
             }
             Operation::Evict => self.start(AdminRequest::Evict, writer)?,
             Operation::Expire => self.start(AdminRequest::Expire, writer)?,

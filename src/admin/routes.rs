@@ -28,6 +28,7 @@ pub enum Operation {
     Evict,
     Expire,
     Clear,
+    Recover,
 }
 
 /// Where a request leads.
@@ -37,7 +38,7 @@ const READ: Option<Scope> = Some(Scope::Read);
 const ADMIN: Option<Scope> = Some(Scope::Admin);
 const OPEN: Option<Scope> = None;
 
-pub static ENDPOINTS: [Endpoint<Operation>; 22] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 23] = {
     use Method::{Get, Post};
     use Operation::*;
     [
@@ -63,6 +64,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 22] = {
         Endpoint::new(Post, "/evict", Evict, ADMIN),
         Endpoint::new(Post, "/trigger-expiration", Expire, ADMIN),
         Endpoint::new(Post, "/clear", Clear, ADMIN).taking(&["namespace"]),
+        Endpoint::new(Post, "/cluster/recover", Recover, ADMIN).taking(&["lost"]),
     ]
 };
 

@@ -40,9 +40,18 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
+    /// Writes that the process is alive.
+    pub fn liveness(&mut self) {
+        self.respond(Status::Ok, "text/plain", b"ok", &[]);
+    }
+
     /// Writes whether the node is ready: `ok`, or 503 and why not.
+    ///
+    /// A node without a majority says so, but stays ready. It still serves reads, and all survivors
+    /// are in the same state, so a load balancer would have nowhere else to send them.
     pub fn health(&mut self, unready: Option<&'static str>) {
         let (status, text) = match unready {
+            None if self.context.view.majority_lost() => (Status::Ok, "majority lost"),
             None => (Status::Ok, "ok"),
             Some(why) => (Status::ServiceUnavailable, why),
         };

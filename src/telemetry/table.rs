@@ -92,6 +92,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.marks", "Invalidated namespaces, prefixes and tags currently tracked", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
     counter("dist.marks.refused", "Invalidation requests refused because their namespace, or the cluster, tracks too many names", Node(|s| s.node.membership.marks_refused)),
     counter("dist.clears.refused", "Invalidations from other nodes rejected because their version was in the future, or there were too many", Node(|s| s.node.membership.clears_refused)),
+    gauge("dist.majority_lost", "1 while half or more of the owners are dead, so that the cluster cannot replace them", Node(|s| s.node.view.majority_lost().into())),
     gauge("dist.fenced", "1 while this node refuses quorum requests because it cannot reach a majority", Node(|s| s.node.view.fenced().into())).field("Fenced"),
     counter("dist.heartbeat.success", "Heartbeats answered directly", Node(|s| s.node.membership.heartbeat_success)).field("HeartbeatSuccess"),
     counter("dist.heartbeat.failure", "Heartbeats not answered at all", Node(|s| s.node.membership.heartbeat_failure)).field("HeartbeatFailure"),

@@ -22,6 +22,7 @@ mod identity;
 mod invalidate;
 mod leases;
 mod lifecycle;
+mod lost_majority;
 mod management;
 mod memcached;
 mod namespaces;

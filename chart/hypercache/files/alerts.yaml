@@ -25,6 +25,17 @@ groups:
           description: "A network partition has split the cluster; the minority side refuses quorum requests."
           runbook: docs/operations.md#split-brain
 
+      - alert: HypercacheMajorityLost
+        # A node that has not joined a cluster has epoch 0, and no opinion.
+        expr: |
+          min by (job) (hypercache_dist_majority_lost and on (job, instance) hypercache_dist_roster_epoch > 0) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} reaches a majority of the cluster"
+          description: "Writes fail, and new nodes cannot take over, until members return or an operator recovers the cluster."
+          runbook: docs/operations.md#lost-majority
+
       - alert: HypercacheReplicaLoss
         expr: max by (job) (hypercache_dist_members_dead) > 0
         for: 5m

@@ -29,7 +29,7 @@
 //!   process start time, so a restart overrides all gossip about the previous process.
 //! - A Left member is in no future roster. A member becomes Left only by its own goodbye, or when
 //!   removed by a node that sees a strict majority of its roster alive. So at most one side of a
-//!   network partition removes the other.
+//!   network partition removes the other, unless an operator overrides that ([`recovery`]).
 //! - The same calls with the same seed produce the same actions, byte for byte.
 //!
 //! See [`founding`] for **forming a cluster**, [`twins`] for **duplicate node ids** and
@@ -96,6 +96,7 @@ mod message;
 mod news;
 mod placing;
 mod probing;
+mod recovery;
 mod returning;
 mod time;
 mod twins;
@@ -107,6 +108,7 @@ pub use message::{Kind, Malformed, Message, Update};
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Roster, RosterId, Stage, Standing, Terms};
 use probing::REACH_ASKED_MAX;
+pub use recovery::NotRecovered;
 pub use returning::Checkpoint;
 use returning::Remembered;
 use time::Clocks;

@@ -139,6 +139,7 @@ impl Views {
             also,
             copying: membership.copying(),
             fenced: membership.fenced(),
+            majority_lost: membership.is_majority_lost(),
             placed: membership.placed(),
             leavers_agreed: membership.leavers_agreed(),
             cleared: membership.cleared(),
@@ -195,6 +196,8 @@ pub struct Parts {
     pub copying: u64,
     /// Whether the others may have removed this node.
     pub fenced: bool,
+    /// See [`Membership::is_majority_lost`].
+    pub majority_lost: bool,
     /// Whether no rebalance is running or needed.
     pub placed: bool,
     /// Whether all members agree on who is draining.
@@ -349,6 +352,7 @@ impl View {
             also: None,
             copying: 0,
             fenced: false,
+            majority_lost: false,
             placed: true,
             leavers_agreed: true,
             cleared: Version::ZERO,
@@ -370,6 +374,11 @@ impl View {
     /// The active invalidation marks.
     pub fn marks(&self) -> &Arc<Marks> {
         &self.parts.marks
+    }
+
+    /// Whether half or more of the roster is dead, so that owners cannot change.
+    pub fn majority_lost(&self) -> bool {
+        self.parts.majority_lost
     }
 
     /// Whether this node must drop the items restored from its snapshot.

@@ -2,7 +2,7 @@
 
 use super::Control;
 use crate::cluster::View;
-use crate::cluster::membership::Stage;
+use crate::cluster::membership::{Stage, State};
 use crate::runtime::{boot_ms, wall_time};
 
 /// The node warns when this machine's clock is further from those of most members.
@@ -77,11 +77,28 @@ pub(super) fn changes(old: &View, new: &View) {
     if new.outdated() && !old.outdated() {
         tracing::warn!("snapshot too old for the tombstone TTL: starting empty");
     }
+    majority(old, new);
     match (old.fenced(), new.fenced()) {
         (false, true) => tracing::error!(
             "fenced: cannot reach a majority of the cluster, refusing quorum requests"
         ),
         (true, false) => tracing::info!("no longer fenced: serving quorum requests again"),
+        _ => {}
+    }
+}
+
+fn majority(old: &View, new: &View) {
+    let is_up = |id: &str| {
+        let mut nodes = new.nodes();
+        nodes.any(|(_, node)| &*node.id == id && node.state < State::Dead)
+    };
+    let is_leaving = new.node(new.me()).is_none_or(|me| me.draining);
+    match (old.majority_lost(), new.majority_lost()) {
+        (false, true) => tracing::error!(
+            unreachable = listed(new.roster().filter(|id| !is_up(id))),
+            "majority lost: bring the unreachable members back, or use POST /cluster/recover"
+        ),
+        (true, false) if !is_leaving => tracing::info!("a majority is reachable again"),
         _ => {}
     }
 }

@@ -11,6 +11,7 @@
 
 mod clearing;
 mod log;
+mod recovery;
 mod sending;
 
 use clearing::Clearing;

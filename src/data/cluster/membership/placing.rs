@@ -335,6 +335,11 @@ impl Membership {
         self.placing.copying
     }
 
+    /// The old roster, of which a majority must be alive for owners to change.
+    pub(super) fn base(&self) -> &Roster {
+        &self.placing.base
+    }
+
     /// The id of the old roster.
     pub(super) fn base_id(&self) -> RosterId {
         self.placing.base.id
@@ -431,6 +436,13 @@ impl Membership {
         self.placing.founding = roster.id;
         self.settle(1, roster);
         self.become_member();
+    }
+
+    /// Settles a roster without a rebalance; see [`super::recovery`].
+    pub(super) fn force_roster(&mut self, epoch: u64, members: Vec<Placed>) {
+        // No majority of the old roster is left to end a stall's fence.
+        self.placing.stalled = None;
+        self.settle(epoch, Roster::after(self.placing.base.id, members));
     }
 
     fn settle(&mut self, epoch: u64, roster: Roster) {

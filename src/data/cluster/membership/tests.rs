@@ -8,6 +8,7 @@ mod clearing;
 mod founding;
 mod growth;
 mod reached;
+mod recovery;
 mod returning;
 mod twins;
 mod zones;

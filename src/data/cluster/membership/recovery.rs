@@ -1,0 +1,133 @@
+//! Recovery from a lost majority, at an operator's request.
+//!
+//! Every change of owners needs a live majority of the roster ([`super::placing`]). A node cannot
+//! tell members that are gone for good from members beyond a network partition, so without a
+//! majority it waits forever. Only an operator knows which is the case.
+//!
+//! [`Membership::recover`] removes the lost members and settles a roster of the survivors at once,
+//! skipping the stages, whose quorums no longer exist. The new epoch is above any that this node
+//! has heard of, so the other survivors adopt the roster as if they had missed a rebalance: they
+//! sync all partitions before counting towards quorums. That needs nothing new from their release.
+//! Replacements then join by an ordinary rebalance.
+//!
+//! If the removed members were only cut off, both sides now have a majority of their own roster.
+//! When they meet, the greater epoch wins and the data is merged by version.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Kind, Member, Membership, State};
+use crate::cluster::placement::Placed;
+use crate::cluster::rng::Rng;
+use crate::cluster::zone::Zone;
+
+/// Why a request to recover changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NotRecovered {
+    /// This node has no roster yet.
+    #[error("this node has not joined a cluster; send the request to a member")]
+    Joining,
+    /// This node is leaving.
+    #[error("this node is draining; send the request to another member")]
+    Draining,
+    /// The cluster can remove members on its own.
+    #[error(
+        "this node reaches a majority, so the cluster removes dead members on its own after \
+         HYPERCACHE_DEAD_GRACE"
+    )]
+    HasMajority,
+    /// The request does not name exactly these members.
+    #[error(
+        "name exactly the owners that this node cannot reach, once you are sure that they have \
+         stopped for good: lost={}",
+        .0.join(",")
+    )]
+    WrongMembers(Vec<Arc<str>>),
+}
+
+impl Membership {
+    /// Whether half or more of the roster is dead, so that owners cannot change.
+    pub fn is_majority_lost(&self) -> bool {
+        let roster = self.base();
+        let is_up =
+            |member: &&Member| member.state.is_probed() && roster.contains(&member.identity.id);
+        // When a whole cluster shuts down, its last nodes have lost nothing.
+        let is_staying = self.me.state == State::Alive && !self.draining();
+        self.joined
+            && is_staying
+            && self.members().filter(is_up).count() * 2 <= roster.members().len()
+    }
+
+    /// The present and future owners that are dead or have left, in id order.
+    pub fn unreachable_owners(&self) -> Vec<Arc<str>> {
+        let mut down = self.ids_where(|state| !state.is_probed());
+        down.retain(|id| self.may_own(id));
+        down
+    }
+
+    /// Makes the reachable members a cluster of their own. `lost` must name exactly the
+    /// [unreachable owners](Self::unreachable_owners), which shows that the operator and this node
+    /// see the same failure.
+    ///
+    /// # Errors
+    ///
+    /// [`NotRecovered`] says why nothing was changed.
+    pub fn recover(
+        &mut self,
+        now_ms: u64,
+        rng: &mut Rng,
+        lost: &[&str],
+    ) -> Result<(), NotRecovered> {
+        self.advance(now_ms);
+        let unreachable = self.check_recovery(lost)?;
+        for id in &unreachable {
+            self.declare(id, State::Left);
+        }
+        let epochs = self.members().map(|member| member.standing.epoch);
+        let epoch = epochs.fold(self.epoch(), u64::max).saturating_add(1);
+        self.force_roster(epoch, self.survivors());
+        self.review(rng);
+        for id in self.ids_where(State::is_probed) {
+            let (address, ip) = self.others[&id].member.address();
+            self.post(address, ip, self.compose_everything(Kind::Gossip));
+        }
+        Ok(())
+    }
+
+    fn check_recovery(&self, lost: &[&str]) -> Result<Vec<Arc<str>>, NotRecovered> {
+        if !self.joined || self.gave_way {
+            return Err(NotRecovered::Joining);
+        }
+        if self.draining() || self.me.state != State::Alive {
+            return Err(NotRecovered::Draining);
+        }
+        if !self.is_majority_lost() {
+            return Err(NotRecovered::HasMajority);
+        }
+        let unreachable = self.unreachable_owners();
+        let named = BTreeSet::from_iter(lost.iter().copied());
+        match named.into_iter().eq(unreachable.iter().map(|id| &**id)) {
+            true => Ok(unreachable),
+            false => Err(NotRecovered::WrongMembers(unreachable)),
+        }
+    }
+
+    /// The live members that have the data. If there are none, all members that serve.
+    fn survivors(&self) -> Vec<Placed> {
+        let mut survivors = self.reading().members().to_vec();
+        survivors.retain(|member| {
+            member.id == self.me.identity.id
+                || self.state_of(&member.id).is_some_and(State::is_probed)
+        });
+        if !survivors.is_empty() {
+            return survivors;
+        }
+        let others = self.others.values().map(|peer| &peer.member);
+        let serving = others.filter(|member| member.state.is_probed() && member.standing.serves());
+        let place = |member: &Member| Placed {
+            id: Arc::clone(&member.identity.id),
+            zone: Zone::NONE,
+        };
+        serving.chain([&self.me]).map(place).collect()
+    }
+}
