@@ -23,8 +23,8 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(Invocation::CheckConfig(settings)) => match startup::check(&settings) {
-            Ok(()) => {
-                for warning in &settings.warnings {
+            Ok(warnings) => {
+                for warning in warnings {
                     eprintln!("hypercache: {warning}");
                 }
                 println!("configuration ok");

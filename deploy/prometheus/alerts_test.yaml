@@ -90,6 +90,31 @@ tests:
     alert_rule_test:
       - {eval_time: 9m, alertname: HypercacheMajorityLost}
 
+  - name: an incomplete snapshot alerts for an hour, an unwritable directory until it is fixed
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_snapshot_files_failed{job="hypercache", instance="a"}', values: '1x70'}
+      - {series: 'process_start_time_seconds{job="hypercache", instance="a"}', values: '0x70'}
+      - {series: 'hypercache_snapshot_directory_unwritable{job="hypercache", instance="b"}', values: '0x64 1x6'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: HypercacheSnapshotFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, instance: a}
+            exp_annotations:
+              summary: "a cannot rely on its snapshots"
+              description: "Its snapshot directory is not writable, or its last snapshot was incomplete. The log names the file."
+              runbook: docs/operations.md#all-nodes-have-to-stop
+      - {eval_time: 62m, alertname: HypercacheSnapshotFailed}
+      - eval_time: 68m
+        alertname: HypercacheSnapshotFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, instance: b}
+            exp_annotations:
+              summary: "b cannot rely on its snapshots"
+              description: "Its snapshot directory is not writable, or its last snapshot was incomplete. The log names the file."
+              runbook: docs/operations.md#all-nodes-have-to-stop
+
   - name: split brain, only a fenced node can be scraped
     interval: 15s
     input_series:

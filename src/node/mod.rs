@@ -32,7 +32,7 @@ use crate::hash::CoreCount;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
 use crate::settings::Settings;
 use crate::telemetry::cluster::SharedCounts;
-use crate::telemetry::counters::{CoreCounters, SecurityCounters};
+use crate::telemetry::counters::{CoreCounters, SecurityCounters, SnapshotCounters};
 use crate::telemetry::trace::Tracing;
 use core::balance::Balancer;
 use core::mailbox_capacity;
@@ -72,6 +72,7 @@ pub struct LocalNode {
     pub cluster_counts: Vec<SharedCounts>,
     /// What the other threads count.
     pub security_counters: Arc<SecurityCounters>,
+    pub snapshot_counters: Arc<SnapshotCounters>,
 }
 
 /// The receiving ends of the mailboxes.
@@ -110,6 +111,7 @@ impl LocalNode {
             counters: cores.cores().map(|_| Arc::default()).collect(),
             cluster_counts: cores.cores().map(|_| SharedCounts::default()).collect(),
             security_counters,
+            snapshot_counters: Arc::default(),
             settings,
         };
         let inboxes = Inboxes {

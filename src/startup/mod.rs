@@ -47,11 +47,12 @@ impl From<String> for StartError {
     }
 }
 
-/// Checks the files that the settings name.
-pub fn check(settings: &Settings) -> Result<(), StartError> {
+/// Checks the files that the settings name. Returns the warnings that a node would start with.
+pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
     Loader::load(settings)?;
     Exporter::prepare(&settings.telemetry, &Arc::default())?;
-    Ok(())
+    let warnings = settings.warnings.iter().map(ToString::to_string);
+    Ok(warnings.chain(snapshot::check(settings)?).collect())
 }
 
 /// Runs a node until it is told to stop. If it fails to start, nothing was served.
@@ -97,7 +98,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     )?;
     let driver = threads::wait_until_ready(&inbox, cores)?;
     if let Some(snapshot) = snapshot {
-        snapshot.log();
+        snapshot.report(&node.snapshot_counters);
     }
 
     let sources = report::sources(&node, view, plan, driver, memory, export_counters);

@@ -44,6 +44,7 @@ pub(super) fn sources(
         mailbox_depths: Box::new(move || mailboxes.iter().map(Sender::len).collect()),
         security: Arc::clone(&node.security_counters),
         export,
+        snapshots: Arc::clone(&node.snapshot_counters),
         buffers: Arc::clone(&node.buffers),
         node: Mutex::new(NodeState::new(view)),
     })

@@ -178,7 +178,8 @@ fn stop(
         }
         tracing::info!("stopped");
     } else if keeps_items {
-        tracing::warn!("shutdown timed out: the snapshot is incomplete");
+        node.snapshot_counters.save_failures.count();
+        tracing::error!("shutdown timed out: the snapshot is incomplete");
     }
     Ok(ExitCode::SUCCESS)
 }

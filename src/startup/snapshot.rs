@@ -12,9 +12,14 @@
 //! **Time.** Writing may take what is left of `HYPERCACHE_SHUTDOWN_TIMEOUT`. Then the process ends. A file that
 //! was cut short is good up to there.
 //!
+//! **Failures** never keep a node from starting or stopping, except a folder that cannot be read. They are logged as
+//! errors and counted. A save fails as the process ends, when few scrapes see it, so the next start counts the files
+//! that it finds missing or incomplete.
+//!
 //! **Read once.** A file is removed from the folder before any of it is used. So a start after a crash finds no
 //! old file, and a file that makes a node crash is not read again. Nor does a new file replace a good one.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -27,20 +32,31 @@ use crate::clock::UnixMs;
 use crate::cluster::Coordinator;
 use crate::cluster::membership::{Checkpoint, Identity, Membership};
 use crate::cluster::snapshot::{Saved, Unusable};
-use crate::hash::CoreId;
 use crate::node::LocalNode;
 use crate::node::core::Core;
 use crate::runtime;
 use crate::settings::Settings;
+use crate::telemetry::counters::SnapshotCounters;
 
 type Reader = Box<dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync>;
 
-/// What this node had when it was stopped.
+/// What this node had when it was stopped; no files if it left none.
 pub(super) struct Snapshot {
-    files: Vec<Saved<Reader>>,
+    /// By the number of the core that wrote them.
+    files: BTreeMap<u16, Saved<Reader>>,
+    /// The cores whose files are missing or unusable.
+    lost: BTreeSet<u16>,
+    is_unwritable: bool,
     began: Instant,
-    /// How many items were taken in, and why not all were, if so.
-    outcome: Mutex<(u64, Option<Unusable>)>,
+    outcome: Mutex<Outcome>,
+}
+
+/// What the cores have restored so far.
+#[derive(Default)]
+struct Outcome {
+    items: u64,
+    /// The files that could not be read to their end, and why.
+    incomplete: BTreeMap<u16, Unusable>,
 }
 
 impl Snapshot {
@@ -52,31 +68,38 @@ impl Snapshot {
         let Some(folder) = &settings.snapshot_dir else {
             return Ok(None);
         };
-        let paths = files_of(folder, &settings.node_id).map_err(|error| {
-            let folder = folder.display();
-            StartError(format!("HYPERCACHE_SNAPSHOT_DIR={folder}: {error}"))
-        })?;
-        let (mut files, mut refused) = (Vec::new(), None);
-        for path in paths {
+        let paths = files_of(folder, &settings.node_id)?;
+        let probed = probe(folder, &settings.node_id).inspect_err(|error| {
+            let directory = folder.display();
+            tracing::error!(%directory, %error, "the snapshot directory is not writable: items will be lost at shutdown");
+        });
+        let (mut files, mut lost) = (BTreeMap::new(), BTreeSet::new());
+        for (core, path) in paths {
             match open(&path, membership.me()) {
-                Ok(file) => files.push(file),
-                Err(problem) => refused = Some((path, problem)),
+                Ok(file) => drop(files.insert(core, file)),
+                Err(problem) => {
+                    tracing::error!(file = %path.display(), problem, "snapshot ignored");
+                    lost.insert(core);
+                }
             }
         }
-        if let Some((path, problem)) = refused {
-            let file = path.display();
-            tracing::warn!(%file, problem, "snapshot ignored");
-        }
         // One that belongs to another stop was left by a core that this node did not have at the last.
-        let time = |(_, checkpoint): &(_, Checkpoint)| checkpoint.message.time;
-        let Some((_, last)) = files.iter().max_by_key(|file| time(file)) else {
-            return Ok(None);
-        };
-        let last = last.clone();
-        files.retain(|(_, checkpoint)| *checkpoint == last);
-        membership.return_from(runtime::boot_id(), runtime::boot_ms(), last);
+        let checkpoints = files.values().map(|(_, checkpoint)| checkpoint);
+        if let Some(last) = checkpoints.max_by_key(|one| one.message.time).cloned() {
+            files.retain(|_, (_, checkpoint)| *checkpoint == last);
+            for core in 0..cores_of(&last, files.keys()) {
+                if !files.contains_key(&core) && lost.insert(core) {
+                    let path = folder.join(name(&settings.node_id, core.into()));
+                    tracing::error!(file = %path.display(), "a snapshot file is missing");
+                }
+            }
+            membership.return_from(runtime::boot_id(), runtime::boot_ms(), last);
+        }
+        let files = files.into_iter().map(|(core, (saved, _))| (core, saved));
         Ok(Some(Arc::new(Self {
-            files: files.into_iter().map(|(saved, _)| saved).collect(),
+            files: files.collect(),
+            lost,
+            is_unwritable: probed.is_err(),
             began: Instant::now(),
             outcome: Mutex::default(),
         })))
@@ -84,31 +107,73 @@ impl Snapshot {
 
     /// Gives a core its items, before it serves.
     pub(super) fn restore(&self, core: &mut Coordinator, now: UnixMs) {
-        let mut items = 0;
-        let read = self
-            .files
-            .iter()
-            .map(|file| core.restore(file, now, &mut items));
-        let problem = read.filter_map(Result::err).last();
+        let (mut items, mut incomplete) = (0, Vec::new());
+        for (&writer, file) in &self.files {
+            if let Err(problem) = core.restore(file, now, &mut items) {
+                incomplete.push((writer, problem));
+            }
+        }
         let mut outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
-        outcome.0 += items;
-        outcome.1 = problem.or(outcome.1.take());
+        outcome.items += items;
+        outcome.incomplete.extend(incomplete);
     }
 
-    /// Says what came of it, once all cores have theirs.
-    pub(super) fn log(&self) {
+    /// Logs and counts what came of it, once all cores have theirs.
+    pub(super) fn report(&self, counters: &SnapshotCounters) {
         let outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
-        let (items, took_ms) = (outcome.0, self.began.elapsed().as_millis() as u64);
-        match &outcome.1 {
-            None => tracing::info!(items, took_ms, "snapshot restored"),
-            Some(problem) => tracing::warn!(
-                items,
-                took_ms,
-                %problem,
-                "snapshot partially restored"
-            ),
+        let files_failed = self.lost.len() + outcome.incomplete.len();
+        counters.files_failed.set(files_failed as u64);
+        counters.unwritable.set(self.is_unwritable.into());
+        if self.files.is_empty() {
+            return;
         }
+        let (items, took_ms) = (outcome.items, self.began.elapsed().as_millis() as u64);
+        if files_failed == 0 {
+            return tracing::info!(items, took_ms, "snapshot restored");
+        }
+        let problem = match outcome.incomplete.values().next() {
+            Some(problem) => problem.to_string(),
+            None => "files are missing or unusable".to_owned(),
+        };
+        tracing::error!(
+            items,
+            took_ms,
+            files_failed,
+            problem,
+            "snapshot partially restored"
+        );
     }
+}
+
+/// How many cores wrote a snapshot. Where its release does not say, at least those up to the last file `found`.
+fn cores_of<'a>(checkpoint: &Checkpoint, found: impl Iterator<Item = &'a u16>) -> u16 {
+    match checkpoint.message.snapshot_files {
+        0 => found.max().map_or(0, |last| last.saturating_add(1)),
+        cores => u16::try_from(cores).unwrap_or(u16::MAX),
+    }
+}
+
+/// Checks the folder without touching a snapshot. Returns a warning if a node would start but could not save.
+///
+/// # Errors
+///
+/// If a node would not start.
+pub(super) fn check(settings: &Settings) -> Result<Option<String>, StartError> {
+    let Some(folder) = &settings.snapshot_dir else {
+        return Ok(None);
+    };
+    files_of(folder, &settings.node_id)?;
+    Ok(probe(folder, &settings.node_id).err().map(|error| {
+        let folder = folder.display();
+        format!("HYPERCACHE_SNAPSHOT_DIR={folder} is not writable, so items will be lost at shutdown: {error}")
+    }))
+}
+
+/// Writes and removes a small file. Permissions alone would not show a read-only or full volume.
+fn probe(folder: &Path, node_id: &str) -> io::Result<()> {
+    let path = folder.join(format!("{node_id}.{:x}.probe", runtime::random() as u32));
+    let written = File::create_new(&path)?.write_all(b"\n");
+    written.and(fs::remove_file(&path))
 }
 
 /// Writes the file of a core that has ended, if this node is to keep its items.
@@ -117,7 +182,7 @@ pub(super) fn write(node: &LocalNode, core: &Core) {
     else {
         return;
     };
-    let path = folder.join(name(&node.settings.node_id, core.id()));
+    let path = folder.join(name(&node.settings.node_id, core.id().index()));
     // Values may be nobody else's business.
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
@@ -128,27 +193,34 @@ pub(super) fn write(node: &LocalNode, core: &Core) {
     });
     if let Err(error) = written {
         let file = path.display();
-        tracing::warn!(%file, %error, "failed to write a complete snapshot");
+        node.snapshot_counters.save_failures.count();
+        tracing::error!(%file, %error, "failed to write a complete snapshot");
     }
 }
 
 const ENDING: &str = ".snapshot";
 
-fn name(node_id: &str, core: CoreId) -> String {
-    format!("{node_id}.{}{ENDING}", core.index())
+fn name(node_id: &str, core: usize) -> String {
+    format!("{node_id}.{core}{ENDING}")
 }
 
 /// The files of a node, whichever cores it had: others may use the same folder.
-fn files_of(folder: &Path, node_id: &str) -> io::Result<Vec<PathBuf>> {
+fn files_of(folder: &Path, node_id: &str) -> Result<Vec<(u16, PathBuf)>, StartError> {
+    let unreadable = |error| {
+        StartError(format!(
+            "HYPERCACHE_SNAPSHOT_DIR={}: {error}",
+            folder.display()
+        ))
+    };
     let is_ours = |name: &str| {
         let core = name.strip_prefix(node_id)?.strip_prefix('.')?;
         core.strip_suffix(ENDING)?.parse::<u16>().ok()
     };
     let mut files = Vec::new();
-    for entry in fs::read_dir(folder)? {
-        let entry = entry?;
-        if entry.file_name().to_str().and_then(is_ours).is_some() {
-            files.push(entry.path());
+    for entry in fs::read_dir(folder).map_err(unreadable)? {
+        let entry = entry.map_err(unreadable)?;
+        if let Some(core) = entry.file_name().to_str().and_then(is_ours) {
+            files.push((core, entry.path()));
         }
     }
     Ok(files)

@@ -193,3 +193,11 @@ counters! {
     spans_exported: Counter "Spans that the collector accepted";
     spans_dropped: Counter "Spans dropped because the queue was full or the collector did not accept them";
 }
+
+counters! {
+    /// What is counted about snapshot files.
+    SnapshotCounters of SharedCounter, Node(|node| node.sources.snapshots):
+    unwritable = "snapshot_directory_unwritable": Gauge "1 if this node could not write to HYPERCACHE_SNAPSHOT_DIR at startup";
+    files_failed = "snapshot_files_failed": Gauge "Snapshot files that were missing, incomplete or unusable at startup";
+    save_failures = "snapshot_save_failures": Counter "Failures to write a complete snapshot at shutdown";
+}

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cluster::{ClusterCounts, SharedCounts};
-use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
+use super::counters::{CoreCounters, ExportCounters, SecurityCounters, SnapshotCounters};
 use super::histogram::{Counts, Histogram};
 use super::latency::{Operation, Via};
 use crate::budget::Budget;
@@ -79,6 +79,8 @@ pub struct Sources {
     pub security: Arc<SecurityCounters>,
     /// What is counted about exporting telemetry.
     pub export: Arc<ExportCounters>,
+    /// What is counted about snapshot files.
+    pub snapshots: Arc<SnapshotCounters>,
     /// What clients' connections hold.
     pub buffers: Arc<Budget>,
     /// What the control thread left last.

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use super::counters::{CoreCounters, ExportCounters, SecurityCounters};
+use super::counters::{CoreCounters, ExportCounters, SecurityCounters, SnapshotCounters};
 use super::latency::Operation;
 use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
@@ -28,11 +28,12 @@ const fn info(name: &'static str, help: &'static str, read: Read) -> Metric {
 
 const NS_PER_MS: u64 = 1_000_000;
 
-const GROUPS: [&[Metric]; 4] = [
+const GROUPS: [&[Metric]; 5] = [
     OTHERS,
     CoreCounters::METRICS,
     SecurityCounters::METRICS,
     ExportCounters::METRICS,
+    SnapshotCounters::METRICS,
 ];
 
 /// Every metric of a node.

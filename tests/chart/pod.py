@@ -6,6 +6,7 @@ import pathlib
 import re
 
 MOUNTED = "/etc/hypercache"
+SNAPSHOTS = "/var/lib/hypercache"
 # One secret for all that are not the chart's own; who cares for its content gives one.
 PLACEHOLDER = {"token": b"a-token"}
 
@@ -59,6 +60,7 @@ def mount(rendered, root, secrets=None):
     claims = [it["metadata"]["name"] for it in rendered.one("StatefulSet")["spec"].get("volumeClaimTemplates", [])]
     for place in rendered.container.get("volumeMounts", []):
         if place["name"] in claims:
+            (pathlib.Path(root) / place["mountPath"].lstrip("/")).mkdir(parents=True, exist_ok=True)
             continue
         volume = volumes[place["name"]]
         assert place["mountPath"].startswith(MOUNTED + "/"), place
@@ -73,5 +75,5 @@ def below(root, variables):
     """The variables with the files' paths below `root`."""
     moved = {}
     for name, value in variables.items():
-        moved[name] = str(root) + value if value.startswith(MOUNTED + "/") else value
+        moved[name] = str(root) + value if value.startswith((MOUNTED + "/", SNAPSHOTS)) else value
     return moved

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::support::cluster::Cluster;
 use crate::support::files::Folder;
-use crate::support::node::Node;
+use crate::support::node::{Node, command};
 
 /// The settings of a node that keeps its items in a folder.
 fn keeping(folder: &str) -> [(&str, &str); 1] {
@@ -113,6 +113,7 @@ fn of_a_torn_file_what_stands_before_the_tear_is_used() {
     let back = items(&node);
     assert!((300..700).contains(&back), "{back}");
     assert_eq!(node.times_logged("partially restored"), 1);
+    assert_eq!(node.metric("snapshot_files_failed"), 2);
 }
 
 #[test]
@@ -134,4 +135,90 @@ fn files_of_another_node_and_of_another_release_are_left_alone() {
     let node = Node::start(&other);
     assert!(node.has_logged("it belongs to test-node"));
     assert_eq!(items(&node), 0);
+}
+
+fn check_config(folder: &str) -> (Option<i32>, String) {
+    let mut command = command(&keeping(folder));
+    let output = command.arg("--check-config").output().unwrap();
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+#[test]
+fn a_missing_directory_fails_the_check_and_the_start() {
+    let folder = Folder::new();
+    let missing = folder.path("missing");
+    let (code, checked) = check_config(&missing);
+    let started = Node::try_spawn(command(&keeping(&missing))).err().unwrap();
+    assert_eq!(code, Some(2));
+    for said in [checked, started] {
+        assert!(
+            said.contains(&format!("HYPERCACHE_SNAPSHOT_DIR={missing}")),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn an_unwritable_directory_is_reported_and_the_node_still_starts() {
+    // Not even root can create a file there.
+    const UNWRITABLE: &str = "/proc";
+    let (code, said) = check_config(UNWRITABLE);
+    assert_eq!(
+        code,
+        Some(0),
+        "a service manager may run the check before each start"
+    );
+    assert!(said.contains("is not writable"), "{said}");
+    let node = Node::start(&keeping(UNWRITABLE));
+    assert!(node.has_logged("the snapshot directory is not writable"));
+    assert_eq!(node.metric("snapshot_directory_unwritable"), 1);
+}
+
+#[test]
+fn the_check_leaves_a_snapshot_as_it_is() {
+    let folder = Folder::new();
+    stopped_with_items(&folder);
+    let dir = folder.path("");
+    assert_eq!(check_config(&dir), (Some(0), String::new()));
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 2);
+    let node = Node::start(&keeping(&dir));
+    assert!(node.has_logged("snapshot restored"));
+    assert_eq!(node.metric("snapshot_files_failed"), 0);
+    assert_eq!(node.metric("snapshot_directory_unwritable"), 0);
+}
+
+#[test]
+fn the_missing_file_of_any_core_is_an_error() {
+    for core in 0..2 {
+        let folder = Folder::new();
+        let files = stopped_with_items(&folder);
+        fs::remove_file(&files[core]).unwrap();
+        let dir = folder.path("");
+        // The present number of cores says nothing about the snapshot.
+        let node = Node::start(&[keeping(&dir)[0], ("HYPERCACHE_CORES", "1")]);
+        assert!(node.has_logged("a snapshot file is missing") && node.has_logged(&files[core]));
+        assert_eq!(node.times_logged("ERROR"), 2, "the file, and the summary");
+        assert_eq!(node.metric("snapshot_files_failed"), 1);
+        assert!((300..700).contains(&items(&node)));
+    }
+}
+
+#[test]
+fn a_failed_save_is_an_error_at_the_stop_and_at_the_next_start() {
+    let folder = Folder::new();
+    let dir = folder.path("");
+    let mut node = Node::start(&keeping(&dir));
+    // A file cannot be written in place of a directory.
+    fs::create_dir(folder.path("test-node.1.snapshot")).unwrap();
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+    assert!(node.has_logged_soon("failed to write a complete snapshot"));
+    assert_eq!(node.times_logged("ERROR"), 1);
+    assert_eq!(
+        Node::start(&keeping(&dir)).metric("snapshot_files_failed"),
+        1
+    );
 }

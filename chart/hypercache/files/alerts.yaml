@@ -165,6 +165,16 @@ groups:
           description: "Protected items exceed a tenth of its item or memory limit. The excess can be evicted."
           runbook: docs/operations.md#memory
 
+      - alert: HypercacheSnapshotFailed
+        expr: |
+          hypercache_snapshot_directory_unwritable == 1
+            or (hypercache_snapshot_files_failed > 0 and on (job, instance) time() - process_start_time_seconds < 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot rely on its snapshots"
+          description: "Its snapshot directory is not writable, or its last snapshot was incomplete. The log names the file."
+          runbook: docs/operations.md#all-nodes-have-to-stop
+
       - alert: HypercacheCrowded
         expr: |
           sum by (job, instance) (rate(hypercache_requests_crowded_total[5m]))

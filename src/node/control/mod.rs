@@ -211,8 +211,9 @@ impl Control {
                     ControlMessage::Leave(told) => {
                         let checkpoint = self.membership.borrow().checkpoint(runtime::boot_id());
                         if self.node.settings.snapshot_dir.is_some()
-                            && let Some(checkpoint) = checkpoint
+                            && let Some(mut checkpoint) = checkpoint
                         {
+                            checkpoint.message.snapshot_files = self.node.mailboxes.len() as u64;
                             let _ = self.node.checkpoint.set(checkpoint);
                         }
                         // A node alone has nobody to tell, and what is in flight still

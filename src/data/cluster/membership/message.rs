@@ -87,6 +87,8 @@ pub struct Message {
     pub digest: u64,
     /// The time since which the cluster remembers deletes and marks; 0 if unknown.
     pub remembered_from: UnixMs,
+    /// Only in a [`Checkpoint`](super::Checkpoint): how many files its snapshot has; 0 if unknown.
+    pub snapshot_files: u64,
     /// The sender's cluster time.
     pub time: UnixMs,
     /// The sender's wall time.
@@ -158,6 +160,7 @@ pub enum Kind {
 /// | 8 | the time since which the cluster remembers deletes, u64; left out if unknown |
 /// | 9 | no payload: the sender wants a confirmation |
 /// | 10 | follows a field 3: for each of its marks, the namespace id of a tag or 0, u32; left out if all are 0 |
+/// | 11 | in a snapshot only: the number of its files, u64 |
 ///
 /// If the rosters have zones, places are sent only in field 6, because a release without zones
 /// would compute different owners from them.
@@ -212,6 +215,7 @@ impl Message {
             (NEWEST, self.newest.get()),
             (MEMBERS_DIGEST, self.digest),
             (REMEMBERED_FROM, self.remembered_from.0),
+            (SNAPSHOT_FILES, self.snapshot_files),
         ] {
             if number != 0 {
                 out.push(tag);
@@ -269,6 +273,7 @@ impl Message {
             marks_digest: 0,
             marks: Vec::new(),
             wants_confirmation: false,
+            snapshot_files: 0,
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: 0,
@@ -313,6 +318,7 @@ impl Message {
                 MEMBERS_DIGEST => message.digest = field.u64()?,
                 REMEMBERED_FROM => message.remembered_from = UnixMs(field.u64()?),
                 WANTS_CONFIRMATION => message.wants_confirmation = true,
+                SNAPSHOT_FILES => message.snapshot_files = field.u64()?,
                 TAG_NAMESPACES => {
                     for (name, _) in &mut message.marks[marks_from..] {
                         let namespace = NamespaceId(field.u32()?);
@@ -355,6 +361,8 @@ const REMEMBERED_FROM: u8 = 8;
 const WANTS_CONFIRMATION: u8 = 9;
 /// Field tag: the namespaces of tag marks.
 const TAG_NAMESPACES: u8 = 10;
+/// Field tag: the number of files in a snapshot.
+const SNAPSHOT_FILES: u8 = 11;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

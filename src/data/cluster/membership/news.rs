@@ -165,6 +165,7 @@ impl Membership {
             marks_digest: self.cleared.marks.digest(),
             marks: Vec::new(),
             wants_confirmation: false,
+            snapshot_files: 0,
             retired: self.cleared.retired,
             newest: self.newest_if_ahead(),
             digest: self.digest(),
