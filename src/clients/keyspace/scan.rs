@@ -122,9 +122,10 @@ impl KeyScan {
             && let Some(partition) = self.partitions.next().and_then(PartitionId::new)
         {
             if partition.core(cores) == core {
-                looked_at += 1;
+                // Flushed items are never visited, but skipping them takes time until they are freed.
+                looked_at += 1 + shard.stored_len(partition);
                 shard.scan_stored(partition, |item| {
-                    looked_at += 1 + item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
+                    looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
                     if let Some(key) = self.namespace.key(item.key())
                         && self.filter.matches(key)
                     {
@@ -363,6 +364,37 @@ mod tests {
         assert_eq!(understood.partitions, 7..9);
         assert_eq!(understood.filter, asked.filter);
         assert_eq!(understood.matches_max, asked.matches_max);
+    }
+
+    #[test]
+    fn flushed_items_count_against_a_step() {
+        let (core, cores) = (CoreId::new(0), CoreCount::ONE);
+        let shard = Shard::new(ShardConfig {
+            cores,
+            core,
+            items_max: 0,
+            bytes_max: 64 << 20,
+            value_bytes_max: 1,
+            tombstones_max: 1,
+            tombstone_ttl_ms: 1,
+            eviction: crate::store::EvictionPolicy::Sieve,
+        });
+        let mut store = LocalStore::new(shard.unwrap(), Origin(1));
+        for number in 0..10 * ITEMS_PER_STEP {
+            let (key, value) = (number.to_le_bytes(), ValueIn::Bytes(b""));
+            let put = store.put(KeyHash::of(&key), &key, value, Attributes::NONE, None, NOW);
+            put.unwrap();
+        }
+        let steps = |store: &LocalStore| {
+            let mut scan = Request::of_partitions(0..PARTITION_COUNT, b"*").scan();
+            (0..)
+                .take_while(|_| scan.step(store.shard(), core, cores, NOW))
+                .count()
+        };
+        let before = steps(&store);
+        store.clear(store.newest(), NOW);
+        assert!(before >= 10, "{before}");
+        assert_eq!(steps(&store), before);
     }
 
     #[test]

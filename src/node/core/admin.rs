@@ -115,10 +115,13 @@ impl Core {
             let piece = self.meter.begin(Work::Scan);
             let keys = self.keys_of(partition);
             self.meter.end(piece);
+            // A partition of flushed or expired items takes time, and yields no keys.
+            if self.cluster.borrow().local().shard().stored_len(partition) > 0 {
+                runtime::yield_to_io().await;
+            }
             if !keys.is_empty() {
                 keys_len += keys.len();
                 found.partitions.push((partition, keys));
-                runtime::yield_to_io().await;
             }
         }
         found
