@@ -127,10 +127,16 @@ pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
     let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
     // SAFETY: the kernel picks the address, so no existing mapping is affected.
     let mapped = unsafe { mmap_anonymous(ptr::null_mut(), bytes, access, flags) };
-    NonNull::new(mapped.ok()?.cast())
+    let start = mapped.ok()?;
+    // A huge page would make memory resident that was never written, or was given back. A kernel without them refuses
+    // the advice.
+    // SAFETY: the mapping is ours, and the advice changes no bytes.
+    let _ = unsafe { madvise(start, bytes, Advice::LinuxNoHugepage) };
+    NonNull::new(start.cast())
 }
 
-fn page_bytes() -> usize {
+/// The size of the system's pages.
+pub(super) fn page_bytes() -> usize {
     match cfg!(miri) {
         true => PAGE_BYTES_MIN,
         false => rustix::param::page_size(),
@@ -195,9 +201,6 @@ impl Slots {
     fn map(class: Class) -> Option<Self> {
         let bytes = LARGE_PAGES_MAX * page_bytes();
         let start = map(bytes)?.as_ptr();
-        // Huge pages would make the tails of slots resident. A kernel without them refuses the advice.
-        // SAFETY: the mapping is ours, and the advice changes no bytes.
-        let _ = unsafe { madvise(start.cast(), bytes, Advice::LinuxNoHugepage) };
         Some(Self {
             address: start.expose_provenance(),
             count: LARGE_PAGES_MAX / class.slot_pages(),

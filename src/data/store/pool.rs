@@ -20,8 +20,9 @@
 //!
 //! * Address space is held until the pool is dropped, but idle pages use no memory. A few empty
 //!   pages stay resident as spares, so that a fluctuating size class causes no system calls.
-//! * Memory is counted in whole pages, including free blocks. That matches resident memory, unless
-//!   the OS uses huge pages.
+//! * Memory is counted in whole pages, including free blocks. That matches resident memory:
+//!   regions opt out of huge pages, and where the OS's pages are larger than the pool's, pages are
+//!   kept together ([`packing`]).
 //! * One live block pins its page. Once a size class has a page's worth of free blocks, a page can
 //!   be *evacuated*: its items move to other pages, one page at a time. The shard does this when it
 //!   needs room, and proactively when a quarter of a class's blocks plus one page are free. Just
@@ -34,12 +35,15 @@
 //! page**, and have at least [`BLOCK_BYTES_MIN`] bytes each. Every access checks its index against
 //! `touched`, so nothing depends on the ids that callers pass or the bytes that they write.
 
+mod packing;
+
 use std::alloc::{Layout, handle_alloc_error};
 use std::mem::size_of;
 use std::ptr::NonNull;
 
 use super::item::ItemId;
 use super::memory::malloc_charge;
+use packing::Packing;
 
 /// The smallest block.
 const BLOCK_BYTES_MIN: usize = 32;
@@ -289,11 +293,21 @@ pub(super) struct Pool {
     empty: [Empty; 2],
     /// The total size of pages in use or spare.
     page_bytes: usize,
+    /// By kind; `None` if the OS can release a single page of that kind.
+    packing: [Option<Box<Packing>>; 2],
 }
 
 impl Default for Pool {
     fn default() -> Self {
+        Self::new(super::allocator::page_bytes())
+    }
+}
+
+impl Pool {
+    /// An empty pool, for an OS that releases memory in pages of this size.
+    fn new(os_page_bytes: usize) -> Self {
         Self {
+            packing: [Kind::Small, Kind::Large].map(|kind| Packing::new(kind, os_page_bytes)),
             regions: Vec::new(),
             sizes: [Pages {
                 open: NONE,
@@ -310,9 +324,7 @@ impl Default for Pool {
             page_bytes: 0,
         }
     }
-}
 
-impl Pool {
     /// A block that is in use.
     #[inline]
     pub(super) fn block(&self, id: ItemId) -> &[u8] {
@@ -455,10 +467,30 @@ impl Pool {
 
     /// Releases an unlinked page to the OS.
     fn give_back(&mut self, kind: Kind, at: u32) {
-        give_back(self.page(at).start, kind.page_bytes());
+        let bytes = match &mut self.packing[kind as usize] {
+            None => kind.page_bytes(),
+            Some(packing) => {
+                let (last, bytes) = packing.remove(at);
+                self.swap_memory(kind, at, last);
+                bytes
+            }
+        };
+        if bytes > 0 {
+            give_back(self.page(at).start, bytes);
+        }
         self.page_bytes -= kind.page_bytes();
         let idle = self.empty[kind as usize].idle;
         self.empty[kind as usize].idle = self.chain(idle, at);
+    }
+
+    /// Moves page `used` into the memory of page `empty`, which gets the vacated memory. Both are
+    /// of `kind`. Ids stay valid, since they name pages and not addresses.
+    fn swap_memory(&mut self, kind: Kind, empty: u32, used: u32) {
+        let (from, to) = (self.page(used).start, self.page(empty).start);
+        // SAFETY: pages of one kind are equally long, and `&mut self` makes the access exclusive.
+        unsafe { from.copy_to(to, kind.page_bytes()) };
+        self.page_mut(used).start = to;
+        self.page_mut(empty).start = from;
     }
 
     /// A size class in which a page can be evacuated.
@@ -524,6 +556,9 @@ impl Pool {
             let at = self.empty[kind as usize].idle;
             self.empty[kind as usize].idle = self.unchain(at, at);
             self.page_bytes += kind.page_bytes();
+            if let Some(packing) = &mut self.packing[kind as usize] {
+                packing.push(at);
+            }
             at
         };
         let page = self.page_mut(at);
@@ -647,6 +682,7 @@ fn first_of(sizes: Sizes) -> Option<Size> {
 /// A range of address space owned by the pool.
 struct Region {
     kind: Kind,
+    start: NonNull<u8>,
     pages: Box<[Page; REGION_PAGES]>,
 }
 
@@ -668,7 +704,7 @@ impl Region {
             touched: 0,
             free: NO_BLOCK,
         }));
-        Self { kind, pages }
+        Self { kind, start, pages }
     }
 }
 
@@ -692,20 +728,16 @@ mod system {
 
     impl Drop for Region {
         fn drop(&mut self) {
-            let start = self.pages[0].start.as_ptr();
+            let start = self.start.as_ptr();
             // SAFETY: the region owns the mapping, and no block outlives the pool.
             let _ = unsafe { munmap(start.cast(), self.kind.region_bytes()) };
         }
     }
 
-    /// Releases an unused page's memory. Does nothing if OS pages are larger than the pool's: the
-    /// memory then stays resident, and is uncounted until the page is reused.
+    /// Releases unused memory, which must be whole pages of the OS: it would round up.
     pub(super) fn give_back(page: NonNull<u8>, bytes: usize) {
-        // The kernel would round up and discard neighbouring pages too.
-        if !bytes.is_multiple_of(rustix::param::page_size()) {
-            return;
-        }
-        // SAFETY: the page is within a region and nothing in it is needed any more.
+        assert!(bytes.is_multiple_of(rustix::param::page_size()));
+        // SAFETY: the memory is within a region and nothing in it is needed any more.
         let _ = unsafe { madvise(page.as_ptr().cast(), bytes, Advice::LinuxDontNeed) };
     }
 }
@@ -724,7 +756,7 @@ mod system {
     impl Drop for Region {
         fn drop(&mut self) {
             // SAFETY: allocated in `map` with this layout.
-            unsafe { dealloc(self.pages[0].start.as_ptr(), self.kind.region_layout()) };
+            unsafe { dealloc(self.start.as_ptr(), self.kind.region_layout()) };
         }
     }
 
@@ -803,8 +835,69 @@ mod tests {
 
     #[test]
     fn blocks_of_all_sizes_keep_what_is_in_them_while_pages_are_evacuated() {
-        const STEPS: u64 = if cfg!(miri) { 500 } else { 60_000 };
+        churn(Pool::default());
+    }
+
+    #[test]
+    fn blocks_keep_what_is_in_them_while_pages_are_packed() {
+        churn(Pool::new(64 << 10));
+        churn(Pool::new(256 << 10));
+    }
+
+    /// How many bytes of the pool's regions are in OS pages of this size that were written and
+    /// not given back since, which read as zeros.
+    #[cfg(not(miri))]
+    fn resident(pool: &Pool, os_page_bytes: usize) -> usize {
+        let of_region = |region: &Region| {
+            let bytes = region.kind.region_bytes();
+            // SAFETY: the region is mapped, and the pool is borrowed.
+            let memory = unsafe { std::slice::from_raw_parts(region.start.as_ptr(), bytes) };
+            let is_written = |page: &&[u8]| page.iter().any(|&byte| byte != 0);
+            memory.chunks(os_page_bytes).filter(is_written).count() * os_page_bytes
+        };
+        pool.regions.iter().map(of_region).sum()
+    }
+
+    #[cfg(not(miri))]
+    #[test]
+    fn scattered_empty_pages_are_given_back_to_an_os_with_large_pages() {
+        const OS_PAGE_BYTES: usize = 64 << 10;
+        let mut pool = Pool::new(OS_PAGE_BYTES);
+        let blocks = Size::of(400).blocks();
+        let held =
+            Vec::from_iter((0..400 * blocks).map(|nth| Held::new(&mut pool, 400, nth as u8 | 1)));
+        // Every page of the OS keeps one page of the pool.
+        let is_kept = |(nth, _): &(usize, Held)| (nth / blocks).is_multiple_of(4);
+        let (kept, freed): (Vec<_>, Vec<_>) = held.into_iter().enumerate().partition(is_kept);
+        freed.into_iter().for_each(|(_, held)| held.give(&mut pool));
+        assert!(resident(&pool, OS_PAGE_BYTES) < pool.page_bytes() + OS_PAGE_BYTES);
+        kept.into_iter().for_each(|(_, held)| held.give(&mut pool));
+        while pool.give_back_spare() {}
+        assert_eq!(resident(&pool, OS_PAGE_BYTES), 0);
+    }
+
+    #[cfg(not(miri))]
+    #[test]
+    fn regions_opt_out_of_huge_pages() {
         let mut pool = Pool::default();
+        pool.take(64);
+        let address = pool.regions[0].start.addr().get();
+        let holds_region = |line: &str| {
+            let (from, to) = line.split(' ').next()?.split_once('-')?;
+            let [from, to] = [from, to].map(|hex| usize::from_str_radix(hex, 16).ok());
+            Some((from?..to?).contains(&address))
+        };
+        let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let mut mapping = maps
+            .lines()
+            .skip_while(|line| holds_region(line) != Some(true));
+        let flags = mapping.find(|line| line.starts_with("VmFlags:")).unwrap();
+        let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        assert!(flags.contains(" nh") || !has_huge_pages, "{flags}");
+    }
+
+    fn churn(mut pool: Pool) {
+        const STEPS: u64 = if cfg!(miri) { 500 } else { 60_000 };
         let mut held: Vec<Held> = Vec::new();
         let (mut random, mut moved) = (1_u64, 0);
         for step in 0..STEPS {
