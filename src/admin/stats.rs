@@ -125,8 +125,8 @@ pub fn cores(snapshot: &Snapshot, at_ms: u64, uptime_seconds: f64) -> Value {
         "cpu_quota": snapshot.plan.quota_cores,
         "memory": {
             "resident_bytes": snapshot.process().resident_bytes,
-            "limit_bytes": facts.memory_limit_bytes,
-            "process_limit_bytes": facts.process_limit_bytes,
+            "limit_bytes": snapshot.memory().items.get(),
+            "process_limit_bytes": snapshot.memory().process.get(),
             "store_bytes": snapshot.sum(|core| core.bytes.get()),
             "buffered_bytes": snapshot.sum(|core| core.buffered_bytes.get()),
             "buffer_limit_bytes": snapshot.buffers().limit(),
@@ -207,7 +207,7 @@ impl<'a> Config<'a> {
         Self {
             capacity: settings.capacity,
             allocation: snapshot.sum(|core| core.bytes.get()),
-            max_cache_size: facts.memory_limit_bytes,
+            max_cache_size: snapshot.memory().items.get(),
             eviction_interval: EVICTION_INTERVAL,
             expiration_interval: EXPIRATION_INTERVAL,
             eviction_algorithm: settings.eviction.name(),

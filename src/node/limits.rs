@@ -1,7 +1,7 @@
 //! Limits and timeouts of connections, derived from the settings.
 
 use crate::clients::keyspace::batch::COPIES_BYTES_MAX;
-use crate::hash::CoreCount;
+use crate::hash::{CoreCount, CoreId};
 use crate::http;
 use crate::peers::BODY_BYTES_MAX;
 use crate::runtime::Timeouts;
@@ -65,4 +65,9 @@ pub fn peer_timeouts(settings: &Settings) -> Timeouts {
 /// How many bytes of freed large blocks a core keeps for reuse.
 pub fn allocator_cache(shard_bytes: usize) -> usize {
     (shard_bytes / 32).clamp(4 << 20, 32 << 20)
+}
+
+/// A core's part of a limit of the node, rounded up or down so that the parts add up.
+pub fn core_share(total: usize, core: CoreId, cores: CoreCount) -> usize {
+    total / cores.get() + usize::from(core.index() < total % cores.get())
 }

@@ -33,6 +33,7 @@ use crate::runtime::{self, ClusterClock, Receiver, Sender};
 use crate::settings::Settings;
 use crate::telemetry::cluster::SharedCounts;
 use crate::telemetry::counters::{CoreCounters, SecurityCounters, SnapshotCounters};
+use crate::telemetry::snapshot::MemoryLimits;
 use crate::telemetry::trace::Tracing;
 use core::balance::Balancer;
 use core::mailbox_capacity;
@@ -64,6 +65,8 @@ pub struct LocalNode {
     pub connections: Arc<AtomicUsize>,
     /// Spreads them over the cores.
     pub balancer: Balancer,
+    /// The memory limits, which the cores follow.
+    pub memory: Arc<MemoryLimits>,
     /// The memory budget of clients' requests and responses.
     pub buffers: Arc<Budget>,
     pub tracing: Tracing,
@@ -106,6 +109,7 @@ impl LocalNode {
             verifiers: Verifiers::start(&security_counters)?,
             connections: Arc::default(),
             balancer: Balancer::new(cores.get()),
+            memory: Arc::default(),
             buffers: Budget::new(settings.buffer_limit.0 as usize),
             tracing,
             counters: cores.cores().map(|_| Arc::default()).collect(),

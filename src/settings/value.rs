@@ -157,14 +157,14 @@ pub enum MemoryLimit {
 impl MemoryLimit {
     /// The rest is for connections, requests in flight, hints, and what the allocator cannot
     /// reuse.
-    const AUTO: Self = Self::Share {
+    pub const AUTO: Self = Self::Share {
         percent: 70,
         of: None,
     };
     const LEAST: u64 = 16 << 20;
     const MOST: u64 = 1 << 50;
 
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         if text.eq_ignore_ascii_case("auto") {
             return Some(Self::AUTO);
         }

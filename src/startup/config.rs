@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
+use super::memory::Memory;
 use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::Config;
@@ -13,12 +14,10 @@ use crate::cluster::membership::{self, Identity, Membership, ProcessId};
 use crate::cluster::promises::PROMISES_KEPT;
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId};
+use crate::node::limits;
 use crate::runtime::{self, CorePlan};
 use crate::settings::{ListenAddr, Pinning, Settings};
 use crate::store::{SHARD_BYTES_MAX, Shard, ShardConfig};
-
-/// Assumed where no memory limit can be read.
-const MEMORY_FALLBACK: u64 = 1 << 30;
 
 /// At most one part in so many of a core's memory is for copies of other cores' items.
 const COPIES_SHARE: usize = 16;
@@ -48,25 +47,6 @@ pub(super) fn plan_cores(settings: &Settings) -> Result<CorePlan, StartError> {
         tracing::warn!("{warning}");
     }
     Ok(plan)
-}
-
-/// Limits in bytes.
-#[derive(Clone, Copy)]
-pub(super) struct Memory {
-    /// `None` where nothing says so.
-    pub(super) process: Option<u64>,
-    /// For all items together.
-    pub(super) items: u64,
-}
-
-impl Memory {
-    pub(super) fn of(settings: &Settings) -> Self {
-        let process = runtime::memory_limit_bytes();
-        let items = settings
-            .memory_limit
-            .bytes_of(process.unwrap_or(MEMORY_FALLBACK));
-        Self { process, items }
-    }
 }
 
 /// What other nodes are told of this one.
@@ -179,9 +159,7 @@ fn cluster_config(
 }
 
 fn shard_config(settings: &Settings, core: CoreId, cores: CoreCount, items: u64) -> ShardConfig {
-    // Rounded up or down so that the shards' bounds together are the node's.
-    let share =
-        |total: usize| total / cores.get() + usize::from(core.index() < total % cores.get());
+    let share = |total: usize| limits::core_share(total, core, cores);
     ShardConfig {
         cores,
         core,

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this one | the startup sequence |
 //! | [`config`] | derives each component's configuration from the settings |
+//! | [`memory`] | the memory limit, and how it follows the container's |
 //! | [`sockets`] | binds the listeners |
 //! | [`threads`] | starts the threads, and turns signals into events |
 //! | [`snapshot`] | snapshot files for warm restarts |
@@ -13,6 +14,7 @@
 //! After startup the main thread only waits for events, so it does not compete with the data cores.
 
 mod config;
+mod memory;
 mod report;
 mod shutdown;
 mod snapshot;
@@ -29,7 +31,7 @@ use crate::node::security::{Loader, Watcher};
 use crate::runtime;
 use crate::settings::Settings;
 use crate::telemetry::otlp::Exporter;
-use config::Memory;
+use memory::Memory;
 use snapshot::Snapshot;
 use sockets::Sockets;
 
@@ -85,6 +87,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
     let (node, inboxes) =
         LocalNode::new(settings, cores, clock, tracing, events).map_err(threads::not_started)?;
+    memory.publish(&node.memory);
 
     let listeners = (sockets.clients, sockets.peers);
     let core_threads = threads::start_cores(
@@ -101,7 +104,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
         snapshot.report(&node.snapshot_counters);
     }
 
-    let sources = report::sources(&node, view, plan, driver, memory, export_counters);
+    let sources = report::sources(&node, view, plan, driver, export_counters);
     let exporter = exporter.map(|exporter| exporter.start(sources.clone()));
     let exporter = exporter.transpose().map_err(threads::not_started)?;
     threads::start_control(

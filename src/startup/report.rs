@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::config::Memory;
 use super::sockets::Addresses;
 use crate::auth::oidc::Scheme;
 use crate::cluster::View;
@@ -20,7 +19,6 @@ pub(super) fn sources(
     view: Arc<View>,
     plan: CorePlan,
     driver: DriverReport,
-    memory: Memory,
     export: Arc<ExportCounters>,
 ) -> Arc<Sources> {
     let settings = &node.settings;
@@ -30,14 +28,13 @@ pub(super) fn sources(
         driver: driver.kind.name(),
         driver_reason: driver.fallback_reason.unwrap_or_default(),
         cores: plan.cpus.len(),
-        memory_limit_bytes: memory.items,
-        process_limit_bytes: memory.process.unwrap_or(0),
         capacity: settings.capacity as u64,
         connection_bytes_max: limits::clients(settings).connection_bytes_max() as u64,
     };
     let mailboxes = node.mailboxes.clone();
     Arc::new(Sources {
         facts,
+        memory: Arc::clone(&node.memory),
         plan: Mutex::new(Arc::new(plan)),
         cores: node.counters.clone(),
         cluster: node.cluster_counts.clone(),
@@ -74,11 +71,11 @@ pub(super) fn log_start(
         cpus = %plan.cpu_list(),
         cpu_quota = %plan.quota_text(),
         core_cpus = %plan.core_cpus_text(),
-        memory_limit_bytes = facts.memory_limit_bytes,
+        memory_limit_bytes = sources.memory.items.get(),
         "serving"
     );
     warn_of_open_access(settings, security);
-    let (items, process) = (facts.memory_limit_bytes, facts.process_limit_bytes);
+    let (items, process) = (sources.memory.items.get(), sources.memory.process.get());
     warn_of_too_little_memory(settings, items, process);
 }
 
@@ -121,7 +118,7 @@ fn warn_of_open_access(settings: &Settings, security: &Security) {
 }
 
 /// Warns if the kernel may kill this process although it keeps all its limits.
-fn warn_of_too_little_memory(settings: &Settings, items: u64, process: u64) {
+pub(super) fn warn_of_too_little_memory(settings: &Settings, items: u64, process: u64) {
     let [requests, hints] = [settings.buffer_limit.0, settings.hint_bytes.0];
     let needed = items.saturating_add(requests).saturating_add(hints);
     if process > 0 && needed > process {

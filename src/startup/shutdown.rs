@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGHUP;
 
 use super::StartError;
+use super::memory::{self, LimitWatcher};
 use crate::node::LocalNode;
 use crate::node::messages::{ControlMessage, CoreMessage, Event, Thread};
 use crate::node::security::Wake;
@@ -48,10 +49,16 @@ pub(super) fn run_until_stopped(
     cores: Vec<JoinHandle<()>>,
 ) -> Result<ExitCode, StartError> {
     let mut neighbours = Neighbours::default();
+    let mut memory_limit = LimitWatcher::new(&node.memory);
+    let mut cpus_looked = Instant::now();
     loop {
-        match inbox.recv_timeout(CPUS_LOOK_INTERVAL) {
+        match inbox.recv_timeout(memory::LOOK_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => {
-                follow_cpus(node, sources, &mut neighbours, &cores);
+                memory_limit.follow(node);
+                if cpus_looked.elapsed() >= CPUS_LOOK_INTERVAL {
+                    cpus_looked = Instant::now();
+                    follow_cpus(node, sources, &mut neighbours, &cores);
+                }
             }
             Ok(Event::Signal(SIGHUP)) => {
                 let _ = watcher.send(Wake::Read);

@@ -8,7 +8,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cluster::{ClusterCounts, SharedCounts};
-use super::counters::{CoreCounters, ExportCounters, SecurityCounters, SnapshotCounters};
+use super::counters::{
+    CoreCounters, ExportCounters, SecurityCounters, SharedCounter, SnapshotCounters,
+};
 use super::histogram::{Counts, Histogram};
 use super::latency::{Operation, Via};
 use crate::budget::Budget;
@@ -25,14 +27,19 @@ pub struct ProcessFacts {
     /// Why a better driver could not be used; empty if this is the best.
     pub driver_reason: String,
     pub cores: usize,
-    /// Bytes the shards together may hold.
-    pub memory_limit_bytes: u64,
-    /// Memory limit of the whole process; 0 if there is none.
-    pub process_limit_bytes: u64,
     /// Items the shards together may hold; 0 for no bound.
     pub capacity: u64,
     /// Bytes that requests and responses in flight on one client connection may take.
     pub connection_bytes_max: u64,
+}
+
+/// The limits in bytes, which the main thread changes with the container's.
+#[derive(Debug, Default)]
+pub struct MemoryLimits {
+    /// For the shards together.
+    pub items: SharedCounter,
+    /// For the whole process; 0 if there is none.
+    pub process: SharedCounter,
 }
 
 /// What the control thread knows.
@@ -69,6 +76,7 @@ impl NodeState {
 /// Where everything that is counted can be read.
 pub struct Sources {
     pub facts: ProcessFacts,
+    pub memory: Arc<MemoryLimits>,
     /// Which CPUs the cores run on now.
     pub plan: Mutex<Arc<CorePlan>>,
     pub cores: Vec<Arc<CoreCounters>>,
@@ -151,6 +159,10 @@ pub struct Snapshot {
 impl Snapshot {
     pub fn facts(&self) -> &ProcessFacts {
         &self.sources.facts
+    }
+
+    pub fn memory(&self) -> &MemoryLimits {
+        &self.sources.memory
     }
 
     pub fn buffers(&self) -> &Budget {

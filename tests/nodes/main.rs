@@ -25,6 +25,7 @@ mod lifecycle;
 mod lost_majority;
 mod management;
 mod memcached;
+mod memory_limit;
 mod namespaces;
 mod oidc;
 mod openapi;

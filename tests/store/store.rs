@@ -8,4 +8,5 @@ mod support;
 mod defects;
 mod model;
 mod moves;
+mod resize;
 mod shard;

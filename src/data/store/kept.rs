@@ -45,6 +45,11 @@ impl Kept {
         }
     }
 
+    /// Follows a change of the shard's byte limit. Items that are kept stay so.
+    pub(super) fn set_shard_bytes(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max / KEPT_SHARE;
+    }
+
     /// How many items are kept, tombstones not counted.
     pub(super) fn len(&self) -> usize {
         self.items.list.len()

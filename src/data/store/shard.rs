@@ -32,6 +32,8 @@
 //! take at most a quarter of `bytes_max`, an item at most half, and with all other items gone,
 //! tables and slab shrink to less than the last quarter.
 
+mod resize;
+
 use std::fmt;
 use std::mem::size_of;
 use std::sync::Arc;
@@ -219,6 +221,8 @@ pub struct Shard {
     len: usize,
     items_max: usize,
     bytes_max: usize,
+    /// The lowest `bytes_max` that leaves room beside the fixed structures.
+    bytes_min: usize,
     value_bytes_max: usize,
     charge_max: usize,
     tombstones_max: usize,
@@ -248,7 +252,7 @@ impl Shard {
             config.items_max
         };
         let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
-        let shard = Self {
+        let mut shard = Self {
             slab: Slab::default(),
             partitions: Partitions::new(config.cores, config.core),
             policy: Evictor::new(config.eviction, items_max.min(bytes_max / ITEM_BYTES_GUESS)),
@@ -258,6 +262,7 @@ impl Shard {
             len: 0,
             items_max,
             bytes_max,
+            bytes_min: 0,
             value_bytes_max: config.value_bytes_max.min(u32::MAX as usize),
             charge_max: bytes_max / ITEM_SHARE,
             tombstones_max: config.tombstones_max.max(1),
@@ -275,6 +280,7 @@ impl Shard {
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let mut bytes_min = needs(shard.bytes());
         if bytes_max >= bytes_min {
+            shard.bytes_min = bytes_min;
             return Ok(shard);
         }
         // The policy's memory grows slowly with the limit, so iterate to a fixed point.

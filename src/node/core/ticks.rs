@@ -95,6 +95,7 @@ impl Core {
         let shard = cluster.local().shard();
         let is_quiet = !self.is_draining()
             && !self.deadlines.stopping()
+            && self.new_shard_limit().is_none()
             && shard.lent_bytes() == 0
             && shard.permits().0 == 0
             && cluster.copies().is_empty()
@@ -170,6 +171,7 @@ impl Core {
             self.publish();
             self.meter.end(piece);
             self.reap(REAP_MAX).await;
+            self.follow_memory_limit().await;
             let was_idle = idle.is_some();
             idle = self.idle.begin(|| self.due(time));
             if let Some(idle) = idle {

@@ -1,0 +1,33 @@
+//! Resizes a core's shard when the node's memory limit changes.
+
+use std::time::Duration;
+
+use super::Core;
+use crate::node::limits;
+use crate::store::{Allocator, Shard};
+use crate::telemetry::work::Work;
+
+/// How many items or pages are freed between two looks at the clock.
+const STEPS: usize = 16;
+
+/// How long one tick shrinks the shard at most.
+const RESIZE_MAX: Duration = Duration::from_millis(50);
+
+impl Core {
+    /// The limit that the shard should have; `None` if it has it.
+    pub(super) fn new_shard_limit(&self) -> Option<usize> {
+        let items = self.node.memory.items.get() as usize;
+        let cluster = self.cluster.borrow();
+        let share = limits::core_share(items, self.id, self.cores);
+        let limit = share.saturating_sub(cluster.config().copies_bytes_max);
+        cluster.local().shard().needs_resize(limit).then_some(limit)
+    }
+
+    pub(super) async fn follow_memory_limit(&self) {
+        if let Some(limit) = self.new_shard_limit() {
+            Allocator::cache_on_this_thread(limits::allocator_cache(limit));
+            let step = |shard: &mut Shard| shard.resize_step(limit, STEPS);
+            self.in_slices(Work::Evict, RESIZE_MAX, step).await;
+        }
+    }
+}
