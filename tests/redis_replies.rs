@@ -516,7 +516,7 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
         ),
         (
             "EVAL 'return redis.call(\"del\", KEYS[1], \"other\")' 1 n",
-            "-ERR 'del' accepts only one key in a script or in a transaction after WATCH",
+            "-ERR 'del' accepts only one key in a script",
         ),
         (
             "SCRIPT LOAD 'while true do end'",

@@ -32,7 +32,8 @@ pub trait KeyProtocol<S: KeyService> {
         pipeline: &mut Pipeline<S::Format>,
     ) -> Handled<S::Job>;
 
-    /// Whether the next request comes from the protocol's own queue instead of the input.
+    /// Whether the next request comes from the protocol's own queue instead of the input. That
+    /// queue is finished even if the client has gone.
     fn has_queued(&self) -> bool {
         false
     }
@@ -140,6 +141,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
         pipeline.closes = true;
         self.protocol
             .write_error(error, &mut pipeline.responses.bytes);
+    }
+
+    fn must_finish(&self) -> bool {
+        self.protocol.has_queued()
     }
 
     fn held(&self) -> usize {

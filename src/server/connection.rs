@@ -31,7 +31,7 @@ use std::rc::Rc;
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
-use super::{ApiError, Pipeline};
+use super::{ApiError, Pipeline, Responses};
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX};
 use crate::http;
 use crate::runtime::{self, Transport, Wait, Watch};
@@ -141,6 +141,11 @@ pub trait Protocol<S: Service> {
         pipeline: &mut Pipeline<S::Format>,
     );
 
+    /// Whether it is in the middle of requests that must all run, even if the client has gone.
+    fn must_finish(&self) -> bool {
+        false
+    }
+
     /// How many bytes it holds of a request that has not arrived whole.
     fn held(&self) -> usize;
 }
@@ -215,6 +220,7 @@ pub fn serve<S: Service, P: Protocol<S>>(
         stream,
         watch,
         input: Input::new(),
+        is_gone: false,
     };
     async move { while connection.read_and_respond().await {} }
 }
@@ -228,6 +234,8 @@ struct Connection<S: Service, P, T> {
     watch: Watch,
     budget: ConnectionBudget,
     input: Input,
+    /// Whether a write has failed. Later responses are dropped.
+    is_gone: bool,
 }
 
 impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
@@ -376,7 +384,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         self.budget.hold(held + more);
     }
 
-    /// Writes the responses; false when the client is gone or too slow.
+    /// Writes the responses; false when the client is gone or too slow, and nothing is left to finish.
     async fn write(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
         let responses = &mut pipeline.responses;
         let refused = std::mem::take(&mut responses.over_budget);
@@ -385,9 +393,16 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         }
         let stale = &self.shared.stale;
         stale.set(stale.get() + std::mem::take(&mut responses.stale));
-        if responses.is_empty() {
-            return true;
+        if self.is_gone {
+            responses.clear(PIPELINE_BYTES_KEPT);
+        } else if !responses.is_empty() {
+            self.is_gone = !self.send(responses).await;
         }
+        !self.is_gone || self.protocol.must_finish()
+    }
+
+    /// False when the client is gone or too slow.
+    async fn send(&mut self, responses: &mut Responses) -> bool {
         self.watch.wait_for(Wait::Write);
         let written = if responses.has_shared() {
             let segments = responses.take_segments();

@@ -34,6 +34,7 @@ mod otlp;
 mod peer_security;
 mod pipelined_order;
 mod planned_changes;
+mod redis;
 mod seccomp;
 mod snapshot;
 mod tls;

@@ -10,9 +10,13 @@
 //! make the node buffer a value. The rest of a rejected request is discarded, and the connection
 //! stays open.
 //!
-//! EXEC replays the queued requests as if they had just arrived
-//! ([`transaction`](super::execution::transaction)).
+//! After EXEC, the [`transaction`](super::execution::transaction) takes the place of the input until
+//! it has ended.
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::execution::transaction::Turn;
 use super::execution::{Call, Command, Session};
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::Error;
@@ -20,7 +24,7 @@ use super::{Job, RedisFormat, login, table};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::requests::{Handled, KeyProtocol};
-use crate::clients::service::KeyService;
+use crate::clients::service::{Job as _, KeyService};
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Pipeline};
@@ -76,8 +80,14 @@ impl Connection {
         if args.len() == 0 {
             return Handled::Done(length);
         }
-        let request = &bytes[..length];
-        let handled = run(service, state, args, request, session, budget, pipeline);
+        let handled = command_of(args.get(0), args.len(), length).and_then(|command| {
+            let request = Request {
+                command,
+                args,
+                length,
+            };
+            run(service, state, request, session, budget, pipeline)
+        });
         handled.unwrap_or_else(|error| {
             session.refuse(&error, pipeline);
             Handled::Done(length)
@@ -136,37 +146,58 @@ fn command_of(name: &[u8], arguments: usize, bytes: usize) -> Result<&'static Co
     Ok(command)
 }
 
+/// A request whose command is known.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    command: &'static Command,
+    args: Args<'a>,
+    /// How many bytes of the input it takes.
+    length: usize,
+}
+
+/// Authorizes a request. Returns the step to take before trying again, if there is one.
+#[inline]
+fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    command: &Command,
+    args: Args<'_>,
+    session: &Session,
+) -> Result<Option<Next<Job>>, ApiError> {
+    let admit = |scope| {
+        let shown = session.authorization.as_deref();
+        service.admit(state, shown, scope, |caller, scope| {
+            let mut beginnings = command.concerns(args);
+            beginnings.all(|beginning| caller.may(scope, &session.database, beginning))
+        })
+    };
+    match admit(command.scope)? {
+        None if command.also_reads(args) => admit(Some(Scope::Read)),
+        next => Ok(next),
+    }
+}
+
 /// Authorizes a request, then runs or queues it.
 #[inline]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
-    args: Args<'_>,
-    request: &[u8],
+    Request {
+        command,
+        args,
+        length,
+    }: Request<'_>,
     session: &mut Session,
     budget: &ConnectionBudget,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Result<Handled<Job>, Error> {
-    let command = command_of(args.get(0), args.len(), request.len())?;
-    let shown = session.authorization.as_deref();
-    let database = &session.database;
-    let admit = |scope| {
-        service.admit(state, shown, scope, |caller, scope| {
-            let mut beginnings = command.concerns(args);
-            beginnings.all(|beginning| caller.may(scope, database, beginning))
-        })
-    };
-    if let Some(next) = admit(command.scope)? {
-        return Ok(Handled::Not(next));
-    }
-    if command.also_reads(args)
-        && let Some(next) = admit(Some(Scope::Read))?
-    {
+    if let Some(next) = authorize(service, state, command, args, session)? {
         return Ok(Handled::Not(next));
     }
     // EXEC authorizes the queued requests again, because the policy may have changed.
     for &scope in session.scopes_to_run(command) {
-        match admit(Some(scope)) {
+        let shown = session.authorization.as_deref();
+        match service.admit(state, shown, Some(scope), |_, _| true) {
             Ok(None) => {}
             Ok(Some(next)) => return Ok(Handled::Not(next)),
             Err(error) => {
@@ -175,9 +206,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
         }
     }
-    if session.queues(command, args, request, budget)? {
+    if session.queues(command, args, budget)? {
         pipeline.responses.bytes.extend_from_slice(b"+QUEUED\r\n");
-        return Ok(Handled::Done(request.len()));
+        return Ok(Handled::Done(length));
     }
     if command.may_log_in
         && let Some(shown) = login::credentials(args)?
@@ -208,9 +239,88 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         call.answer()
     })?;
     Ok(match job {
-        None => Handled::Done(request.len()),
-        Some(job) => Handled::Job(request.len(), job),
+        None => Handled::Done(length),
+        // Refused here, the connection stays open, and a transaction goes on to its end.
+        Some(job) if !budget.may_grow(job.weight()) => return Err(ApiError::over_budget().into()),
+        Some(job) => Handled::Job(length, job),
     })
+}
+
+/// Takes the next step of the transaction that is running. It consumes no input.
+#[inline(never)]
+fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    session: &mut Session,
+    budget: &ConnectionBudget,
+    pipeline: &mut Pipeline<RedisFormat>,
+) -> Handled<Job> {
+    let Some(exec) = &mut session.exec else {
+        return Handled::Done(0);
+    };
+    match exec.turn(session.resp, &mut pipeline.responses.bytes) {
+        Turn::Group(segment) => match group(service, state, segment, session, budget) {
+            Ok(None) => {}
+            Ok(Some(next)) => return Handled::Not(next),
+            Err(error) => {
+                session.exec = None;
+                session.refuse(&error, pipeline);
+            }
+        },
+        Turn::Request(index) => {
+            let requests = Arc::clone(&exec.requests);
+            let (command, args) = requests.get(index);
+            let request = Request {
+                command,
+                args,
+                length: 0,
+            };
+            let handled = run(service, state, request, session, budget, pipeline);
+            if !matches!(handled, Ok(Handled::Not(_)))
+                && let Some(exec) = &mut session.exec
+            {
+                exec.advance();
+            }
+            match handled {
+                Ok(handled) => return handled,
+                Err(error) => session.refuse(&error, pipeline),
+            }
+        }
+        Turn::Run(commit) => return Handled::Job(0, Job::Transaction(commit)),
+        // Counts the request.
+        Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
+        Turn::Done => session.exec = None,
+    }
+    Handled::Done(0)
+}
+
+/// Groups a segment of the transaction. Grouped requests are authorized now, because they run
+/// before their turn; the policy may have changed since they were queued.
+fn group<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    segment: Range<usize>,
+    session: &mut Session,
+    budget: &ConnectionBudget,
+) -> Result<Option<Next<Job>>, Error> {
+    let Some(exec) = &session.exec else {
+        return Ok(None);
+    };
+    let mut grouped = Vec::new();
+    for index in exec.to_group(segment.clone()) {
+        let (command, args) = exec.requests.get(index);
+        match authorize(service, state, command, args, session) {
+            Ok(None) => grouped.push(index),
+            Ok(next) => return Ok(next),
+            Err(error) if exec.is_watching() => return Err(error.into()),
+            // It is refused again in its turn.
+            Err(_) => {}
+        }
+    }
+    if let Some(exec) = &mut session.exec {
+        exec.group(segment, &grouped, &session.database, session.resp, budget)?;
+    }
+    Ok(None)
 }
 
 impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connection {
@@ -224,25 +334,15 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
         budget: &ConnectionBudget,
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
-        let Some(mut queue) = self.session.running.take() else {
-            return self.handle_next(received, others, service, state, budget, pipeline);
-        };
-        let bytes = queue.rest();
-        let handled = self.handle_next(bytes, others, service, state, budget, pipeline);
-        // A replayed request advances the queue and consumes no input.
-        let (length, handled) = match handled {
-            Handled::Done(length) => (length, Handled::Done(0)),
-            Handled::Job(length, job) => (length, Handled::Job(0, job)),
-            handled => (0, handled),
-        };
-        queue.advance(length);
-        self.session.running = Some(queue).filter(|queue| !queue.rest().is_empty());
-        handled
+        match self.session.exec {
+            None => self.handle_next(received, others, service, state, budget, pipeline),
+            Some(_) => go_on_with_exec(service, state, &mut self.session, budget, pipeline),
+        }
     }
 
     #[inline]
     fn has_queued(&self) -> bool {
-        self.session.running.is_some()
+        self.session.exec.is_some()
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {

@@ -67,6 +67,12 @@ impl<'a> Args<'a> {
         (index..self.len()).map(move |index| self.get(index))
     }
 
+    /// The length of the request up to the end of its last argument.
+    #[inline]
+    pub fn size(self) -> usize {
+        self.spans.last().map_or(0, |span| span.end as usize)
+    }
+
     /// Drops the first `count` arguments.
     pub fn without(self, count: usize) -> Self {
         let spans = self.spans.get(count..).unwrap_or_default();
@@ -89,9 +95,8 @@ pub struct OwnedArgs {
 
 impl OwnedArgs {
     pub fn new(args: Args<'_>) -> Self {
-        let end = args.spans.last().map_or(0, |span| span.end as usize);
         Self {
-            bytes: args.bytes.get(..end).unwrap_or_default().into(),
+            bytes: args.bytes.get(..args.size()).unwrap_or_default().into(),
             spans: args.spans.into(),
         }
     }
@@ -122,6 +127,40 @@ impl OwnedArgs {
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
         self.bytes.len() + size_of_val(&*self.spans)
+    }
+}
+
+/// Copies of the arguments of many requests, in few allocations.
+#[derive(Debug, Default)]
+pub struct ArgsList {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+    /// Where each request begins in `bytes` and in `spans`.
+    starts: Vec<(usize, usize)>,
+}
+
+impl ArgsList {
+    pub fn push(&mut self, args: Args<'_>) {
+        self.starts.push((self.bytes.len(), self.spans.len()));
+        self.bytes.extend_from_slice(&args.bytes[..args.size()]);
+        self.spans.extend_from_slice(args.spans);
+    }
+
+    /// The request at `index`, which must have been pushed.
+    pub fn get(&self, index: usize) -> Args<'_> {
+        let (bytes, spans) = self.starts[index];
+        let next = self.starts.get(index + 1);
+        Args {
+            bytes: &self.bytes[bytes..],
+            spans: &self.spans[spans..next.map_or(self.spans.len(), |next| next.1)],
+        }
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        self.bytes.capacity()
+            + self.spans.capacity() * size_of::<Span>()
+            + self.starts.capacity() * size_of::<(usize, usize)>()
     }
 }
 

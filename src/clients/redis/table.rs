@@ -11,7 +11,7 @@ use super::execution::command::Keys::{
     All, Database, None as NoKeys, OfScript, OfSubcommand, One, Pairs,
 };
 use super::execution::command::ReturnsValue::{Always, IfAsked};
-use super::execution::command::Run::{self, Handler, OnEachKey, OnKey, ReadModifyWrite};
+use super::execution::command::Run::{self, Handler, OnEachKey, OnKey, ReadModifyWrite, Script};
 use super::execution::{Command, Table};
 use super::reply::Error;
 use crate::auth::Scope::{Admin, Read, Write};
@@ -34,7 +34,7 @@ const COMMANDS: &[Command] = &[
     row(Strings, "append key value", OnKey(strings::append),
         "Appends to a value, creating it if it is missing.").needs(Write, One),
     row(Connection, "auth [user] password", Handler(connection::ok),
-        "Authenticates with a token, or with a user name and password.").logs_in(),
+        "Authenticates with a token, or with a user name and password.").logs_in().changes_session(),
     row(Connection, "client subcommand [argument ...]", Handler(connection::client),
         "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO)."),
     row(Server, "command [subcommand [argument ...]]", Handler(server::command),
@@ -50,15 +50,15 @@ const COMMANDS: &[Command] = &[
     row(Keys, "del key [key ...]", OnEachKey(keys::delete, Count),
         "Deletes keys, and returns how many existed.").needs(Write, All),
     row(Keys, "delifeq key value", ReadModifyWrite(keys::delete_if_equal),
-        "Deletes a key if it holds the given value.").needs(Write, One),
+        "Deletes a key if it holds the given value.").needs(Write, One).releases_locks(),
     row(Transactions, "discard", Handler(transactions::discard),
         "Drops the queued commands and the watch.").never_queued(),
     row(Connection, "echo message", Handler(connection::echo),
         "Returns the message."),
-    row(Scripts, "eval script key-count [key ...] [argument ...]", Handler(scripts::eval),
-        "Runs a script atomically on its first key.").needs(Write, OfScript).returns(Always),
-    row(Scripts, "evalsha sha1 key-count [key ...] [argument ...]", Handler(scripts::evalsha),
-        "Runs a loaded script atomically on its first key.").needs(Write, OfScript).returns(Always),
+    row(Scripts, "eval script key-count [key ...] [argument ...]", Script(scripts::eval),
+        "Runs a script atomically on its first key.").needs(Write, OfScript).returns(Always).releases_locks(),
+    row(Scripts, "evalsha sha1 key-count [key ...] [argument ...]", Script(scripts::evalsha),
+        "Runs a loaded script atomically on its first key.").needs(Write, OfScript).returns(Always).releases_locks(),
     row(Transactions, "exec", Handler(transactions::exec),
         "Runs the commands queued since MULTI.").never_queued(),
     row(Keys, "exists key [key ...]", OnEachKey(keys::exists, Count),
@@ -86,7 +86,7 @@ const COMMANDS: &[Command] = &[
     row(Strings, "getset key value", ReadModifyWrite(strings::getset),
         "Stores a value and returns the previous one.").needs(Write, One).returns(Always),
     row(Connection, "hello [version [AUTH user password] [SETNAME name]]", Handler(connection::hello),
-        "Selects RESP2 or RESP3, and describes the server.").logs_in(),
+        "Selects RESP2 or RESP3, and describes the server.").logs_in().changes_session(),
     row(Hashes, "hget key field", OnKey(hashes::get),
         "Returns the data field of an entry of .NET's cache.").needs(Read, One),
     row(Hashes, "hmget key field field [field]", OnKey(hashes::get),
@@ -146,7 +146,7 @@ const COMMANDS: &[Command] = &[
     row(Scripts, "script subcommand [argument ...]", Handler(scripts::script),
         "Manages the scripts of the cluster (LOAD, EXISTS, FLUSH).").needs(Write, NoKeys),
     row(Connection, "select database", Handler(connection::select),
-        "Selects a database from 0 to 15."),
+        "Selects a database from 0 to 15.").changes_session(),
     row(Strings, "set key value [NX|XX|IFEQ value|IFNE value] [GET] [KEEPTTL|EX|PX|EXAT|PXAT time]", OnKey(strings::set),
         "Stores a value, optionally with a condition and an expiry.").needs(Write, One).returns(IfAsked),
     row(Strings, "setex key seconds value", OnKey(strings::setex),

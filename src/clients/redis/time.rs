@@ -13,7 +13,7 @@ pub struct Moment {
     /// Converts between cluster time and wall-clock time.
     pub calendar: Calendar,
     pub value_bytes_max: u64,
-    /// Whether the request is part of a script or transaction, which may already have read the key.
+    /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
 }
 

@@ -5,7 +5,7 @@ use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::Error;
-use crate::clients::redis::time::{Moment, NewExpiry, invalid_expiry};
+use crate::clients::redis::time::{NewExpiry, invalid_expiry};
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Condition};
@@ -29,7 +29,7 @@ pub fn getlease(call: Call<'_, '_>) -> Called {
 
 /// SETLEASE: stores a value computed under a lease, unless the key has changed since
 pub fn setlease(call: Call<'_, '_>) -> Called {
-    let (args, moment) = (call.args, Moment::of(call.context));
+    let (args, moment) = (call.args, call.moment());
     let token = u64::try_from(integer(args.get(2))?).ok();
     let token = token.and_then(LeaseToken::from_number);
     let token =

@@ -2,21 +2,22 @@
 
 use crate::auth::Scope;
 use crate::clients::execute;
-use crate::clients::redis::execution::script::{self, HASH_DIGITS, script_key};
+use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source, script_key};
 use crate::clients::redis::execution::{Call, Called, flush};
+use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, push_array};
 use crate::commands::{Action, Command, Consistency};
 use crate::namespace::Namespace;
 
 /// EVAL
-pub fn eval(call: Call<'_, '_>) -> Called {
-    script::run_source(call)
+pub fn eval(args: Args<'_>) -> Source<'_> {
+    Source::Text(args.get(1))
 }
 
 /// EVALSHA
-pub fn evalsha(call: Call<'_, '_>) -> Called {
-    script::run_stored(call)
+pub fn evalsha(args: Args<'_>) -> Source<'_> {
+    Source::Hash(args.get(1))
 }
 
 /// SCRIPT

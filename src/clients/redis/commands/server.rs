@@ -39,7 +39,8 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
 
 /// TIME
 pub fn time(call: Call<'_, '_>) -> Called {
-    let ms = call.context.calendar.shown(call.context.now).0.0;
+    let moment = call.moment();
+    let ms = moment.calendar.shown(moment.now).0.0;
     let out = &mut call.pipeline.responses.bytes;
     push_array(out, 2);
     push_bulk(out, (ms / 1000).to_string().as_bytes());

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use crate::auth::Scope;
-use crate::clients::keyspace::keys::check_right;
 use crate::clients::redis::execution::plan::{Seen, Work};
-use crate::clients::redis::execution::transaction::Watched;
+use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called, Job};
-use crate::clients::redis::reply::{Error, push_array, push_no_array};
+use crate::clients::redis::reply::{Error, push_no_array};
+use crate::clients::redis::time::Moment;
 use crate::server::ApiError;
 
 /// MULTI
@@ -35,24 +35,19 @@ pub fn exec(call: Call<'_, '_>) -> Called {
         return Err(ApiError::draining().into());
     }
     let out = &mut call.pipeline.responses.bytes;
-    let Some(watched) = watched else {
-        push_array(out, queue.count);
-        session.running = Some(queue).filter(|queue| queue.count > 0);
-        return Ok(None);
+    let watched = match watched.map(|watched| (*watched.seen.get(), watched.key.clone())) {
+        None => None,
+        Some((Some(seen), key)) => Some((key, seen)),
+        Some((None, _)) => {
+            // WATCH failed and already replied with an error.
+            push_no_array(out, session.resp);
+            return Ok(None);
+        }
     };
-    let seen = *watched.seen.get();
-    let Some(seen) = seen else {
-        // WATCH failed and already replied with an error.
-        push_no_array(out, session.resp);
-        return Ok(None);
-    };
-    // The policy may have changed since the requests were queued.
-    let key = session.database.key(&watched.key).unwrap_or_default();
-    for &scope in &queue.scopes {
-        check_right(call.context.caller, scope, &session.database, key)?;
-    }
-    let work = Work::Transaction(seen, queue.split(call.table)?);
-    Ok(Some(Job::Change(call.update(&watched.key, work))))
+    let moment = Moment::of(call.context);
+    let exec = Exec::new(queue.requests, watched, call.table, moment, out);
+    session.exec = Some(Box::new(exec));
+    Ok(None)
 }
 
 /// DISCARD

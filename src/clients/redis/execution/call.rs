@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::command::{Combine, Run};
 use super::plan::{Plan, Work};
-use super::{Command, Effect, Job, Session, Table, multi_key};
+use super::{Command, Effect, Job, Session, Table, multi_key, script};
 use crate::budget::ConnectionBudget;
 use crate::clients::execute;
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -17,6 +17,7 @@ use crate::clients::update::Update;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::server::{ApiError, Context, Pipeline};
+use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 
 /// A request and everything that its handler needs.
@@ -45,6 +46,14 @@ pub type Called = Result<Option<Job>, Error>;
 /// The function of a command that needs the connection or the node.
 pub type Respond = fn(Call<'_, '_>) -> Called;
 
+/// The consistency level that is configured for reads.
+#[inline]
+pub fn read_level(settings: &Settings) -> Consistency {
+    settings
+        .redis_consistency
+        .unwrap_or(settings.read_consistency)
+}
+
 impl Call<'_, '_> {
     /// Runs the request.
     ///
@@ -55,17 +64,27 @@ impl Call<'_, '_> {
     pub fn answer(self) -> Called {
         match self.command.run {
             Run::Handler(respond) => respond(self),
+            Run::Script(source) => script::begin(&self, source(self.args)),
             Run::ReadModifyWrite(_) => self.read_modify_write(),
             Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
             Run::OnEachKey(translate, _) if !self.command.has_one_key(self.args) => {
                 multi_key::combined(self, translate)
             }
             Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
-                match translate(self.args, &Moment::of(self.context))? {
+                match translate(self.args, &self.moment())? {
                     Effect::Action(action, reply) => self.run(action, reply),
                     Effect::Decided(_) => self.read_modify_write(),
                 }
             }
+        }
+    }
+
+    /// The time of the request. In a transaction that is the time of its EXEC.
+    #[inline]
+    pub fn moment(&self) -> Moment {
+        match &self.session.exec {
+            None => Moment::of(self.context),
+            Some(exec) => exec.moment,
         }
     }
 
@@ -78,11 +97,8 @@ impl Call<'_, '_> {
     /// The consistency level for reads.
     #[inline]
     pub fn read_level(&self) -> Consistency {
-        let settings = self.context.settings;
         match self.session.watched {
-            None => settings
-                .redis_consistency
-                .unwrap_or(settings.read_consistency),
+            None => read_level(self.context.settings),
             // A read after WATCH must not be older than the version that EXEC checks.
             Some(_) => Consistency::Linearizable,
         }
@@ -143,7 +159,7 @@ impl Call<'_, '_> {
 
     /// Creates the job that runs `work` atomically on `key`, given in stored form.
     pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
-        let (moment, resp) = (Moment::of(self.context), self.session.resp);
+        let (moment, resp) = (self.moment(), self.session.resp);
         Update::new(key, Plan::new(work, self.table, moment, resp))
     }
 }

@@ -2,6 +2,7 @@
 
 use super::call::Respond;
 use super::effect::{Decide, Effect, Translate, Translated};
+use super::script::Source;
 use crate::auth::Scope;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
@@ -35,6 +36,10 @@ pub struct Command {
     pub is_never_queued: bool,
     /// Whether the command can carry credentials.
     pub may_log_in: bool,
+    /// Whether it changes how later requests are read: their database, caller or protocol.
+    changes_session: bool,
+    /// Whether clients release locks with it. It must not overtake the writes that a lock guards.
+    pub releases_locks: bool,
     pub run: Run,
 }
 
@@ -69,7 +74,8 @@ impl Group {
     }
 }
 
-/// A command's function. All but a `Handler` also work in scripts and after WATCH.
+/// A command's function. All but a `Handler` are atomic with the other commands on their key in a
+/// transaction, and the first three also work in scripts.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
     /// Translates a request on one key to an [`Effect`].
@@ -78,6 +84,8 @@ pub enum Run {
     ReadModifyWrite(Decide),
     /// Translates the request for each of its keys, which it sees as argument 1.
     OnEachKey(Translate, Combine),
+    /// Names a script to run on the first key.
+    Script(fn(Args<'_>) -> Source<'_>),
     /// Needs the connection or the node.
     Handler(Respond),
 }
@@ -158,6 +166,8 @@ impl Command {
             keys: Keys::None,
             is_never_queued: false,
             may_log_in: false,
+            changes_session: false,
+            releases_locks: false,
             run,
         }
     }
@@ -184,6 +194,28 @@ impl Command {
         self
     }
 
+    pub const fn changes_session(mut self) -> Self {
+        self.changes_session = true;
+        self
+    }
+
+    pub const fn releases_locks(mut self) -> Self {
+        self.releases_locks = true;
+        self
+    }
+
+    /// Whether the command reads or writes stored data.
+    #[inline]
+    pub fn uses_data(&self) -> bool {
+        !matches!(self.keys, Keys::None) || self.writes()
+    }
+
+    /// Whether a transaction must finish the commands before this one, and only then begin those
+    /// after it.
+    pub fn is_barrier(&self) -> bool {
+        self.changes_session || matches!(self.run, Run::Handler(_)) && self.uses_data()
+    }
+
     /// Checks the number of arguments.
     ///
     /// # Errors
@@ -204,18 +236,16 @@ impl Command {
         Error::new(format!("wrong number of arguments for '{name}' command"))
     }
 
-    /// Checks that the command can run in a script, or in a transaction on a watched key.
+    /// Checks that the command can run in a script.
     ///
     /// # Errors
     ///
     /// If it has no single-key form.
     pub fn check_part(&self) -> Result<(), Error> {
         match self.run {
-            Run::Handler(_) => {
+            Run::Handler(_) | Run::Script(_) => {
                 let name = self.name;
-                Err(Error::new(format!(
-                    "'{name}' is not allowed in a script or in a transaction after WATCH"
-                )))
+                Err(Error::new(format!("'{name}' is not allowed in a script")))
             }
             _ => Ok(()),
         }
@@ -236,7 +266,7 @@ impl Command {
             _ => {
                 let name = self.name;
                 Err(Error::new(format!(
-                    "'{name}' accepts only one key in a script or in a transaction after WATCH"
+                    "'{name}' accepts only one key in a script"
                 )))
             }
         }
@@ -252,11 +282,11 @@ impl Command {
         })
     }
 
-    /// Whether [`Command::key`] is the request's only key.
+    /// Whether [`Command::key`] is the only key that the request can access.
     #[inline]
     pub fn has_one_key(&self, args: Args<'_>) -> bool {
         match self.keys {
-            Keys::One | Keys::OfSubcommand => true,
+            Keys::One | Keys::OfSubcommand | Keys::OfScript => true,
             Keys::All => args.len() == 2,
             Keys::Pairs => args.len() == 3,
             _ => false,

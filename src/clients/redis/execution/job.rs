@@ -1,6 +1,6 @@
 //! Requests that take several steps.
 
-use super::{flush, listing, multi_key, plan, script};
+use super::{flush, listing, multi_key, plan, script, transaction};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::service::{self, Answer, Step};
 use crate::clients::update::Update;
@@ -17,6 +17,8 @@ pub enum Job {
     Script(script::Work),
     /// A multi-key command with one combined reply.
     Several(multi_key::Work),
+    /// The commands that a transaction has for some of its keys.
+    Transaction(transaction::Commit),
     /// A key listing.
     Keys(listing::Work),
     /// A flush of one database, or of all.
@@ -26,7 +28,7 @@ pub enum Job {
 impl service::Job<RedisFormat> for Job {
     fn operation(&self) -> Operation {
         match self {
-            Self::Change(_) | Self::Script(_) => Operation::Put,
+            Self::Change(_) | Self::Script(_) | Self::Transaction(_) => Operation::Put,
             Self::Several(work) => work.kind().operation(),
             Self::Keys(_) => Operation::List,
             Self::Clear(_) => Operation::BatchDelete,
@@ -39,7 +41,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Script(work) => work.weight(),
             Self::Several(work) => work.weight(),
             Self::Keys(work) => work.weight,
-            Self::Clear(_) => 0,
+            Self::Transaction(_) | Self::Clear(_) => 0,
         }
     }
 
@@ -53,6 +55,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Change(update) => Ok(update.step(pipeline, context)),
             Self::Script(work) => work.step(pipeline, context),
             Self::Several(work) => work.step(pipeline),
+            Self::Transaction(commit) => Ok(commit.step(pipeline, context)),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(database) => flush::clear(*database, answer, pipeline),
         };

@@ -5,7 +5,7 @@
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
 //! | [`call`], [`session`] | a request, and the state of its connection |
-//! | [`plan`] | atomic execution on one key |
+//! | [`draft`], [`plan`] | atomic execution on one key |
 //! | [`multi_key`] | requests on several keys |
 //! | [`transaction`] | MULTI and EXEC |
 //! | [`script`] | runs and stores scripts |
@@ -16,6 +16,7 @@
 
 pub mod call;
 pub mod command;
+pub mod draft;
 pub mod effect;
 pub mod flush;
 pub mod job;

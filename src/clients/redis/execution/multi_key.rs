@@ -51,7 +51,7 @@ pub fn array(call: Call<'_, '_>, translate: Translate) -> Called {
     let count = check_keys(&call)?;
     // A read differs only in its key, so one translation serves all.
     let first = call.command.for_key(call.args, 0);
-    let (_, reply) = action(translate, first, &Moment::of(call.context))?;
+    let (_, reply) = action(translate, first, &call.moment())?;
     let (database, resp) = (&call.session.database, call.session.resp);
     let consistency = call.read_level();
     push_array(&mut call.pipeline.responses.bytes, count);
@@ -91,7 +91,7 @@ pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
         command: call.command,
         translate,
         args: OwnedArgs::new(call.args),
-        moment: Moment::of(call.context),
+        moment: call.moment(),
         database: call.session.database,
         consistency: match call.command.writes() {
             true => call.write_level(),

@@ -15,7 +15,9 @@ use std::rc::Rc;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::plan::{Draft, Plan, Work as KeyWork};
+use super::command::{Combine, Run as Function};
+use super::draft::Draft;
+use super::plan::{Plan, Work as KeyWork};
 use super::{Call, Called, Job, Table};
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{Run, Script, Value};
@@ -41,7 +43,13 @@ pub fn script_key(hash: &[u8]) -> Vec<u8> {
     Namespace::SCRIPTS.stored(&hash).into_owned()
 }
 
-fn hash_of(text: &[u8]) -> Vec<u8> {
+/// Stores a script's text, unless it is there.
+pub fn put_if_missing(text: &[u8]) -> Action<'_> {
+    Action::put_if(Condition::Absent, value_in(text), None, None)
+}
+
+/// The SHA-1 of a script, in hexadecimal.
+pub fn hash_of(text: &[u8]) -> Vec<u8> {
     let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
     let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
     digits.collect::<String>().into_bytes()
@@ -60,6 +68,17 @@ pub fn run(
     resp: Resp,
     reply: &mut Vec<u8>,
 ) -> Result<(), Error> {
+    draft.as_script(|draft| run_on(script, args, table, draft, resp, reply))
+}
+
+fn run_on(
+    script: &Script,
+    args: Args<'_>,
+    table: &Table,
+    draft: &mut Draft<'_>,
+    resp: Resp,
+    reply: &mut Vec<u8>,
+) -> Result<(), Error> {
     let (keys, args) = (number_of_keys(args.get(0))?, args.without(1));
     let texts = |args: Args<'_>| Value::list(args.from(0).map(Value::text));
     let mut call = |parts: &[Rc<[u8]>]| {
@@ -70,6 +89,9 @@ pub fn run(
             return Err(Error::new("a script may access only KEYS[1]"));
         }
         let mut reply = Vec::new();
+        if let Function::OnEachKey(_, Combine::Array) = command.run {
+            push_array(&mut reply, 1);
+        }
         draft.request(command, request, &mut reply)?;
         value_of(&mut &reply[..])
     };
@@ -169,26 +191,33 @@ struct ToRun {
     key: Box<[u8]>,
     /// The arguments, starting at the key count.
     args: OwnedArgs,
+    moment: Moment,
     resp: Resp,
 }
 
-/// Runs the script whose source is argument 1, and stores it.
-pub fn run_source(call: Call<'_, '_>) -> Called {
-    let text = call.args.get(1);
-    let script = parse(text, call.table)?;
-    let ToRun { key, args, .. } = to_run(&call)?;
-    let update = call.update(&key, KeyWork::Script(script, args));
-    start(&call, hash_of(text), Stage::Runs(update, Some(text.into())))
+/// How a request names its script.
+#[derive(Clone, Copy, Debug)]
+pub enum Source<'a> {
+    Text(&'a [u8]),
+    /// The SHA-1 of a stored script.
+    Hash(&'a [u8]),
 }
 
-/// Runs the script whose SHA-1 is argument 1.
-pub fn run_stored(call: Call<'_, '_>) -> Called {
-    let hash = call.args.get(1);
-    if hash.len() != HASH_DIGITS {
-        return Err(no_script());
+/// Runs a script alone. One that is given as text is also stored.
+pub fn begin(call: &Call<'_, '_>, source: Source<'_>) -> Called {
+    match source {
+        Source::Text(text) => {
+            let script = parse(text, call.table)?;
+            let ToRun { key, args, .. } = to_run(call)?;
+            let update = call.update(&key, KeyWork::Script(script, args));
+            start(call, hash_of(text), Stage::Runs(update, Some(text.into())))
+        }
+        Source::Hash(hash) if hash.len() != HASH_DIGITS => Err(no_script()),
+        Source::Hash(hash) => {
+            let stage = Stage::LooksUp(Consistency::One, to_run(call)?);
+            start(call, hash.to_vec(), stage)
+        }
     }
-    let stage = Stage::LooksUp(Consistency::One, to_run(&call)?);
-    start(&call, hash.to_vec(), stage)
 }
 
 /// Stores a script, if it parses.
@@ -202,22 +231,34 @@ pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
 }
 
 /// Parses a script, and checks the commands that it names.
-fn parse(text: &[u8], table: &Table) -> Result<Script, Error> {
+pub fn parse(text: &[u8], table: &Table) -> Result<Script, Error> {
     Script::parse(text, &|name| (table.find)(name)?.check_part())
 }
 
-fn no_script() -> Error {
+/// The error for a SHA-1 that names no stored script.
+pub fn no_script() -> Error {
     Error::coded("NOSCRIPT", "No matching script. Please use EVAL.")
 }
 
-fn to_run(call: &Call<'_, '_>) -> Result<ToRun, Error> {
-    let args = call.args;
+/// Checks the key count of a request that runs a script.
+///
+/// # Errors
+///
+/// If it is not between 1 and the number of arguments.
+pub fn check_keys(args: Args<'_>) -> Result<(), Error> {
     if number_of_keys(args.get(2))? > args.len() - 3 {
         return Err(Error::new(
             "Number of keys can't be greater than number of args",
         ));
     }
+    Ok(())
+}
+
+fn to_run(call: &Call<'_, '_>) -> Result<ToRun, Error> {
+    let args = call.args;
+    check_keys(args)?;
     Ok(ToRun {
+        moment: call.moment(),
         key: (&*call.session.stored(args.get(3))?).into(),
         args: OwnedArgs::new(args.without(2)),
         resp: call.session.resp,
@@ -262,7 +303,7 @@ impl Work {
                     self.stage = Stage::LooksUp(level, to_run);
                     return Ok(Step::Commands);
                 };
-                let script = match outcome(pipeline, asked) {
+                let script = match outcome(&pipeline.fanout, asked) {
                     Outcome::Found(found) => parse(found.value.bytes(), self.table)?,
                     Outcome::Missing if level == Consistency::One => {
                         self.stage = Stage::LooksUp(Consistency::Quorum, to_run);
@@ -270,13 +311,13 @@ impl Work {
                     }
                     failed => return Err(Error::of(&failed, true).unwrap_or_else(no_script)),
                 };
-                let ToRun { key, args, resp } = to_run;
-                let plan = Plan::new(
-                    KeyWork::Script(script, args),
-                    self.table,
-                    Moment::of(context),
+                let ToRun {
+                    key,
+                    args,
+                    moment,
                     resp,
-                );
+                } = to_run;
+                let plan = Plan::new(KeyWork::Script(script, args), self.table, moment, resp);
                 self.stage = Stage::Runs(Update::new(&key, plan), None);
                 self.step(pipeline, context)
             }
@@ -290,7 +331,8 @@ impl Work {
                     self.stage = Stage::Runs(update, text);
                     return Ok(step);
                 }
-                let is_missing = |asked| matches!(outcome(pipeline, asked), Outcome::Missing);
+                let is_missing =
+                    |asked| matches!(outcome(&pipeline.fanout, asked), Outcome::Missing);
                 match text.filter(|_| asked.is_some_and(is_missing)) {
                     None => Ok(Step::Done),
                     Some(text) => {
@@ -309,7 +351,7 @@ impl Work {
                 };
                 // EVAL has already replied, and ignores a failure to store the source.
                 if loads {
-                    if let Some(error) = Error::of(&outcome(pipeline, asked), true) {
+                    if let Some(error) = Error::of(&outcome(&pipeline.fanout, asked), true) {
                         return Err(error);
                     }
                     push_bulk(&mut pipeline.responses.bytes, &self.hash);
@@ -327,8 +369,9 @@ impl Work {
     }
 }
 
-fn outcome(pipeline: &Pipeline<RedisFormat>, asked: CommandId) -> Outcome<ValueView<'_>> {
-    let outcome = pipeline.fanout.outcome(asked);
+/// The outcome of a command that has returned.
+pub fn outcome(fanout: &Fanout, asked: CommandId) -> Outcome<ValueView<'_>> {
+    let outcome = fanout.outcome(asked);
     // A batch always returns with all its outcomes.
     outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome)
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::transaction::{Queue, Watched};
+use super::transaction::{Exec, Queue, Watched};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
@@ -22,8 +22,8 @@ pub struct Session {
     pub database: Namespace,
     /// The requests queued since MULTI.
     pub queue: Option<Box<Queue>>,
-    /// The queue that EXEC is replaying.
-    pub running: Option<Box<Queue>>,
+    /// The transaction that is running.
+    pub exec: Option<Box<Exec>>,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
 }
@@ -49,8 +49,8 @@ impl Session {
     }
 
     pub fn held(&self) -> usize {
-        let queues = self.queue.iter().chain(&self.running);
         let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
-        told + queues.map(|queue| queue.held()).sum::<usize>()
+        told + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
+            + self.exec.as_ref().map_or(0, |exec| exec.held())
     }
 }

@@ -1,0 +1,211 @@
+//! Applies several commands to a working copy of one key, so that they commit as one write.
+//!
+//! The total work is limited, because it blocks the key's core.
+
+use super::{Command, Effect, Lookup};
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clock::{Origin, Version};
+use crate::commands::change::{Change, Condition, Made, Present};
+use crate::commands::{Action, Found, Outcome};
+use crate::server::ApiError;
+use crate::store::{Attributes, TooLarge, ValueView};
+
+/// A draft may copy this many bytes, replies included, plus [`VALUES_MAX`] maximum-size values.
+const COPIED_BYTES_MAX: usize = 1 << 20;
+
+/// See [`COPIED_BYTES_MAX`].
+const VALUES_MAX: usize = 4;
+
+/// The fixed cost charged per request, even if it fails.
+const REQUEST_BYTES: usize = 1 << 10;
+
+/// A working copy of a key. Nothing is committed until all requests have run.
+pub struct Draft<'a> {
+    /// The stored item.
+    present: Option<Present<'a>>,
+    /// The pending write, if a request has changed the key.
+    made: Option<Made<'static>>,
+    /// How many bytes may still be copied.
+    bytes_left: usize,
+    moment: Moment,
+    resp: Resp,
+}
+
+impl<'a> Draft<'a> {
+    /// Time stands still at `moment` for all requests on this draft.
+    pub fn new(present: Option<Present<'a>>, moment: Moment, resp: Resp) -> Self {
+        Self {
+            present,
+            made: None,
+            bytes_left: COPIED_BYTES_MAX + moment.value_bytes_max as usize * VALUES_MAX,
+            moment,
+            resp,
+        }
+    }
+
+    /// The item as modified so far.
+    fn present(&self) -> Option<Present<'_>> {
+        let Some(made) = &self.made else {
+            return self.present;
+        };
+        let has_expired = made.expires_at.is_some_and(|at| at <= self.moment.now);
+        Some(Present {
+            // A placeholder: no reply includes the version.
+            version: Version::ZERO,
+            value: made.value.as_deref().filter(|_| !has_expired)?,
+            attributes: Attributes::of(&made.attributes),
+            expires_at: made.expires_at,
+        })
+    }
+
+    /// Charges `bytes` to the copy budget.
+    ///
+    /// # Errors
+    ///
+    /// If the budget is exceeded.
+    pub fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        let left = self.bytes_left.checked_sub(bytes);
+        self.bytes_left = left.unwrap_or(0);
+        left.map(drop)
+            .ok_or_else(|| Error::new("the script or transaction runs too many commands or copies too much data; nothing was changed"))
+    }
+
+    /// Whether the copy budget has run out.
+    pub fn is_exhausted(&self) -> bool {
+        self.bytes_left == 0
+    }
+
+    /// The write to commit, or `None` if the key is unchanged.
+    pub fn finish(self) -> Option<Made<'static>> {
+        self.made
+    }
+
+    /// Runs a script's commands, and undoes them all if it fails.
+    ///
+    /// # Errors
+    ///
+    /// The script's.
+    pub fn as_script(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let value = self.made.as_ref().and_then(|made| made.value.as_ref());
+        self.charge(value.map_or(0, |value| value.len()))?;
+        let before = self.made.clone();
+        // Scripts read replies in RESP2, whatever their client speaks.
+        let resp = std::mem::replace(&mut self.resp, Resp::V2);
+        let has_looked = std::mem::replace(&mut self.moment.has_looked, true);
+        let result = run(self);
+        (self.resp, self.moment.has_looked) = (resp, has_looked);
+        if result.is_err() {
+            self.made = before;
+        }
+        result
+    }
+
+    /// Applies a command to the draft and appends its reply. For a command on each of several keys
+    /// that is the reply for one key.
+    ///
+    /// # Errors
+    ///
+    /// If the command fails, exceeds the copy budget, or is not a single-key command. The draft is
+    /// then unchanged.
+    pub fn request(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        self.charge(REQUEST_BYTES)?;
+        let before = reply.len();
+        let effect = command.part(args, &self.moment)?;
+        let made = match effect {
+            Effect::Action(action, returns) => {
+                self.act(action, returns, command.key(args), reply)?
+            }
+            Effect::Decided(decide) => {
+                let lookup = Lookup {
+                    args,
+                    present: self.present(),
+                    moment: self.moment,
+                    resp: self.resp,
+                };
+                decide(&lookup, reply)?.map(Made::into_owned)
+            }
+        };
+        let value = made.as_ref().and_then(|made| made.value.as_ref());
+        let (bytes, bytes_max) = (
+            value.map_or(0, |value| value.len()),
+            self.moment.value_bytes_max as usize,
+        );
+        if bytes > bytes_max {
+            // Fail this command now, or the store would refuse its neighbours' work with it.
+            return Err(
+                ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false).into(),
+            );
+        }
+        self.charge(reply.len() - before + bytes)?;
+        self.made = made.or(self.made.take());
+        Ok(())
+    }
+
+    /// Evaluates an action and appends its reply. Returns the resulting write, if any.
+    fn act(
+        &self,
+        action: Action<'_>,
+        returns: Reply,
+        key: &[u8],
+        reply: &mut Vec<u8>,
+    ) -> Result<Option<Made<'static>>, Error> {
+        let present = self.present();
+        let format = RedisFormat {
+            reply: returns,
+            resp: self.resp,
+        };
+        let (condition, change) = match action {
+            Action::Get | Action::Lease(_) => {
+                let outcome = present.map_or(Outcome::Missing, found);
+                format.push(key, outcome, &self.moment, reply);
+                return Ok(None);
+            }
+            Action::Delete => (Condition::Any, Change::Delete),
+            Action::Change(condition, change) => (condition, change),
+            Action::Put {
+                value,
+                attributes,
+                expires_at,
+            } => {
+                let put = Change::Put {
+                    value,
+                    attributes,
+                    expires_at,
+                };
+                (Condition::Any, put)
+            }
+        };
+        let made = change.make(condition, present);
+        let outcome = match &made {
+            Ok(made) => change.outcome(Version::ZERO, made.number),
+            Err(unchanged) => unchanged.outcome(present.map(|known| known.version)),
+        };
+        if let Some(error) = Error::of(&outcome, false) {
+            return Err(error);
+        }
+        format.push(key, outcome, &self.moment, reply);
+        Ok(made.ok().map(Made::into_owned))
+    }
+}
+
+fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
+    Outcome::Found(Found {
+        value: ValueView::Bytes(present.value),
+        attributes: None,
+        version: present.version,
+        // A placeholder: no reply includes the origin.
+        origin: Origin(0),
+        expires_at: present.expires_at,
+    })
+}

@@ -1,0 +1,420 @@
+//! Finds the groups of a transaction, and writes its replies in order.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Requests;
+use super::commit::{Called, Commit};
+use super::group::{Aborted, Access, Common, Group, Part, PartReply};
+use crate::budget::ConnectionBudget;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::command::{Combine, Run};
+use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
+use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_integer, push_no_array};
+use crate::clients::redis::time::Moment;
+use crate::clock::Version;
+use crate::hash::KeyHash;
+use crate::namespace::Namespace;
+use crate::server::ApiError;
+
+/// How many groups run at once.
+const GROUPS_AT_ONCE: usize = 256;
+
+/// A transaction that is running.
+#[derive(Debug)]
+pub struct Exec {
+    pub requests: Arc<Requests>,
+    /// The time of the EXEC.
+    pub moment: Moment,
+    table: &'static Table,
+    /// The watched key in stored form, and its version, until its group is made.
+    watched: Option<(Box<[u8]>, Option<Version>)>,
+    stage: Stage,
+    /// The request that is answered next.
+    next: usize,
+    /// The end of the segment that has been grouped.
+    end: usize,
+    segment: Option<Segment>,
+    /// What the keys of the next request have replied so far, if it has several.
+    combined: Option<Result<i64, Error>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The watched key's group has yet to run. Nothing is written.
+    Watching,
+    /// It has run, and decides between replies and none.
+    Checking,
+    Replying,
+    /// The node has no memory for this segment's groups, so none of its requests runs.
+    Refusing,
+}
+
+/// A segment that has groups.
+#[derive(Debug)]
+struct Segment {
+    common: Arc<Common>,
+    /// In the order of their first requests.
+    groups: Vec<Arc<Group>>,
+    /// The parts that are not answered yet, in order, each with its group.
+    parts: VecDeque<(Part, usize)>,
+    /// The scripts to store or fetch before the first group runs.
+    scripts: Vec<Called>,
+    /// The groups that the last job took.
+    last_run: Range<usize>,
+    weight: usize,
+}
+
+/// What the connection does next for a transaction.
+pub enum Turn {
+    /// Authorize these requests, and call [`Exec::group`].
+    Group(Range<usize>),
+    /// Run this request as if it had just arrived, then call [`Exec::advance`].
+    Request(usize),
+    Run(Commit),
+    /// A reply was written.
+    Replied,
+    Done,
+}
+
+/// The keys of a request that can be part of a group; none for other requests.
+fn keys_of<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    let count = match command.run {
+        Run::Handler(_) => 0,
+        Run::OnEachKey(..) => command.key_count(args).unwrap_or(0),
+        Run::OnKey(_) | Run::ReadModifyWrite(_) | Run::Script(_) => 1,
+    };
+    (0..count).map(move |index| match command.run {
+        Run::OnEachKey(..) => command.for_key(args, index).get(1),
+        _ => command.key(args),
+    })
+}
+
+impl Exec {
+    /// Begins a transaction and its reply.
+    pub fn new(
+        requests: Requests,
+        watched: Option<(Box<[u8]>, Option<Version>)>,
+        table: &'static Table,
+        moment: Moment,
+        out: &mut Vec<u8>,
+    ) -> Self {
+        let stage = match watched {
+            Some(_) => Stage::Watching,
+            None => {
+                push_array(out, requests.count());
+                Stage::Replying
+            }
+        };
+        Self {
+            requests: Arc::new(requests),
+            moment: Moment {
+                has_looked: watched.is_some(),
+                ..moment
+            },
+            table,
+            watched,
+            stage,
+            next: 0,
+            end: 0,
+            segment: None,
+            combined: None,
+        }
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        let held = |segment: &Segment| segment.weight + segment.common.waiting_bytes.load(Relaxed);
+        self.requests.held() + self.segment.as_ref().map_or(0, held)
+    }
+
+    /// Moves on after a [`Turn::Request`].
+    pub fn advance(&mut self) {
+        self.next += 1;
+    }
+
+    /// Says what to do next. Replies that are ready go to `out`.
+    pub fn turn(&mut self, resp: Resp, out: &mut Vec<u8>) -> Turn {
+        let count = self.requests.count();
+        match (self.stage, &mut self.segment) {
+            (Stage::Watching, None) => return Turn::Group(0..count),
+            (Stage::Watching, Some(segment)) => {
+                self.stage = Stage::Checking;
+                return Turn::Run(segment.run(0));
+            }
+            (Stage::Checking, Some(segment)) => {
+                match segment.groups[0].take_aborted() {
+                    None => push_array(out, count),
+                    Some(aborted) => {
+                        match aborted {
+                            Aborted::KeyChanged => push_no_array(out, resp),
+                            Aborted::Failed(error) => error.write(out),
+                        }
+                        return Turn::Done;
+                    }
+                }
+                self.stage = Stage::Replying;
+            }
+            _ => {}
+        }
+        if self.next == count {
+            return Turn::Done;
+        }
+        if self.next == self.end {
+            (self.segment, self.stage) = (None, Stage::Replying);
+            let is_barrier = |index| self.requests.get(index).0.is_barrier();
+            let end = (self.next..count).find(|&index| is_barrier(index));
+            match end.unwrap_or(count) {
+                end if end > self.next + 1 => return Turn::Group(self.next..end),
+                _ => self.end += 1,
+            }
+        }
+        if self.stage == Stage::Refusing {
+            Error::from(ApiError::over_budget()).write(out);
+            self.advance();
+            return Turn::Replied;
+        }
+        self.reply(out)
+    }
+
+    /// Writes the next request's reply from its groups, if it has any.
+    fn reply(&mut self, out: &mut Vec<u8>) -> Turn {
+        let next = self.next;
+        let Some(segment) = self
+            .segment
+            .as_mut()
+            .filter(|segment| segment.due(next).is_some())
+        else {
+            return Turn::Request(next);
+        };
+        let (command, args) = self.requests.get(next);
+        let combine = match command.run {
+            Run::OnEachKey(_, combine) => Some(combine),
+            _ => None,
+        };
+        while let Some((part, group)) = segment.due(next) {
+            let Some(reply) = segment.groups[group].take_reply() else {
+                return Turn::Run(segment.run(group));
+            };
+            segment.parts.pop_front();
+            if combine == Some(Combine::Array) && part.key == 0 {
+                push_array(out, keys_of(command, args).count());
+            }
+            match (combine, reply) {
+                (None | Some(Combine::Array), Ok(reply)) => out.extend_from_slice(&reply),
+                (None | Some(Combine::Array), Err(error)) => error.write(out),
+                (_, reply) => self.combined = Some(add(self.combined.take(), reply)),
+            }
+        }
+        match self.combined.take() {
+            None => {}
+            Some(Ok(_)) if combine == Some(Combine::AllOk) => out.extend_from_slice(OK),
+            Some(Ok(count)) => push_integer(out, count),
+            Some(Err(error)) if command.has_one_key(args) || !command.writes() => error.write(out),
+            Some(Err(error)) => error.of_some_keys().write(out),
+        }
+        self.advance();
+        Turn::Replied
+    }
+
+    /// The requests of a segment that must be part of groups: those with a key that is used twice.
+    pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
+        let hashes = |index| {
+            let (command, args) = self.requests.get(index);
+            keys_of(command, args).map(|key| KeyHash::of(key).0)
+        };
+        if self.stage == Stage::Watching {
+            return segment
+                .filter(|&index| hashes(index).next().is_some())
+                .collect();
+        }
+        // Keys that merely share a hash get a group each, which does no harm.
+        let mut all: Vec<u64> = segment.clone().flat_map(hashes).collect();
+        all.sort_unstable();
+        let twice = all.chunk_by(u64::eq).filter(|same| same.len() > 1);
+        let twice: Vec<u64> = twice.map(|same| same[0]).collect();
+        if twice.is_empty() {
+            return Vec::new();
+        }
+        let repeats = |&index: &usize| hashes(index).any(|hash| twice.binary_search(&hash).is_ok());
+        segment.filter(repeats).collect()
+    }
+
+    /// Whether the transaction must not run at all if one of its requests is refused now.
+    pub fn is_watching(&self) -> bool {
+        self.stage == Stage::Watching
+    }
+
+    /// Makes the groups of `segment` from those of [`Exec::to_group`] that are authorized.
+    ///
+    /// # Errors
+    ///
+    /// If a transaction on a watched key exceeds the memory budget. It has then ended.
+    pub fn group(
+        &mut self,
+        segment: Range<usize>,
+        grouped: &[usize],
+        database: &Namespace,
+        resp: Resp,
+        budget: &ConnectionBudget,
+    ) -> Result<(), Error> {
+        self.end = segment.end;
+        if grouped.is_empty() && !self.is_watching() {
+            return Ok(());
+        }
+        let requests = grouped.iter().map(|&index| self.requests.get(index));
+        let weigh = |(command, args)| {
+            keys_of(command, args)
+                .map(|key| key.len() + ITEM_BYTES)
+                .sum::<usize>()
+        };
+        let weight = requests.map(weigh).sum();
+        if !budget.may_grow(weight) {
+            if self.is_watching() {
+                return Err(ApiError::over_budget().into());
+            }
+            self.stage = Stage::Refusing;
+            return Ok(());
+        }
+        let common = Arc::new(Common {
+            requests: Arc::clone(&self.requests),
+            table: self.table,
+            moment: self.moment,
+            resp,
+            scripts: Default::default(),
+            spare_bytes: 0.into(),
+            waiting_bytes: 0.into(),
+        });
+        let watched = self.watched.take();
+        let watched = watched.map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
+        let (groups, parts) = group_by_key(&common, watched, grouped, database);
+        self.segment = Some(Segment {
+            scripts: scripts_of(&common, segment, grouped),
+            common,
+            groups: groups.into_iter().map(Arc::new).collect(),
+            parts,
+            last_run: 0..0,
+            weight,
+        });
+        Ok(())
+    }
+}
+
+/// Adds the reply for one key to a count. The first error wins.
+fn add(before: Option<Result<i64, Error>>, reply: PartReply) -> Result<i64, Error> {
+    Ok(before.unwrap_or(Ok(0))? + i64::from(reply? == b":1\r\n"))
+}
+
+/// Sorts requests into groups. Also returns all their parts in order, each with its group.
+fn group_by_key(
+    common: &Arc<Common>,
+    watched: Option<Group>,
+    requests: &[usize],
+    database: &Namespace,
+) -> (Vec<Group>, VecDeque<(Part, usize)>) {
+    let is_watched = watched.is_some();
+    let (mut groups, mut parts) = (Vec::from_iter(watched), VecDeque::new());
+    let mut known: HashMap<&[u8], usize> = HashMap::new();
+    for &request in requests {
+        let (command, args) = common.requests.get(request);
+        let is_valid = |key| keys::check(database, key).is_ok();
+        let only_looks = matches!(
+            command.run,
+            Run::OnEachKey(_, Combine::Array | Combine::Count)
+        );
+        if !only_looks && !keys_of(command, args).all(is_valid) {
+            // It fails or misses when it runs alone.
+            continue;
+        }
+        for (key, name) in keys_of(command, args).enumerate() {
+            let index = *known.entry(name).or_insert_with(|| {
+                if !is_watched {
+                    let access = if is_valid(name) {
+                        Access::Read
+                    } else {
+                        Access::None
+                    };
+                    groups.push(Group::new(&database.stored(name), access, common));
+                }
+                groups.len() - 1
+            });
+            let (group, part) = (&mut groups[index], Part { request, key });
+            if group.access == Access::Read && command.writes() {
+                group.access = Access::Change;
+            }
+            group.is_ordered |= command.releases_locks;
+            group.parts.push(part);
+            parts.push_back((part, index));
+        }
+    }
+    (groups, parts)
+}
+
+/// The scripts that the `grouped` requests run, each once.
+fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<Called> {
+    let source = |index| match common.requests.get(index) {
+        (
+            Command {
+                run: Run::Script(source),
+                ..
+            },
+            args,
+        ) => Some(source(args)),
+        _ => None,
+    };
+    let hashes = grouped.iter().filter_map(|&index| match source(index)? {
+        Source::Text(text) => Some(script::hash_of(text)),
+        Source::Hash(hash) => (hash.len() == HASH_DIGITS).then(|| hash.to_ascii_lowercase()),
+    });
+    let hashes: HashSet<Vec<u8>> = hashes.collect();
+    if hashes.is_empty() {
+        return Vec::new();
+    }
+    // A group may run before the request that would have stored its script.
+    let texts = segment.filter_map(|index| match source(index)? {
+        Source::Text(text) => Some((script::hash_of(text), text)),
+        Source::Hash(_) => None,
+    });
+    let texts: HashMap<Vec<u8>, &[u8]> = texts.collect();
+    let with_text = |hash: Vec<u8>| {
+        let text = texts
+            .get(&hash)
+            .filter(|text| script::parse(text, common.table).is_ok());
+        (hash, text.map(|&text| text.into()))
+    };
+    hashes.into_iter().map(with_text).collect()
+}
+
+impl Segment {
+    /// The next part and its group, if the part belongs to `request`.
+    fn due(&self, request: usize) -> Option<(Part, usize)> {
+        self.parts
+            .front()
+            .copied()
+            .filter(|(part, _)| part.request == request)
+    }
+
+    /// The job that runs the group `due`, and the groups after it that may run ahead.
+    fn run(&mut self, due: usize) -> Commit {
+        let at_once = match self.last_run.contains(&due) && self.groups[due].is_new() {
+            // The last job had no room for this group's replies, so take only as many as fitted.
+            true => (due - self.last_run.start).max(1),
+            false => GROUPS_AT_ONCE,
+        };
+        let later = self.groups[due + 1..].iter().take(at_once - 1);
+        let later = later.take_while(|group| !group.is_ordered);
+        self.last_run = due..due + 1 + later.clone().count();
+        let later = later.filter(|group| group.is_new());
+        let groups = [&self.groups[due]]
+            .into_iter()
+            .chain(later)
+            .cloned()
+            .collect();
+        Commit::new(&self.common, groups, std::mem::take(&mut self.scripts))
+    }
+}

@@ -1,0 +1,252 @@
+//! The commands that a transaction has for one key, as one conditional write.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::Requests;
+use crate::budget::RESPONSE_BYTES_ALWAYS;
+use crate::clients::redis::execution::Table;
+use crate::clients::redis::execution::command::Run;
+use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::script::{self, Source};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clients::update::Shared;
+use crate::clock::Version;
+use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::server::ApiError;
+
+/// What the groups of one segment have in common.
+#[derive(Debug)]
+pub struct Common {
+    pub requests: Arc<Requests>,
+    pub table: &'static Table,
+    pub moment: Moment,
+    pub resp: Resp,
+    /// The scripts that the groups call by SHA-1, in lowercase.
+    pub scripts: Shared<Scripts>,
+    /// How many bytes of replies the groups that run ahead of their turn may still produce.
+    pub spare_bytes: AtomicUsize,
+    /// The size of the replies that wait for their turn.
+    pub waiting_bytes: AtomicUsize,
+}
+
+/// The text of each script, or why it is not known.
+pub type Scripts = HashMap<Vec<u8>, Result<Arc<[u8]>, Error>>;
+
+/// A request, or its share for one of its keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    pub request: usize,
+    /// Which key of the request.
+    pub key: usize,
+}
+
+/// How a group reaches its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The key cannot exist, and the commands only read or delete it.
+    None,
+    /// One ordinary read serves all commands.
+    Read,
+    Change,
+    /// A change that requires this version, or a missing key.
+    Watched(Option<Version>),
+}
+
+/// All commands of a segment on one key.
+#[derive(Debug)]
+pub struct Group {
+    /// In stored form.
+    pub key: Box<[u8]>,
+    pub parts: Vec<Part>,
+    pub access: Access,
+    /// Whether it must wait until the requests before it are answered.
+    pub is_ordered: bool,
+    common: Arc<Common>,
+    progress: Shared<Progress>,
+}
+
+/// The reply to a [`Part`].
+pub type PartReply = Result<Vec<u8>, Error>;
+
+/// Why a transaction on a watched key did nothing, or may have done nothing.
+#[derive(Debug)]
+pub enum Aborted {
+    KeyChanged,
+    Failed(Error),
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// How many parts have their final reply.
+    done: usize,
+    /// The final replies that are not written yet.
+    replies: VecDeque<PartReply>,
+    /// The replies of the last decision, which count once it is committed.
+    decided: Vec<PartReply>,
+    aborted: Option<Aborted>,
+    /// The room for replies if the client waits for this group; `None` if it runs ahead.
+    room: Option<usize>,
+    /// What the last decision took of [`Common::spare_bytes`].
+    spare_taken: usize,
+}
+
+fn size_of_reply(reply: &PartReply) -> usize {
+    size_of::<PartReply>() + reply.as_ref().map_or(0, Vec::len)
+}
+
+impl Group {
+    pub fn new(key: &[u8], access: Access, common: &Arc<Common>) -> Self {
+        Self {
+            key: key.into(),
+            parts: Vec::new(),
+            access,
+            is_ordered: false,
+            common: Arc::clone(common),
+            progress: Shared::default(),
+        }
+    }
+
+    /// Whether none of its commands has run.
+    pub fn is_new(&self) -> bool {
+        self.progress.get().done == 0
+    }
+
+    /// Prepares a run. `room` limits the replies if the client waits for this group.
+    pub fn begin(&self, room: Option<usize>) {
+        let progress = &mut *self.progress.get();
+        (progress.room, progress.spare_taken) = (room, 0);
+    }
+
+    /// Ends a run: the last decision holds, unless the write has failed.
+    pub fn end(&self, failure: Option<Error>) {
+        let progress = &mut *self.progress.get();
+        let mut replies = std::mem::take(&mut progress.decided);
+        if let Some(error) = failure {
+            // The later commands would build on a state that is not known.
+            replies = vec![Err(error.clone()); self.parts.len() - progress.done];
+            progress.aborted = Some(Aborted::Failed(error));
+        }
+        let bytes = replies.iter().map(size_of_reply).sum();
+        self.common.waiting_bytes.fetch_add(bytes, Relaxed);
+        progress.done += replies.len();
+        progress.replies.extend(replies);
+    }
+
+    /// The next reply; `None` if the group has to run first.
+    pub fn take_reply(&self) -> Option<PartReply> {
+        let reply = self.progress.get().replies.pop_front()?;
+        self.common
+            .waiting_bytes
+            .fetch_sub(size_of_reply(&reply), Relaxed);
+        Some(reply)
+    }
+
+    /// After a run on a watched key: why the transaction has no replies.
+    pub fn take_aborted(&self) -> Option<Aborted> {
+        self.progress.get().aborted.take()
+    }
+
+    fn apply(&self, part: Part, draft: &mut Draft<'_>) -> PartReply {
+        let Common { table, resp, .. } = *self.common;
+        let (command, args) = self.common.requests.get(part.request);
+        let mut reply = Vec::new();
+        match command.run {
+            Run::OnEachKey(..) => {
+                draft.request(command, command.for_key(args, part.key), &mut reply)?
+            }
+            Run::Script(source) => {
+                let stored;
+                let text = match source(args) {
+                    Source::Text(text) => text,
+                    Source::Hash(hash) => {
+                        let text = self
+                            .common
+                            .scripts
+                            .get()
+                            .get(&hash.to_ascii_lowercase())
+                            .cloned();
+                        stored = text.ok_or_else(script::no_script)??;
+                        &stored
+                    }
+                };
+                script::check_keys(args)?;
+                draft.charge(text.len())?;
+                let script = script::parse(text, table)?;
+                script::run(&script, args.without(2), table, draft, resp, &mut reply)?;
+            }
+            _ => draft.request(command, args, &mut reply)?,
+        }
+        Ok(reply)
+    }
+
+    /// Applies the parts that are left, as far as the draft's budget goes.
+    ///
+    /// # Errors
+    ///
+    /// If a watched transaction exceeds that budget. Any other one goes on in another write.
+    fn apply_rest(&self, progress: &mut Progress, draft: &mut Draft<'_>) -> Result<(), Error> {
+        for &part in &self.parts[progress.done..] {
+            match self.apply(part, draft) {
+                Err(error) if draft.is_exhausted() => {
+                    if matches!(self.access, Access::Watched(_)) {
+                        return Err(error);
+                    }
+                    if progress.decided.is_empty() {
+                        progress.decided.push(Err(error));
+                    }
+                    break;
+                }
+                // As in Redis, a command that fails does not stop the others.
+                reply => progress.decided.push(reply),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the node has room for the replies of the last decision.
+    fn reserve(&self, progress: &mut Progress) -> bool {
+        let replies = progress.decided.iter().flatten();
+        let bytes = replies
+            .map(Vec::len)
+            .sum::<usize>()
+            .saturating_sub(RESPONSE_BYTES_ALWAYS);
+        if let Some(room) = progress.room {
+            return bytes <= room;
+        }
+        let spare = &self.common.spare_bytes;
+        let left = spare.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes));
+        progress.spare_taken = if left.is_ok() { bytes } else { 0 };
+        left.is_ok()
+    }
+}
+
+impl Decide for Group {
+    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+        let progress = &mut *self.progress.get();
+        progress.decided.clear();
+        progress.aborted = None;
+        let taken = std::mem::take(&mut progress.spare_taken);
+        self.common.spare_bytes.fetch_add(taken, Relaxed);
+        if matches!(self.access, Access::Watched(seen) if seen != present.map(|known| known.version))
+        {
+            progress.aborted = Some(Aborted::KeyChanged);
+            return Err(Unchanged::Unmet);
+        }
+        let mut draft = Draft::new(present, self.common.moment, self.common.resp);
+        let error = match self.apply_rest(progress, &mut draft) {
+            Ok(()) if self.reserve(progress) => return draft.finish().ok_or(Unchanged::Unmet),
+            Ok(()) => ApiError::over_budget().into(),
+            Err(error) => error,
+        };
+        match progress.room {
+            // It ran ahead, and runs again in its turn.
+            None => progress.decided.clear(),
+            Some(_) => progress.decided.fill(Err(error.clone())),
+        }
+        progress.aborted = Some(Aborted::Failed(error));
+        Err(Unchanged::Unmet)
+    }
+}

@@ -1,0 +1,31 @@
+//! MULTI and EXEC. A transaction is atomic for each key, but not across keys.
+//!
+//! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
+//! had just arrived, so a transaction that is only a batch costs what a pipeline does. All commands
+//! on a key that is used repeatedly form a [`group`]. They are applied to one draft and committed
+//! as one write, when the first of them is due. Their replies wait for their turn.
+//!
+//! ```text
+//!  MULTI   GET a   SET b   DEL a   KEYS *   GET a   EXEC
+//!          └─── one group ───┘     barrier  next segment
+//! ```
+//!
+//! A [barrier](super::Command::is_barrier) ends a segment, and groups do not reach across it.
+//!
+//! After WATCH there is one segment and one group, which commits only if the key is unchanged.
+//!
+//! | file | |
+//! |---|---|
+//! | [`queue`] | the requests between MULTI and EXEC |
+//! | [`exec`] | finds the groups, and writes the replies in order |
+//! | [`group`] | the commands on one key, as one conditional write |
+//! | [`commit`] | the job that runs groups |
+
+mod commit;
+mod exec;
+mod group;
+mod queue;
+
+pub use commit::Commit;
+pub use exec::{Exec, Turn};
+pub use queue::{Queue, Requests, Watched};

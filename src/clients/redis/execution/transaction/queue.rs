@@ -1,0 +1,112 @@
+//! The requests between MULTI and EXEC.
+
+use crate::auth::Scope;
+use crate::budget::ConnectionBudget;
+use crate::clients::redis::execution::plan::Seen;
+use crate::clients::redis::execution::{Command, Session};
+use crate::clients::redis::parser::{Args, ArgsList};
+use crate::clients::redis::reply::Error;
+use crate::server::ApiError;
+
+/// Requests that are waiting for EXEC.
+#[derive(Debug, Default)]
+pub struct Queue {
+    pub requests: Requests,
+    /// The distinct scopes that the requests need.
+    pub scopes: Vec<Scope>,
+    /// Whether a request was rejected, which aborts the transaction.
+    pub is_refused: bool,
+}
+
+/// The requests of a transaction.
+#[derive(Debug, Default)]
+pub struct Requests {
+    commands: Vec<&'static Command>,
+    args: ArgsList,
+}
+
+impl Requests {
+    pub fn count(&self) -> usize {
+        self.commands.len()
+    }
+
+    /// The request at `index`, which must be below [`Requests::count`].
+    pub fn get(&self, index: usize) -> (&'static Command, Args<'_>) {
+        (self.commands[index], self.args.get(index))
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        self.commands.capacity() * size_of::<&Command>() + self.args.held()
+    }
+}
+
+/// A watched key and the version that WATCH saw.
+#[derive(Debug)]
+pub struct Watched {
+    /// The key in stored form.
+    pub key: Box<[u8]>,
+    pub seen: Seen,
+}
+
+impl Session {
+    /// For EXEC, the scopes of the queued requests. Empty for other commands.
+    #[inline]
+    pub fn scopes_to_run(&self, command: &Command) -> &[Scope] {
+        match &self.queue {
+            Some(queue) if command.name == "exec" => &queue.scopes,
+            _ => &[],
+        }
+    }
+
+    /// Drops the queue and the watch. Returns whether a transaction was open.
+    pub fn discard(&mut self) -> bool {
+        self.watched = None;
+        self.queue.take().is_some()
+    }
+
+    /// Queues a request if a transaction is open. Returns whether it was queued.
+    ///
+    /// # Errors
+    ///
+    /// If the memory budget is exceeded, or a key is watched and the request is not on that key.
+    #[inline]
+    pub fn queues(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        budget: &ConnectionBudget,
+    ) -> Result<bool, Error> {
+        let Some(queue) = self.queue.as_mut().filter(|_| !command.is_never_queued) else {
+            return Ok(false);
+        };
+        if let Some(watched) = &self.watched {
+            if command.is_barrier() {
+                let name = command.name;
+                return Err(Error::new(format!(
+                    "'{name}' is not allowed in a transaction after WATCH"
+                )));
+            }
+            let is_watched = || {
+                command.has_one_key(args)
+                    && *self.database.stored(command.key(args)) == *watched.key
+            };
+            if command.uses_data() && !is_watched() {
+                return Err(Error::new(
+                    "after WATCH, a transaction may access only the watched key",
+                ));
+            }
+        }
+        if !budget.may_grow(args.size()) {
+            return Err(ApiError::over_budget().into());
+        }
+        queue.requests.commands.push(command);
+        queue.requests.args.push(args);
+        if let Some(scope) = command.scope
+            && !queue.scopes.contains(&scope)
+        {
+            queue.scopes.push(scope);
+        }
+        Ok(true)
+    }
+}

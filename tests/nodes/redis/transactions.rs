@@ -1,0 +1,189 @@
+//! MULTI and EXEC while other clients, and time, go on.
+
+use std::net::Shutdown;
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, TestRunner};
+
+use super::client::{Client, LISTENS, cluster, request};
+use crate::support::cluster::until;
+use crate::support::node::Node;
+
+#[test]
+fn a_counter_that_expires_during_its_transaction_keeps_its_ttl() {
+    let cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    for _ in 0..200 {
+        let lines = ["SET limit 0 PX 1 NX", "INCR limit", "PTTL limit"];
+        let reply = client.transaction(&lines);
+        assert!(reply.ends_with(" 1]") || reply.ends_with(" 0]"), "{reply}");
+    }
+}
+
+#[test]
+fn a_value_that_is_read_and_deleted_goes_to_one_client() {
+    let cluster = cluster();
+    let mut clients = [0, 2].map(|node| Client::of(cluster.node(node)));
+    for round in 0..50 {
+        let (a, b) = (format!("a{round}"), format!("b{round}"));
+        assert_eq!(clients[0].ask(&format!("MSET {a} first {b} second")), "OK");
+        for client in &mut clients {
+            // The commands on one key need not follow each other.
+            client.queue(&[
+                format!("GET {a}"),
+                format!("MGET {b}"),
+                "PING".into(),
+                format!("DEL {a} {b}"),
+            ]);
+        }
+        clients
+            .iter_mut()
+            .for_each(|client| client.send("EXEC\r\n"));
+        let replies = clients.each_mut().map(Client::reply).concat();
+        let given = ["first", "second"].map(|value| replies.matches(value).count());
+        assert_eq!(given, [1, 1], "{replies}");
+    }
+}
+
+#[test]
+fn time_stands_still_in_a_transaction_and_in_a_script() {
+    let cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    let mut lines = vec!["SET k v PX 1".to_owned()];
+    lines.extend((0..300).map(|key| format!("INCR other{key}")));
+    lines.extend(["PTTL k".to_owned(), "GET k".to_owned()]);
+    assert!(client.transaction(&lines).ends_with(" 1 v]"));
+
+    let script = "redis.call('set', KEYS[1], 'v', 'PX', 1) \
+                  for i = 1, 200 do redis.call('get', KEYS[1]) end \
+                  return redis.call('pttl', KEYS[1])";
+    assert_eq!(client.ask(&format!("EVAL \"{script}\" 1 k")), "1");
+}
+
+#[test]
+fn exec_runs_to_its_end_when_the_client_has_gone() {
+    let cluster = cluster();
+    let keys: Vec<String> = (0..1000).map(|key| format!("row{key}")).collect();
+    let mut client = Client::of(cluster.node(0));
+    let mut lines: Vec<String> = keys.iter().map(|key| format!("SET {key} 1")).collect();
+    lines.push("GETSET last 1".to_owned());
+    client.queue(&lines);
+    client.send("EXEC\r\n");
+    client.0.get_ref().shutdown(Shutdown::Both).unwrap();
+    drop(client);
+
+    let mut reader = Client::of(cluster.node(0));
+    let exists = request(
+        ["EXISTS", "last"]
+            .into_iter()
+            .chain(keys.iter().map(String::as_str)),
+    );
+    until("all writes are applied", || {
+        reader.send(&exists);
+        reader.reply() == "1001"
+    });
+}
+
+#[test]
+fn commands_without_a_key_run_after_watch_unless_the_key_has_changed() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("WATCH a"), "OK");
+    assert_eq!(client.transaction(&["PING"]), "[PONG]");
+
+    assert_eq!(client.ask("WATCH a"), "OK");
+    let lines = [
+        "ECHO x",
+        "INCR a",
+        "UNWATCH",
+        "EVAL 'return redis.call(\"incr\", KEYS[1])' 1 a",
+    ];
+    assert_eq!(client.transaction(&lines), "[x 1 OK 2]");
+
+    assert_eq!(client.ask("WATCH a"), "OK");
+    assert_eq!(Client::of(&node).ask("INCR a"), "3");
+    assert_eq!(client.transaction(&["CLIENT SETNAME never"]), "nil");
+    assert_eq!(client.ask("CLIENT GETNAME"), "nil");
+}
+
+#[test]
+fn scripts_share_the_write_of_their_key_and_fail_alone() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let incr = "'return redis.call(\"incr\", KEYS[1])'";
+    let hash = client.ask(&format!("SCRIPT LOAD {incr}"));
+    let fails = "EVAL 'redis.call(\"incr\", KEYS[1]) return redis.call(\"get\", \"x\")' 1 n";
+    let lines = ["SET n 5", &format!("EVALSHA {hash} 1 n"), fails, "GET n"];
+    assert_eq!(
+        client.transaction(&lines),
+        "[OK 6 -ERR a script may access only KEYS[1] 6]"
+    );
+
+    assert_eq!(client.ask("SCRIPT FLUSH"), "OK");
+    let by_hash = format!("EVALSHA {hash} 1 n");
+    let reply = client.transaction(&["GET n", &by_hash]);
+    assert!(reply.starts_with("[6 -NOSCRIPT "), "{reply}");
+    // Clients send the text once, and the SHA-1 from then on.
+    let lines = ["GET n", &format!("EVAL {incr} 1 other"), &by_hash];
+    assert_eq!(client.transaction(&lines), "[6 1 7]");
+}
+
+#[test]
+fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
+    let mut client = Client::of(&node);
+    let counts: Vec<String> = (1..=3000).map(|count| count.to_string()).collect();
+    let reply = client.transaction(&["INCR n"; 3000]);
+    assert_eq!(reply, format!("[{}]", counts.join(" ")));
+    assert_eq!(client.ask("GET n"), "3000");
+
+    let too_large = format!("SET n {}", "x".repeat(2001));
+    let reply = client.transaction(&["INCR n", &too_large, "GET n"]);
+    assert_eq!(reply, "[3001 -ERR 2001 bytes, at most 2000 fit 3001]");
+}
+
+#[test]
+fn a_transaction_returns_more_than_the_node_may_buffer() {
+    let limits = [
+        ("HYPERCACHE_BUFFER_LIMIT", "4MiB"),
+        ("HYPERCACHE_BODY_LIMIT", "1MiB"),
+    ];
+    let node = Node::start(&[LISTENS, limits[0], limits[1]]);
+    let mut client = Client::of(&node);
+    let value = "x".repeat(200_000);
+    let mut lines = Vec::new();
+    for key in (0..60).map(|key| format!("k{key}")) {
+        client.send(request(["SET", &key, &value]));
+        assert_eq!(client.reply(), "OK");
+        lines.extend([format!("GET {key}"), format!("DEL {key}")]);
+    }
+    let reply = client.transaction(&lines).replace(&value, "value");
+    assert_eq!(reply, format!("[{}]", ["value 1"; 60].join(" ")));
+}
+
+#[test]
+fn a_transaction_replies_and_leaves_what_its_commands_do_one_by_one() {
+    let node = Node::start(&[LISTENS]);
+    let line = "(GET|DEL|INCR|EXISTS|GETDEL|STRLEN|PERSIST|TYPE) [abc]\
+                |(SET|APPEND|SETNX|GETSET|DELIFEQ) [abc] [12x]|SET [abc] 1 (NX|XX|GET)\
+                |(MGET|DEL|EXISTS)( [abc]){1,3}|MSET( [abc] [12]){1,3}|EXPIRE [abc] (-1|1000)\
+                |EVAL 'return redis\\.call\\(\"incr\", KEYS\\[1\\]\\)' 1 [abc]|PING|KEYS \\*";
+    let lines = proptest::collection::vec(line, 1..12);
+    let config = Config {
+        cases: 200,
+        failure_persistence: None,
+        ..Config::default()
+    };
+    let result = TestRunner::new(config).run(&lines, |mut lines| {
+        let mut client = Client::of(&node);
+        client.ask("DEL a b c");
+        let alone: Vec<String> = lines.iter().map(|line| client.ask(line)).collect();
+        let left = client.ask("MGET a b c");
+        lines.insert(0, "DEL a b c".to_owned());
+        let together = client.transaction(&lines);
+        prop_assert_eq!(&together[3..], format!("{}]", alone.join(" ")));
+        prop_assert_eq!(client.ask("MGET a b c"), left);
+        Ok(())
+    });
+    result.unwrap();
+}
