@@ -79,6 +79,8 @@ pub struct Responses {
     pub stale: u64,
     /// The status of the last response.
     pub status: u16,
+    /// Whether the client is known to have only one request in flight, so that it would retry no other.
+    pub is_for_lone_request: bool,
     /// Everything but the shared bodies.
     pub bytes: Vec<u8>,
     /// In ascending order.
@@ -103,6 +105,7 @@ impl Default for Responses {
             over_budget: 0,
             stale: 0,
             status: 0,
+            is_for_lone_request: false,
             bytes: Vec::new(),
             shared: Vec::new(),
             shared_bytes: 0,
@@ -173,6 +176,7 @@ impl Responses {
         self.shared.clear();
         self.shared_bytes = 0;
         (self.over_budget, self.stale) = (0, 0);
+        self.is_for_lone_request = false;
         for buffer in [&mut self.bytes, &mut self.scratch] {
             if buffer.capacity() > capacity_kept {
                 *buffer = Vec::new();
@@ -354,6 +358,7 @@ impl<F: Format> Pipeline<F> {
         let cursor = completing.get_or_insert_with(|| {
             std::mem::swap(responses, between);
             responses.room = between.room;
+            responses.is_for_lone_request = between.is_for_lone_request;
             responses.over_budget = std::mem::take(&mut between.over_budget);
             responses.stale = std::mem::take(&mut between.stale);
             Cursor::default()

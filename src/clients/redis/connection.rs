@@ -33,10 +33,15 @@ use crate::store::PREFETCHED_MAX;
 /// The size limit for commands that need no scope, and for buffering before authorization.
 const OPEN_BYTES_MAX: usize = 16 << 10;
 
+/// A longer request may have been sent in several packets, with others that have yet to arrive.
+const LONE_BYTES_MAX: usize = 1 << 10;
+
 /// The protocol state of one connection.
 pub struct Connection {
     request_bytes_max: usize,
     parser: Parser,
+    /// Whether more input had arrived behind the last request.
+    is_in_pipeline: bool,
     session: Session,
 }
 
@@ -47,6 +52,7 @@ impl Connection {
         Self {
             request_bytes_max: bytes_max.min(u32::MAX.into()) as usize,
             parser: Parser::default(),
+            is_in_pipeline: false,
             session: Session::default(),
         }
     }
@@ -71,7 +77,11 @@ impl Connection {
             }
         };
         let session = &mut self.session;
-        let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && length < bytes.len();
+        let has_more = length < bytes.len();
+        let is_first = !std::mem::replace(&mut self.is_in_pipeline, has_more);
+        session.is_loading &= !is_first;
+        pipeline.responses.is_for_lone_request = is_first && !has_more && length <= LONE_BYTES_MAX;
+        let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && has_more;
         // In other databases the stored key differs, so the raw key's hash would be wrong.
         if may_have_more && session.database == Namespace::DEFAULT {
             service.prefetch_keys(keys_to_prefetch(&bytes[length..]), pipeline);
@@ -221,6 +231,11 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         session.authorization = Some(shown.into());
     }
     let job = service.with_cluster(state, pipeline, |cluster, pipeline, context| {
+        // A WATCH has to fail by itself, so that its EXEC aborts.
+        let needs_cluster = command.uses_data() && !command.is_never_queued;
+        if needs_cluster && session.refuses_while_loading(context, pipeline) {
+            return Ok(None);
+        }
         if context.draining && command.writes() {
             return Err(ApiError::draining().into());
         }

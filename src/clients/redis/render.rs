@@ -117,7 +117,7 @@ fn value(responses: &mut Responses, value: ValueView<'_>) {
 #[cold]
 fn over_budget(responses: &mut Responses) {
     responses.over_budget += 1;
-    Error::from(ApiError::over_budget()).write(&mut responses.bytes);
+    Error::from(ApiError::over_budget()).answer(responses);
 }
 
 impl RedisFormat {
@@ -168,7 +168,7 @@ impl RedisFormat {
                 responses.over_budget += u64::from(matches!(failed, Outcome::OverBudget));
                 let is_plain = matches!(self.reply, Reply::Stored(_));
                 if let Some(error) = Error::of(&failed, is_plain) {
-                    error.write(out);
+                    error.answer(responses);
                 }
             }
         }

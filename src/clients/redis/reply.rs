@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
-use crate::server::ApiError;
+use crate::server::{ApiError, Responses};
 use crate::store::ValueView;
 
 /// The version of the protocol that a client asked for.
@@ -27,6 +27,10 @@ impl Resp {
 }
 
 pub const OK: &[u8] = b"+OK\r\n";
+
+/// The codes on which clients send a request again by themselves, together with its whole pipeline
+/// or transaction: go-redis and Redisson on all of them, redis-py on `LOADING`.
+const RETRIED_CODES: [&str; 4] = ["LOADING", "NOREPLICAS", "READONLY", "TRYAGAIN"];
 
 /// An error reply: a machine-readable code and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,10 +101,34 @@ impl Error {
     #[must_use]
     pub fn of_some_keys(self) -> Self {
         let warning = "; other keys in this request may have been changed";
-        Self::coded(self.code, self.message + warning)
+        Self::coded(self.code, self.message + warning).without_retry()
     }
 
+    /// Moves a code that clients retry on to the end of the message.
+    fn without_retry(&self) -> Self {
+        match RETRIED_CODES.contains(&self.code) {
+            true => Self::new(format!("{} ({})", self.message, self.code)),
+            false => self.clone(),
+        }
+    }
+
+    /// Writes the reply to a request. It invites a retry only if the request came alone: the client
+    /// would also repeat the others, which may have been applied.
+    #[cold]
+    pub fn answer(&self, responses: &mut Responses) {
+        match responses.is_for_lone_request {
+            true => self.write_with_code(&mut responses.bytes),
+            false => self.write(&mut responses.bytes),
+        }
+    }
+
+    /// Writes the error so that no client retries by itself.
     pub fn write(&self, out: &mut Vec<u8>) {
+        self.without_retry().write_with_code(out);
+    }
+
+    /// Writes the error as it is. The caller knows that a retry repeats no work.
+    pub fn write_with_code(&self, out: &mut Vec<u8>) {
         out.push(b'-');
         out.extend_from_slice(self.code.as_bytes());
         out.push(b' ');

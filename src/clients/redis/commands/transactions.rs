@@ -31,19 +31,23 @@ pub fn exec(call: Call<'_, '_>) -> Called {
             "Transaction discarded because of previous errors.",
         ));
     }
+    if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
+        return Ok(None);
+    }
     if call.context.draining && queue.scopes.iter().any(|scope| *scope != Scope::Read) {
         return Err(ApiError::draining().into());
     }
-    let out = &mut call.pipeline.responses.bytes;
     let watched = match watched.map(|watched| (*watched.seen.get(), watched.key.clone())) {
         None => None,
         Some((Some(seen), key)) => Some((key, seen)),
         Some((None, _)) => {
             // WATCH failed and already replied with an error.
-            push_no_array(out, session.resp);
+            push_no_array(&mut call.pipeline.responses.bytes, session.resp);
             return Ok(None);
         }
     };
+    call.pipeline.responses.is_for_lone_request = false;
+    let out = &mut call.pipeline.responses.bytes;
     let moment = Moment::of(call.context);
     let exec = Exec::new(queue.requests, watched, call.table, moment, out);
     session.exec = Some(Box::new(exec));

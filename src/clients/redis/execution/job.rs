@@ -60,7 +60,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Clear(database) => flush::clear(*database, answer, pipeline),
         };
         step.unwrap_or_else(|error| {
-            error.write(&mut pipeline.responses.bytes);
+            error.answer(&mut pipeline.responses);
             Step::Done
         })
     }

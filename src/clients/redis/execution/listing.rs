@@ -71,9 +71,6 @@ pub fn start(
     keys: usize,
 ) -> Called {
     let pattern = scan::check_pattern(pattern)?.into();
-    if !call.context.view.joined() {
-        return Err(Error::joining());
-    }
     let (config, view) = (call.cluster.config(), call.context.view);
     let own = PartitionId::all().filter(|one| one.core(config.cores) == config.core);
     let own = own.filter(|&partition| view.owns(partition)).count();

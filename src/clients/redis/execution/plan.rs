@@ -77,7 +77,7 @@ impl update::Decide for Plan {
         _: &Context<'_>,
     ) {
         match Error::of(&outcome, false) {
-            Some(error) => error.write(&mut responses.bytes),
+            Some(error) => error.answer(responses),
             None => responses.bytes.extend_from_slice(&self.reply.get()),
         }
     }

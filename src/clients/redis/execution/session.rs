@@ -7,7 +7,7 @@ use crate::clients::keyspace::keys;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::namespace::Namespace;
-use crate::server::Pipeline;
+use crate::server::{Context, Pipeline};
 
 /// A connection's client settings and transaction state.
 #[derive(Debug, Default)]
@@ -24,6 +24,8 @@ pub struct Session {
     pub queue: Option<Box<Queue>>,
     /// The transaction that is running.
     pub exec: Option<Box<Exec>>,
+    /// Whether a request of the current pipeline was refused because the node is joining.
+    pub is_loading: bool,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
 }
@@ -39,13 +41,28 @@ impl Session {
         Ok(keys::stored(&self.database, key)?)
     }
 
+    /// Replies `LOADING` if the node is joining, or was when this pipeline began; returns whether it
+    /// did. As the rest of the pipeline is refused too, the client may send all of it again.
+    #[inline]
+    pub fn refuses_while_loading(
+        &mut self,
+        context: &Context<'_>,
+        pipeline: &mut Pipeline<RedisFormat>,
+    ) -> bool {
+        self.is_loading |= !context.view.joined();
+        if self.is_loading {
+            Error::joining().write_with_code(&mut pipeline.responses.bytes);
+        }
+        self.is_loading
+    }
+
     /// Replies with an error. Inside MULTI, this also makes EXEC abort.
     #[cold]
     pub fn refuse(&mut self, error: &Error, pipeline: &mut Pipeline<RedisFormat>) {
         if let Some(queue) = &mut self.queue {
             queue.is_refused = true;
         }
-        error.write(&mut pipeline.responses.bytes);
+        error.answer(&mut pipeline.responses);
     }
 
     pub fn held(&self) -> usize {
