@@ -10,11 +10,17 @@
 //!
 //! `FF` never occurs in UTF-8, so text keys in the default namespace are stored unchanged. Distinct
 //! keys always have distinct stored forms.
+//!
+//! The longest keys leave no room for `FF 00`, and the limit on stored keys is part of the peer
+//! protocol. Such a key is stored unescaped, unless it spells the stored form of another key.
 
 use std::borrow::{Borrow, Cow};
 use std::fmt;
 
 use crate::duration::GoDuration;
+
+/// The longest stored key.
+pub const KEY_BYTES_MAX: usize = 1024;
 
 /// The longest name of a namespace.
 pub const NAME_BYTES_MAX: usize = 63;
@@ -96,6 +102,7 @@ impl Namespace {
     pub fn stored<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
         match key.first() {
             Some(&first) if first != MARKER && self.length == 0 => Cow::Borrowed(key),
+            _ if self.length == 0 && is_unescaped(key) => Cow::Borrowed(key),
             _ => Cow::Owned([&[MARKER, self.length], self.as_bytes(), key].concat()),
         }
     }
@@ -105,6 +112,7 @@ impl Namespace {
     pub fn stored_bytes(&self, key: &[u8]) -> usize {
         match key.first() {
             Some(&first) if first != MARKER && self.length == 0 => key.len(),
+            _ if self.length == 0 && is_unescaped(key) => key.len(),
             _ => 2 + usize::from(self.length) + key.len(),
         }
     }
@@ -209,12 +217,38 @@ impl fmt::Debug for Namespace {
 #[inline]
 pub fn split(stored: &[u8]) -> (&[u8], &[u8]) {
     match stored {
-        [MARKER, length, rest @ ..] => {
+        [MARKER, length, rest @ ..] if !is_unescaped(stored) => {
             // If the name does not fit, a release without namespaces stored this key.
             let parts = rest.split_at_checked(usize::from(*length));
             parts.unwrap_or((&[], stored))
         }
         _ => (&[], stored),
+    }
+}
+
+/// Whether this is a key of the default namespace that begins with `FF` and is stored as it is.
+#[inline]
+fn is_unescaped(key: &[u8]) -> bool {
+    key.len() > KEY_BYTES_MAX - 2 && key[0] == MARKER && !spells_namespace(key)
+}
+
+/// Whether a long key that begins with `FF` is also the stored form of a shorter one.
+#[cold]
+fn spells_namespace(key: &[u8]) -> bool {
+    match &key[2..][..usize::from(key[1])] {
+        [] => key[2] == MARKER,
+        name if name == Namespace::SCRIPTS.as_bytes() => true,
+        name => Namespace::parse(name).is_some_and(|it| it != Namespace::DEFAULT),
+    }
+}
+
+/// A stored key as marks see it. An unescaped key may begin like the name of any mark, but only
+/// those of the whole default namespace apply to it.
+#[inline]
+pub fn for_marks(stored: &[u8]) -> &[u8] {
+    match is_unescaped(stored) {
+        true => &[MARKER, 0],
+        false => stored,
     }
 }
 
@@ -309,6 +343,18 @@ mod tests {
     proptest! {
         #[test]
         fn a_stored_key_tells_its_namespace_and_its_key(namespace in any_namespace(), key in key()) {
+            let stored = namespace.stored(&key);
+            prop_assert_eq!(split(&stored), (namespace.as_bytes(), &key[..]));
+            prop_assert_eq!(stored.len(), namespace.stored_bytes(&key));
+        }
+
+        #[test]
+        fn a_long_stored_key_tells_them_too(
+            namespace in any_namespace(),
+            mut key in key(),
+            length in KEY_BYTES_MAX - 8..=KEY_BYTES_MAX,
+        ) {
+            key.resize(length, b'a');
             let stored = namespace.stored(&key);
             prop_assert_eq!(split(&stored), (namespace.as_bytes(), &key[..]));
             prop_assert_eq!(stored.len(), namespace.stored_bytes(&key));

@@ -174,3 +174,33 @@ fn one_namespace_is_cleared_on_all_nodes_and_nothing_else_is() {
         .post("/clear?namespace=a/b", "");
     assert_eq!(refused.status, 400);
 }
+
+#[test]
+fn the_longest_key_may_begin_with_any_byte() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    let paths =
+        ["%FF", "%FE", "%00", "k"].map(|byte| format!("/v1/cache/%FF{}", byte.repeat(1023)));
+    let put_all = |client: &mut crate::support::node::Client| {
+        for path in &paths {
+            assert_eq!(client.put(path, path.as_bytes()).status, 200);
+        }
+    };
+    put_all(&mut client);
+    let listed = client.get("/v1/cache/keys").json();
+    assert_eq!(listed["keys"].as_array().unwrap().len(), paths.len());
+
+    client.post("/v1/invalidate", r#"{"namespace":"0","soft":true}"#);
+    for path in &paths {
+        let stale = client.get(path);
+        assert_eq!(
+            (&stale.text(), stale.header("X-Cache-Stale")),
+            (path, Some("1"))
+        );
+    }
+    put_all(&mut client);
+    client.post("/v1/invalidate", r#"{"namespace":"0"}"#);
+    for path in &paths {
+        assert_eq!(client.get(path).status, 404);
+    }
+}

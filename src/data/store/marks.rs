@@ -295,7 +295,7 @@ impl Marks {
 
     /// The lowest version of a stored key that no hard mark by key covers.
     pub fn kept_from(&self, stored_key: &[u8]) -> Version {
-        self.after_beginnings(stored_key, 0)
+        self.after_beginnings(namespace::for_marks(stored_key), 0)
     }
 
     /// The lowest version of a stored key that no soft mark by key covers.
@@ -303,6 +303,7 @@ impl Marks {
         if !self.has_soft() {
             return Version::ZERO;
         }
+        let stored_key = namespace::for_marks(stored_key);
         let mut soft = [0; NAME_BYTES_MAX];
         let length = stored_key.len().min(PREFIX_BYTES_MAX);
         soft[..SOFT.len()].copy_from_slice(&SOFT);

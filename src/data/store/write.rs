@@ -9,7 +9,7 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 
 /// The longest key.
-pub const KEY_BYTES_MAX: usize = 1024;
+pub const KEY_BYTES_MAX: usize = crate::namespace::KEY_BYTES_MAX;
 
 /// Values of at least this length get their own allocation, which readers share without copying.
 pub const SHARED_VALUE_BYTES: usize = 16 * 1024;
