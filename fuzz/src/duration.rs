@@ -56,6 +56,7 @@ fn read_slowly(text: &str) -> Option<(i128, i128)> {
             "s" => 1_000_000_000,
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
+            "d" => 86_400_000_000_000,
             _ => return None,
         };
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -68,7 +69,7 @@ fn read_slowly(text: &str) -> Option<(i128, i128)> {
             1..=20 => whole.parse().ok()?,
             _ => i128::MAX / (1 << 50),
         };
-        // Twenty-four digits times an hour's nanoseconds are still exact.
+        // Twenty-four digits times a day's nanoseconds are still exact.
         let fraction = &fraction[..fraction.len().min(24)];
         let base = 10_i128.pow(fraction.len() as u32);
         let fraction: i128 = match fraction {

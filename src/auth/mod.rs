@@ -26,9 +26,11 @@
 pub mod authenticator;
 pub mod credentials;
 pub mod identity;
+pub mod mistakes;
 pub mod oidc;
 pub mod policy;
 pub mod secret;
+pub mod token_file;
 
 pub use authenticator::{Authenticator, Caller, Check, Decision, Login, Outcome, Refusal};
 pub use credentials::Credentials;

@@ -4,12 +4,15 @@
 //! error nobody gets in. An error never repeats a value that may be a secret.
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
 use bcrypt::HashParts;
-use serde::Deserialize;
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use super::identity::{Identity, PartialScope, Scope, Scopes};
+use super::mistakes::{TokenMistake, may_be_secret};
 use super::secret::{Mac, MacKey};
 
 /// The identity behind a token that was given without one.
@@ -19,8 +22,6 @@ const BCRYPT_COST_MIN: u32 = 4;
 /// The most expensive bcrypt hash that is taken: it costs about a second to check.
 const BCRYPT_COST_MAX: u32 = 14;
 const NAME_CHARS_MAX: usize = 256;
-/// The longest key that an error repeats: longer than any there is.
-const KEY_CHARS_SHOWN_MAX: usize = 32;
 
 /// A user that shows a password.
 #[derive(Debug)]
@@ -45,6 +46,8 @@ pub struct Policy {
     basic_needs_tls: bool,
     /// Whether bearer tokens may be identity tokens of an issuer.
     pub(super) identity_tokens: bool,
+    /// Likely mistakes in the file, one line each.
+    pub warnings: Vec<String>,
 }
 
 /// Why a policy is refused, in one line.
@@ -63,7 +66,9 @@ struct File {
     tokens: Vec<TokenEntry>,
     users: Vec<UserEntry>,
     cert_identities: Vec<CertificateEntry>,
+    #[serde(deserialize_with = "boolean")]
     allow_anonymous: bool,
+    #[serde(deserialize_with = "boolean")]
     allow_basic_without_tls: bool,
 }
 
@@ -72,6 +77,7 @@ struct File {
 struct TokenEntry {
     id: String,
     token: String,
+    #[serde(deserialize_with = "scope_names")]
     scopes: Vec<String>,
 }
 
@@ -81,6 +87,7 @@ struct UserEntry {
     id: String,
     username: String,
     password_bcrypt: String,
+    #[serde(deserialize_with = "scope_names")]
     scopes: Vec<String>,
 }
 
@@ -88,7 +95,41 @@ struct UserEntry {
 #[serde(deny_unknown_fields)]
 struct CertificateEntry {
     subject_cn: String,
+    #[serde(deserialize_with = "scope_names")]
     scopes: Vec<String>,
+}
+
+/// Reads a list of scopes, or one text with commas or spaces between them.
+fn scope_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    struct Names;
+
+    impl<'de> Visitor<'de> for Names {
+        type Value = Vec<String>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("scopes")
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Vec<String>, E> {
+            let names = text.split([',', ' ']).filter(|name| !name.is_empty());
+            Ok(names.map(str::to_owned).collect())
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, names: A) -> Result<Vec<String>, A::Error> {
+            Vec::deserialize(de::value::SeqAccessDeserializer::new(names))
+        }
+    }
+
+    deserializer.deserialize_any(Names)
+}
+
+/// Also reads the booleans of YAML 1.1, which Helm and Ansible users write, and quoted ones.
+fn boolean<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    match &*String::deserialize(deserializer)?.to_ascii_lowercase() {
+        "true" | "yes" | "on" => Ok(true),
+        "false" | "no" | "off" => Ok(false),
+        _ => Err(de::Error::custom("expected true or false")),
+    }
 }
 
 impl Policy {
@@ -104,6 +145,7 @@ impl Policy {
             anonymous: None,
             basic_needs_tls: true,
             identity_tokens: false,
+            warnings: Vec::new(),
         }
     }
 
@@ -143,6 +185,16 @@ impl Policy {
                 return refuse(&place, "token", expected);
             }
             let identity = identity(&place, "id", &entry.id, &entry.scopes)?;
+            match TokenMistake::of(&entry.token) {
+                // The other entries stay in use.
+                Some(mistake @ TokenMistake::Placeholder) => {
+                    let warning = format!("{place} is ignored: {mistake}");
+                    policy.warnings.push(warning);
+                    continue;
+                }
+                Some(mistake) => policy.warnings.push(format!("{place}: {mistake}")),
+                None => {}
+            }
             let mac = mac_key.mac(entry.token.as_bytes());
             unique(policy.tokens.insert(mac, identity), &place, "token")?;
         }
@@ -167,7 +219,8 @@ impl Policy {
         policy.basic_needs_tls = !file.allow_basic_without_tls;
         if policy.knows_nobody() && !file.allow_anonymous {
             let expected = "expected tokens, users, cert_identities or allow_anonymous: true";
-            return Err(PolicyError(format!("it lets nobody in: {expected}")));
+            let why = policy.warnings.first().map_or(expected, String::as_str);
+            return Err(PolicyError(format!("it lets nobody in: {why}")));
         }
         Ok(policy)
     }
@@ -264,13 +317,14 @@ fn identity(
     }
     let (mut whole, mut partial) = (Vec::new(), Vec::new());
     for name in scopes {
-        if let Some(scope) = Scope::named(name) {
+        if let Some(scope) = Scope::named(&name.to_ascii_lowercase()) {
             whole.push(scope);
         } else if let Some(scope) = PartialScope::named(name) {
             partial.push(scope);
         } else {
             let expected = "expected read, write or admin, or read or write for a namespace, as write:shop or write:shop/cart:";
-            let why = format!("unknown scope {name:?}, {expected}");
+            let shown = if may_be_secret(name) { "…" } else { name };
+            let why = format!("unknown scope {shown:?}, {expected}");
             return refuse(place, "scopes", &why);
         }
     }
@@ -289,18 +343,24 @@ fn identity(
 /// secret: then only the place is named.
 fn yaml_error(error: &serde_norway::Error) -> PolicyError {
     let message = error.to_string();
-    let plain = |char: char| char.is_ascii_lowercase() || char == '_';
     let key = message
         .split_once("unknown field `")
         .and_then(|(_, rest)| rest.split_once('`'))
         .map_or("", |(key, _)| key);
     let shows_value = message.contains("invalid type") || message.contains("invalid value");
-    if !shows_value && key.len() <= KEY_CHARS_SHOWN_MAX && key.chars().all(plain) {
+    // Any other key may be a token, as in `my-token: [read]`.
+    let expected = message.rsplit_once("`, expected ").map_or("", |it| it.1);
+    let is_close = |known: &str| strsim::osa_distance(known, &key.to_ascii_lowercase()) <= 2;
+    let is_typo = expected.split('`').skip(1).step_by(2).any(is_close);
+    if !shows_value && (key.is_empty() || is_typo) {
         return PolicyError(message);
     }
     let what = match key {
-        "" => "a value of the wrong type",
-        _ => "an unknown key",
+        "" => "a value of the wrong type".to_owned(),
+        _ => {
+            let known = &expected[..expected.rfind('`').map_or(0, |end| end + 1)];
+            format!("an unknown key (expected {known})")
+        }
     };
     let place = error.location().map_or_else(String::new, |at| {
         format!(" at line {} column {}", at.line(), at.column())
@@ -413,12 +473,41 @@ mod tests {
                 "cert_identities: [{subject_cn: '', scopes: [read]}]",
                 "cert_identities[0].subject_cn",
             ),
-            ("allow_anonymous: maybe", "wrong type at line 1"),
+            ("allow_anonymous: maybe", "expected true or false"),
+            (
+                "tokens:\n- id: a\n  token: ${CACHE_TOKEN}\n  scopes: read",
+                "tokens[0] is ignored: the token is a placeholder",
+            ),
         ] {
             let error = refused(text);
             assert!(error.contains(named), "{text}: {error}");
             assert!(!error.contains('\n'), "{error}");
         }
+    }
+
+    #[test]
+    fn scopes_and_booleans_are_read_as_people_write_them() {
+        for scopes in ["read", "Read", "read write", "read, write:shop", "[READ]"] {
+            let text = format!("tokens:\n- id: a\n  token: t\n  scopes: {scopes}\n");
+            let policy = parse(&text).unwrap();
+            let granted = policy.token(b"t").unwrap().scopes;
+            assert!(granted.contains(Scope::Read), "{scopes}");
+            assert_eq!(granted.contains(Scope::Write), scopes == "read write");
+        }
+        for yes in ["yes", "On", "'true'"] {
+            assert!(parse(&format!("allow_anonymous: {yes}")).unwrap().is_open());
+        }
+        assert!(refused("allow_anonymous: off").contains("lets nobody in"));
+    }
+
+    #[test]
+    fn a_placeholder_lets_nobody_in_and_the_other_tokens_stay() {
+        let policy = parse(
+            "tokens: [{id: a, token: '${CACHE_TOKEN}', scopes: read}, {id: b, token: t, scopes: read}]",
+        )
+        .unwrap();
+        assert!(policy.token(b"${CACHE_TOKEN}").is_none() && policy.token(b"t").is_some());
+        assert!(policy.warnings[0].starts_with("tokens[0] is ignored"));
     }
 
     #[test]
@@ -433,6 +522,8 @@ mod tests {
     fn an_error_does_not_repeat_a_secret() {
         for text in [
             "tokens: hunter2",
+            "hunter2: [read]",
+            "tokens: [{id: a, token: t, scopes: [hunter2hunter2hunter2]}]",
             "tokens: [{id: a, token:hunter2, scopes: [read]}]",
             "tokens: [{id: a, token:hunter2 hunter2: x}]",
             "tokens: [hunter2]",
@@ -442,5 +533,6 @@ mod tests {
         ] {
             assert!(!refused(text).contains("hunter2"), "{}", refused(text));
         }
+        assert!(!refused("tokens: [{swordfish: [read]}]").contains("swordfish"));
     }
 }

@@ -1,7 +1,7 @@
 //! Durations as Go writes them: `300ms`, `1h30m`, `1.5s`.
 //!
 //! The grammar is that of Go's `time.ParseDuration`, because clients and values
-//! files already speak it.
+//! files already speak it. It adds `d` for 24 hours.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,6 +15,7 @@ const UNITS: &[(&str, u64)] = &[
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
 
 /// A signed number of nanoseconds.
@@ -162,6 +163,8 @@ mod tests {
             ("1.004s", 1_004_000_000),
             ("100.00100s", 100_001_000_000),
             ("1h30m", 5_400_000_000_000),
+            ("7d", 604_800_000_000_000),
+            ("1d12h", 129_600_000_000_000),
             ("3h30m", 12_600_000_000_000),
             ("-1m30.5s", -90_500_000_000),
             ("14us", 14_000),
@@ -194,7 +197,7 @@ mod tests {
             "-.",
             ".s",
             "+.s",
-            "1d",
+            "1w",
             "1 s",
             " 1s",
             "1s ",

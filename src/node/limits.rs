@@ -8,7 +8,9 @@ use crate::runtime::Timeouts;
 use crate::server::connection::Limits;
 use crate::settings::Settings;
 
-const HEADERS_MAX: usize = 64;
+/// What requests of peers need, however low the limits for clients are.
+const PEER_HEADERS_MIN: usize = 64;
+const PEER_TARGET_BYTES_MIN: usize = 8 << 10;
 
 /// The peer connections of a core may always hold so many of the largest frames: one, and what it
 /// takes to carry it to other cores.
@@ -22,8 +24,8 @@ pub fn clients(settings: &Settings) -> Limits {
     Limits {
         request: http::Limits {
             head_bytes_max: settings.head_limit.0 as usize,
-            target_bytes_max: settings.head_limit.0 as usize / 2,
-            headers_max: HEADERS_MAX,
+            target_bytes_max: settings.target_limit.0 as usize,
+            headers_max: settings.headers_limit,
             body_bytes_max: settings.body_limit.0,
         },
         pipeline_depth: settings.pipeline_depth,
@@ -34,7 +36,10 @@ pub fn clients(settings: &Settings) -> Limits {
 
 pub fn peers(settings: &Settings) -> Limits {
     let mut limits = clients(settings);
-    limits.request.body_bytes_max = BODY_BYTES_MAX + settings.value_limit.0;
+    let request = &mut limits.request;
+    request.body_bytes_max = BODY_BYTES_MAX + settings.value_limit.0;
+    request.headers_max = request.headers_max.max(PEER_HEADERS_MIN);
+    request.target_bytes_max = request.target_bytes_max.max(PEER_TARGET_BYTES_MIN);
     limits
 }
 

@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use super::SettingsError;
+use super::names::{is_of_clients, is_port, is_service_link, nearest};
 use super::table::{Setting, TABLE, help};
 use super::value::{Format, duration};
+use super::{SettingsError, cause};
+use crate::auth::mistakes::{is_file_contents, may_be_secret, unquoted};
 
 /// The value of a setting, with what it takes to check it together with others.
 pub(super) struct Part<T> {
@@ -60,12 +62,19 @@ impl Given {
             };
             match TABLE.iter().find(|setting| setting.variable == name) {
                 Some(setting) => self.take(setting, name.to_owned(), value.clone())?,
-                None if is_service_link(name) || is_of_clients(name) => {}
+                None if is_service_link(name, &value.to_string_lossy()) => {}
+                None if is_of_clients(name) => {}
                 None => {
-                    let nearest = nearest(name).variable;
-                    return Err(SettingsError(format!(
-                        "{name}: there is no such setting; did you mean {nearest}?"
-                    )));
+                    let advice = match nearest(name) {
+                        Some(setting) => format!("did you mean {}?", setting.variable),
+                        None => "--help lists them all".to_owned(),
+                    };
+                    let unknown = format!("{name}: there is no such setting; {advice}");
+                    // It may be meant for the clients, so it neither opens a port nor stops the start.
+                    match is_port(name) {
+                        true => self.warnings.push(format!("ignoring {unknown}")),
+                        false => return Err(SettingsError(unknown)),
+                    }
                 }
             }
         }
@@ -92,6 +101,8 @@ impl Given {
                 }
                 _ => {}
             }
+            // Without quotes, the shell splits a key into several arguments.
+            let inline_is_pem = is_file_contents(&text);
             let (flag, inline) = match text.split_once('=') {
                 Some((flag, value)) => (flag.to_owned(), Some(OsString::from(value))),
                 None => (text, None),
@@ -99,7 +110,7 @@ impl Given {
             let Some(setting) = TABLE.iter().find(|setting| setting.flag() == flag) else {
                 return Err(unknown_argument(&flag, after_secret));
             };
-            after_secret |= setting.secret;
+            after_secret |= setting.secret || inline_is_pem;
             // A flag whose value was forgotten must not swallow the next one, which may hold
             // a secret. A value that begins so can be given behind `=`.
             let is_value = |next: &OsString| !next.as_encoded_bytes().starts_with(b"--");
@@ -121,9 +132,22 @@ impl Given {
         value: OsString,
     ) -> Result<(), SettingsError> {
         let value = value.into_string().map_err(|value| {
-            let shown = format!("{:?}: not UTF-8", value.to_string_lossy());
-            refusal(setting, &given_as, &shown)
+            refusal(
+                setting,
+                &given_as,
+                &value.to_string_lossy(),
+                Some("not UTF-8"),
+            )
         })?;
+        let value = match unquoted(value.trim()) {
+            Some(inside) if !setting.keeps_quotes => inside,
+            Some(_) if !setting.secret => {
+                let warning = format!("{given_as}: the quotes are part of the value: remove them");
+                self.warnings.push(warning);
+                &value
+            }
+            _ => &value,
+        };
         match value.trim() {
             "" => self.values.remove(setting.variable),
             value => {
@@ -132,6 +156,10 @@ impl Given {
             }
         };
         Ok(())
+    }
+
+    pub(super) fn has(&self, variable: &str) -> bool {
+        self.values.contains_key(variable)
     }
 
     /// A default that the table cannot know.
@@ -154,10 +182,19 @@ impl Given {
             Some((given_as, value)) => (given_as.as_str(), value.as_str()),
             None => (variable, setting.default),
         };
+        let refused = || {
+            let cause = cause::of(value, |text| (format.parse)(text).is_some());
+            refusal(
+                setting,
+                given_as,
+                value,
+                cause.as_deref().filter(|_| !setting.secret),
+            )
+        };
         Ok(Part {
             setting,
             is_given: self.values.contains_key(variable),
-            value: (format.parse)(value).ok_or_else(|| refusal(setting, given_as, value))?,
+            value: (format.parse)(value).ok_or_else(refused)?,
         })
     }
 
@@ -165,7 +202,7 @@ impl Given {
     pub(super) fn refusal<T>(&self, part: &Part<T>) -> SettingsError {
         let variable = part.setting.variable;
         let (given_as, value) = &self.values[variable];
-        refusal(part.setting, given_as, value)
+        refusal(part.setting, given_as, value, None)
     }
 
     /// Uses the default, with a warning, if a setting that cannot be switched off is 0.
@@ -194,21 +231,33 @@ impl Given {
     }
 }
 
-fn refusal(setting: &Setting, given_as: &str, value: &str) -> SettingsError {
-    let shown = if setting.secret { "…" } else { value };
-    SettingsError(format!("{given_as}={shown}: expected {}", setting.expected))
+fn refusal(setting: &Setting, given_as: &str, value: &str, cause: Option<&str>) -> SettingsError {
+    let (shown, cause) = match value {
+        _ if setting.secret => ("…", cause),
+        _ if is_file_contents(value) => ("…", Some("this is the contents of a file")),
+        _ if may_be_secret(value) => ("…", Some("the value is hidden, as it may hold a secret")),
+        _ => (value, cause),
+    };
+    let cause = cause.map_or_else(String::new, |cause| format!("{cause}; "));
+    let expected = setting.expected;
+    SettingsError(format!("{given_as}={shown}: {cause}expected {expected}"))
 }
 
 /// The error for an argument that is not a flag. Behind a secret it is not shown: it may be the rest
 /// of the secret.
 fn unknown_argument(argument: &str, after_secret: bool) -> SettingsError {
-    SettingsError(if argument.starts_with("--") {
+    let is_hidden = may_be_secret(argument);
+    SettingsError(if argument.starts_with("--") && !is_hidden {
         let name = argument.trim_start_matches('-').replace('-', "_");
-        let variable = format!("HYPERCACHE_{}", name.to_ascii_uppercase());
-        let nearest = nearest(&variable).flag();
-        format!("{argument}: there is no such flag; did you mean {nearest}? --help lists them all")
+        let advice = nearest(&name.to_ascii_uppercase())
+            .map_or_else(String::new, |it| format!("did you mean {}? ", it.flag()));
+        format!("{argument}: there is no such flag; {advice}--help lists them all")
     } else {
-        let shown = if after_secret { "…" } else { argument };
+        let shown = if after_secret || is_hidden {
+            "…"
+        } else {
+            argument
+        };
         format!(
             "{shown}: there are no commands, only flags such as --api-addr (--help lists them all); \
              keys are read and written over HTTP: curl localhost:8080/v1/cache/KEY"
@@ -222,59 +271,4 @@ fn named(variable: &str) -> &'static Setting {
         .iter()
         .find(|setting| setting.variable == variable)
         .unwrap_or_else(|| unreachable!("{variable} is in the table it comes from"))
-}
-
-/// The setting with the most similar name.
-fn nearest(name: &str) -> &'static Setting {
-    TABLE
-        .iter()
-        .min_by_key(|setting| edits(setting.variable, name))
-        .unwrap_or(&TABLE[0])
-}
-
-/// Levenshtein distance.
-fn edits(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.bytes().enumerate() {
-            let replaced = diagonal + usize::from(x != y);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
-}
-
-/// Variables a kubelet injects for Services called `hypercache` or `hypercache-…`:
-/// `HYPERCACHE_SERVICE_HOST`, `HYPERCACHE_MGMT_PORT_8081_TCP_ADDR` and the like.
-fn is_service_link(name: &str) -> bool {
-    let name = name.trim_start_matches("HYPERCACHE_");
-    let after = |word: &str| match name.find(word) {
-        Some(0) => Some(&name[word.len()..]),
-        Some(at) if name[..at].ends_with('_') => Some(&name[at + word.len()..]),
-        _ => None,
-    };
-    let is_port = after("PORT").is_some_and(|rest| {
-        rest.is_empty() || rest.starts_with('_') && (rest.contains("_TCP") || rest.contains("_UDP"))
-    });
-    let is_service =
-        after("SERVICE_").is_some_and(|rest| rest == "HOST" || rest.starts_with("PORT"));
-    is_port || is_service
-}
-
-/// Variables of clients, of the monitor and of test scripts, which may share an environment file
-/// with a node.
-fn is_of_clients(name: &str) -> bool {
-    const OF_CLIENTS: [&str; 7] = [
-        "HYPERCACHE_TOKEN",
-        "HYPERCACHE_ENDPOINT",
-        "HYPERCACHE_ENDPOINTS",
-        "HYPERCACHE_API_URL",
-        "HYPERCACHE_MGMT_URL",
-        "HYPERCACHE_REQ_TIMEOUT",
-        "HYPERCACHE_SETTLE_MS",
-    ];
-    OF_CLIENTS.contains(&name) || name.starts_with("HYPERCACHE_MONITOR_")
 }

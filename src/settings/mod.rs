@@ -3,7 +3,7 @@
 //! `table.rs` declares each setting once: its name, default, accepted values, help and the field
 //! of [`Settings`] it becomes. A value comes from a flag, else from an environment variable, else
 //! from the default. An empty value counts as not given, words may be in any case, and spaces
-//! around a value are ignored.
+//! and quotes around a value are ignored.
 //!
 //! An invalid value, an unknown flag or an unknown `HYPERCACHE_` variable fails startup with a
 //! one-line error that names the setting, the value and the expected format. Errors never include
@@ -11,7 +11,9 @@
 //!
 //! [`otlp::Config`]: crate::telemetry::otlp::Config
 
+mod cause;
 mod given;
+mod names;
 pub mod security;
 mod table;
 mod value;
@@ -22,6 +24,7 @@ use std::time::Duration;
 pub use table::{Setting, Settings, TABLE};
 pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning};
 
+use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
 use given::Given;
 
@@ -52,6 +55,12 @@ fn one_line(text: &str) -> String {
 const BUFFERED_BODIES_MIN: u64 = 4;
 /// The least that `auto` gives for `HYPERCACHE_BUFFER_LIMIT`.
 const BUFFER_LIMIT_MIN: u64 = 256 << 20;
+/// The least that `auto` gives for `HYPERCACHE_BODY_LIMIT`.
+const BODY_LIMIT_MIN: u64 = 4 << 20;
+/// The least that `auto` gives for `HYPERCACHE_TARGET_LIMIT`.
+const TARGET_LIMIT_MIN: u64 = 8 << 10;
+/// Roughly. Limiting the number of hints too lets a node drop those for a node that left quickly.
+const HINT_BYTES_MEAN: usize = 1 << 10;
 /// The least that `auto` gives for `HYPERCACHE_TOMBSTONE_TTL`.
 const TOMBSTONE_TTL_MIN: Duration = Duration::from_secs(300);
 
@@ -80,6 +89,22 @@ impl Settings {
 
     /// Puts values in place of `auto`, and checks settings that limit each other.
     fn complete(&mut self) -> Result<(), SettingsError> {
+        if self.require_exclusive_cpus {
+            self.pin_cores = Pinning::Required;
+        }
+        if self.target_limit.0 == 0 {
+            self.target_limit.0 = TARGET_LIMIT_MIN.max(self.head_limit.0 / 2);
+        }
+        if self.body_limit.0 == 0 {
+            self.body_limit = self.auto_body_limit();
+        }
+        if self.value_limit.0 > self.body_limit.0.max(BODY_LIMIT_MIN) {
+            self.warnings.push(format!(
+                "HYPERCACHE_VALUE_LIMIT={}: larger than HYPERCACHE_BODY_LIMIT={}, which limits every \
+                 request; raise that, and HYPERCACHE_BUFFER_LIMIT to {BUFFERED_BODIES_MIN} times as much",
+                self.value_limit, self.body_limit
+            ));
+        }
         let buffers_min = BUFFERED_BODIES_MIN * self.body_limit.0;
         if self.buffer_limit.0 == 0 {
             self.buffer_limit.0 = buffers_min.max(BUFFER_LIMIT_MIN);
@@ -102,7 +127,51 @@ impl Settings {
                 self.buffer_limit.0
             )));
         }
+        self.show_resolved();
         Ok(())
+    }
+
+    /// Room for the largest value, as far as a given buffer limit allows.
+    fn auto_body_limit(&self) -> ByteSize {
+        let buffered = match self.buffer_limit.0 {
+            0 => u64::MAX,
+            limit => limit / BUFFERED_BODIES_MIN,
+        };
+        ByteSize(self.value_limit.0.min(buffered).max(BODY_LIMIT_MIN))
+    }
+
+    /// The hint limits of the whole node.
+    pub fn hint_limits(&self) -> HintLimits {
+        let total_bytes = self.hint_bytes.0 as usize;
+        let total = self.hints.unwrap_or(total_bytes.div_ceil(HINT_BYTES_MEAN));
+        let per_node_bytes = self.hint_bytes_per_node.map(|bytes| bytes.0 as usize);
+        HintLimits {
+            ttl_ms: self.hint_ttl.as_millis() as u64,
+            per_node: self.hints_per_node.unwrap_or(total.div_ceil(2)),
+            per_node_bytes: per_node_bytes.unwrap_or(total_bytes.div_ceil(2)),
+            total,
+            total_bytes,
+        }
+    }
+
+    /// Has `/config` show numbers in place of `auto` for the settings where readers expect them.
+    fn show_resolved(&mut self) {
+        let hints = self.hint_limits();
+        let per_node_bytes = ByteSize(hints.per_node_bytes as u64);
+        let resolved = [
+            ("HYPERCACHE_BODY_LIMIT", self.body_limit.to_string()),
+            ("HYPERCACHE_TARGET_LIMIT", self.target_limit.to_string()),
+            ("HYPERCACHE_HINTS", hints.total.to_string()),
+            ("HYPERCACHE_HINTS_PER_NODE", hints.per_node.to_string()),
+            ("HYPERCACHE_HINT_BYTES_PER_NODE", per_node_bytes.to_string()),
+        ];
+        for (variable, value) in &mut self.effective {
+            if let Some((_, number)) = resolved.iter().find(|(name, _)| name == variable)
+                && value.eq_ignore_ascii_case("auto")
+            {
+                value.clone_from(number);
+            }
+        }
     }
 }
 

@@ -33,6 +33,7 @@ pub struct Setting {
     pub expected: &'static str,
     pub help: &'static str,
     pub secret: bool,
+    pub(super) keeps_quotes: bool,
 }
 
 impl Setting {
@@ -67,13 +68,13 @@ macro_rules! settings {
         pub const TABLE: &[Setting] = &[$(
             $({
                 const FORMAT: Format<$type> = $format;
-                let Format { expected, secret, .. } = FORMAT;
-                Setting { topic: $topic, variable: $variable, default: $default, help: $help, expected, secret }
+                let Format { expected, secret, keeps_quotes, .. } = FORMAT;
+                Setting { topic: $topic, variable: $variable, default: $default, help: $help, expected, secret, keeps_quotes }
             },)*
             $({
                 const FORMAT: Format<$part_type> = $part_format;
-                let Format { expected, secret, .. } = FORMAT;
-                Setting { topic: $topic, variable: $part_variable, default: $part_default, help: $part_help, expected, secret }
+                let Format { expected, secret, keeps_quotes, .. } = FORMAT;
+                Setting { topic: $topic, variable: $part_variable, default: $part_default, help: $part_help, expected, secret, keeps_quotes }
             },)*
         )*];
 
@@ -101,7 +102,7 @@ settings! {
 
     "Addresses" {
         pub node_id: String = "HYPERCACHE_NODE_ID", "",
-            accepts("1 to 253 visible characters without , @ and /", node_id),
+            accepts("1 to 253 visible characters without , @ and /", node_id).keeping_quotes(),
             "unique ID of this node in the cluster; defaults to the host name";
         pub api_addr: ListenAddr = "HYPERCACHE_API_ADDR", ":8080", ADDRESS,
             "listen address for HTTP clients";
@@ -140,7 +141,7 @@ settings! {
         pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "4MiB", BODY_SIZE,
             "maximum value size";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
-            accepts("the path of a folder", |v| none_if("", v, |v| Some(PathBuf::from(v)))),
+            accepts("the path of a folder", |v| none_if("", v, path)),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
         pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
             accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse),
@@ -191,6 +192,8 @@ settings! {
                 None => word(v, &[("required", Pinning::Required)]),
             }),
             "pin threads to CPUs that no other process uses; required refuses to start without such CPUs";
+        pub require_exclusive_cpus: bool = "HYPERCACHE_REQUIRE_EXCLUSIVE_CPUS", "false", BOOLEAN,
+            "true is the same as HYPERCACHE_PIN_CORES=required";
     }
 
     "Clients" {
@@ -204,11 +207,28 @@ settings! {
             "timeout after which an idle connection is closed";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
             "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
-        pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "4MiB", BODY_SIZE,
-            "maximum request body size";
+        // Zero stands for `auto` until [`Settings::complete`].
+        pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "auto",
+            accepts(
+                "auto, or bytes such as 4MiB, at most 1GiB",
+                |v| none_if("auto", v, BODY_SIZE.parse).map(Option::unwrap_or_default),
+            ),
+            "maximum request body size; auto is 4MiB, or HYPERCACHE_VALUE_LIMIT if that is more";
         pub head_limit: ByteSize = "HYPERCACHE_HEAD_LIMIT", "16KiB",
             accepts("bytes from 1KiB to 1MiB", |v| bytes(v, 1 << 10..=1 << 20)),
-            "maximum size of the request line and headers; the URL can use half of it";
+            "maximum size of the request line and headers";
+        // Zero stands for `auto` until [`Settings::complete`].
+        pub target_limit: ByteSize = "HYPERCACHE_TARGET_LIMIT", "auto",
+            accepts(
+                "auto, or bytes from 256 to 1MiB",
+                |v| none_if("auto", v, |v| bytes(v, 256..=1 << 20)).map(Option::unwrap_or_default),
+            ),
+            "maximum size of a request's URL; auto is 8KiB, or half of HYPERCACHE_HEAD_LIMIT if that is more";
+        pub headers_limit: usize = "HYPERCACHE_HEADERS_LIMIT", "64",
+            accepts("a whole number from 1 to 128", |v| number(v, 1..=128)),
+            "maximum header fields in a request";
+        pub handshakes: usize = "HYPERCACHE_HANDSHAKES", "1024", COUNT,
+            "maximum TLS handshakes in progress with clients, and as many with other nodes";
         pub batch_limit: usize = "HYPERCACHE_BATCH_LIMIT", "10000",
             accepts("a whole number from 1 to 1048576", |v| number(v, 1..=1 << 20)),
             "maximum items in a batch request";
@@ -250,7 +270,7 @@ settings! {
 
     "Cluster" {
         pub zone: Zone = "HYPERCACHE_ZONE", "",
-            accepts("up to 63 visible characters", Zone::parse),
+            accepts("up to 63 visible characters", Zone::parse).keeping_quotes(),
             "availability zone or rack of this node; once all nodes have one, replicas are spread across zones";
         pub heartbeat: Duration = "HYPERCACHE_HEARTBEAT", "1s", NEVER_OFF,
             "how often each node probes another";
@@ -278,7 +298,16 @@ settings! {
             "how often to replay hints to nodes that are reachable again";
         pub hint_bytes: ByteSize = "HYPERCACHE_HINT_BYTES", "128MiB",
             accepts("bytes such as 128MiB, at most 1TiB", |v| bytes(v, 1..=1 << 40)),
-            "memory for hints; one target node can use half of it";
+            "memory for hints";
+        pub hint_bytes_per_node: Option<ByteSize> = "HYPERCACHE_HINT_BYTES_PER_NODE", "auto",
+            accepts("auto, or bytes such as 64MiB, at most 1TiB", |v| none_if("auto", v, |v| bytes(v, 1..=1 << 40))),
+            "memory for the hints of one target node; auto is half of HYPERCACHE_HINT_BYTES";
+        pub hints: Option<usize> = "HYPERCACHE_HINTS", "auto", OPTIONAL_COUNT,
+            "maximum hints; auto is one for each KiB of HYPERCACHE_HINT_BYTES";
+        pub hints_per_node: Option<usize> = "HYPERCACHE_HINTS_PER_NODE", "auto", OPTIONAL_COUNT,
+            "maximum hints for one target node; auto is half of HYPERCACHE_HINTS";
+        pub clock_skew: Duration = "HYPERCACHE_CLOCK_SKEW", "10s", INTERVAL,
+            "how far this machine's clock may differ from most members before the node logs a warning";
         pub sync_interval: Duration = "HYPERCACHE_SYNC_INTERVAL", "10s", INTERVAL,
             "anti-entropy interval; backs off up to eightfold while replicas match";
         pub rebalance_interval: Duration = "HYPERCACHE_REBALANCE_INTERVAL", "250ms", NEVER_OFF,
@@ -289,7 +318,7 @@ settings! {
         let auth_token: Secret = "HYPERCACHE_AUTH_TOKEN", "", TOKEN,
             "bearer token for clients, management and other nodes; it has every scope";
         let auth_token_file: PathBuf = "HYPERCACHE_AUTH_TOKEN_FILE", "", FILE,
-            "file of bearer tokens, one per line; all are accepted, and the first is sent to other nodes";
+            "file of bearer tokens, one per line, with # comments; all are accepted, and the first is sent to other nodes";
         let auth_config: PathBuf = "HYPERCACHE_AUTH_CONFIG", "", FILE,
             "YAML policy for clients and management";
         let peer_token: Secret = "HYPERCACHE_PEER_TOKEN", "", TOKEN,
@@ -342,8 +371,7 @@ settings! {
                 |v| none_if("", v, |v| Issuer::parse(v).ok()),
             ),
             "issuer whose identity tokens are accepted";
-        let oidc_allow_http: bool = "HYPERCACHE_OIDC_ALLOW_HTTP", "false",
-            accepts("true or false", boolean),
+        let oidc_allow_http: bool = "HYPERCACHE_OIDC_ALLOW_HTTP", "false", BOOLEAN,
             "accept an issuer without TLS: anybody on the network path can then forge tokens";
         let oidc_audience: String = "HYPERCACHE_OIDC_AUDIENCE", "", accepts("a name", text),
             "required audience (aud) of tokens";
@@ -361,6 +389,13 @@ settings! {
     }
 
     checks {
+        if given.has("HYPERCACHE_CLOCK_SKEW") {
+            given.warnings.push(
+                "HYPERCACHE_CLOCK_SKEW no longer refuses writes, because nodes keep a common time; \
+                 it only sets when a wrong clock is logged".to_owned(),
+            );
+        }
+
         auth_token.excludes(&auth_token_file)?;
         auth_token.excludes(&auth_config)?;
         auth_token_file.excludes(&auth_config)?;
@@ -430,6 +465,7 @@ pub(super) fn help() -> String {
          -V, --version       print the version\n  \
          --check-config      check the settings and exit\n\n\
          Each setting is a flag or an environment variable; the flag wins.\n\
+         Sizes: 1k = 1000 bytes, 1kb = 1Ki = 1KiB = 1024. Durations: 250ms, 1m30s, 7d.\n\
          The standard OTEL_ variables set up OpenTelemetry: see docs/observability.md.\n",
     );
     let mut topic = "";

@@ -68,7 +68,7 @@ fn help_names_every_setting() {
 fn bad_value(variable: &str) -> Option<&'static str> {
     Some(match variable {
         "HYPERCACHE_NODE_ID" => "a,b",
-        "HYPERCACHE_API_ADDR" | "HYPERCACHE_MGMT_ADDR" | "HYPERCACHE_DIST_ADDR" => "8080",
+        "HYPERCACHE_API_ADDR" | "HYPERCACHE_MGMT_ADDR" | "HYPERCACHE_DIST_ADDR" => "80800",
         "HYPERCACHE_SEEDS" => "node-without-port",
         "HYPERCACHE_CAPACITY" => "-1",
         "HYPERCACHE_MEMORY_LIMIT" => "1MiB",
@@ -386,7 +386,7 @@ fn a_refusal_is_one_line_whatever_was_given() {
         let line = refusal(&args, &[]);
         assert!(!line.contains(char::is_control), "{line:?}");
     }
-    assert!(refusal(&["--no\nsuch"], &[]).starts_with("--no\\nsuch: "));
+    assert!(refusal(&["--no\rsuch"], &[]).starts_with("--no\\rsuch: "));
 }
 
 #[test]
@@ -398,4 +398,202 @@ fn a_flag_without_a_value_does_not_swallow_and_show_the_next() {
     );
     assert!(!line.contains("hunter2"));
     assert_eq!(settings(&["--node-id=--a"], &[]).node_id, "--a");
+}
+
+#[test]
+fn sizes_are_read_as_redis_and_kubernetes_write_them() {
+    for (text, bytes) in [
+        ("512mb", 512 << 20),
+        ("512 MB", 512 << 20),
+        ("1G", 1_000_000_000),
+        ("512M", 512_000_000),
+        ("1.5GiB", 3 << 29),
+        (".5gi", 1 << 29),
+        ("1TiB", 1 << 40),
+        ("\"512MiB\"", 512 << 20),
+        ("'1Gi'", 1 << 30),
+    ] {
+        let read = settings(&["--memory-limit", text], &[]).memory_limit;
+        assert_eq!(read, MemoryLimit::Bytes(ByteSize(bytes)), "{text}");
+    }
+    for text in ["1Gbit", "1.5", "G", "1.2.3G", "-1G", "99999999999999T"] {
+        refusal(&["--memory-limit", text], &[]);
+    }
+}
+
+#[test]
+fn durations_take_days_and_words() {
+    for (text, seconds) in [("1d", 86_400), ("5min", 300), ("30 s", 30), ("5M", 300)] {
+        let read = settings(&["--idle-timeout", text], &[]).idle_timeout;
+        assert_eq!(read.as_secs(), seconds, "{text}");
+    }
+    let ttls = settings(&["--namespace-ttl", "0=7d"], &[]).namespace_ttl;
+    assert_eq!(ttls.of(b"key", 0), 7 * 86_400_000);
+}
+
+#[test]
+fn addresses_may_be_quoted_or_a_bare_port() {
+    for text in ["6379", "\":6379\"", "'6379'"] {
+        let address = settings(&["--redis-addr", text], &[]).redis_addr;
+        assert_eq!(address.unwrap().to_string(), ":6379");
+    }
+    for text in [
+        "\"a:1,[::1]:2\"",
+        "a:1 [::1]:2",
+        "[\"a:1\", \"[::1]:2\"]",
+        "'a:1','[::1]:2'",
+    ] {
+        let seeds = settings(&["--seeds", text], &[]).seeds;
+        let addresses: Vec<&str> = seeds.iter().map(|seed| &*seed.address).collect();
+        assert_eq!(addresses, ["a:1", "[::1]:2"], "{text}");
+    }
+}
+
+#[test]
+fn booleans_take_the_usual_words() {
+    let pinning = |text| settings(&["--pin-cores", text], &[]).pin_cores;
+    assert_eq!(
+        ["yes", "ON", "\"true\""].map(pinning),
+        [Pinning::Possible; 3]
+    );
+    assert_eq!(["no", "off", "False"].map(pinning), [Pinning::Never; 3]);
+}
+
+#[test]
+fn a_quoted_node_id_keeps_its_quotes_and_is_named() {
+    let read = settings(&[], &[("HYPERCACHE_NODE_ID", "\"a\"")]);
+    assert_eq!(read.node_id, "\"a\"");
+    assert!(read.warnings[0].starts_with("HYPERCACHE_NODE_ID: the quotes"));
+}
+
+#[test]
+fn the_refusal_of_an_ambiguous_value_names_the_cause() {
+    for (flag, text, cause) in [
+        ("--idle-timeout", "60", "the unit is missing, as in 60s"),
+        ("--memory-limit", "512", "counts bytes"),
+        ("--memory-limit", "1,5GiB", "a comma is ambiguous"),
+        ("--capacity", "100,000", "a comma is ambiguous"),
+        ("--memory-limit", "1GiB # half", "the comment"),
+        ("--memory-limit", "70% # most", "the comment"),
+        ("--memory-limit", "${MEMORY}", "placeholder"),
+        ("--redis-addr", "0", "port 0 is ambiguous"),
+        ("--api-addr", "http://0.0.0.0:8080/", "leave out the scheme"),
+        ("--api-addr", "::1:8080", "needs brackets"),
+        ("--api-addr", "localhost", "the port is missing"),
+        ("--seeds", "7946", "the host is missing"),
+    ] {
+        let error = refusal(&[flag, text], &[]);
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn a_port_variable_is_named_with_the_setting_to_use() {
+    for (name, meant) in [
+        ("HYPERCACHE_REDIS_PORT", "HYPERCACHE_REDIS_ADDR?"),
+        ("HYPERCACHE_MEMCACHED_PORT", "HYPERCACHE_MEMCACHED_ADDR?"),
+        ("HYPERCACHE_PORT", "HYPERCACHE_API_ADDR?"),
+    ] {
+        let read = settings(&[], &[(name, "6379")]);
+        assert!(read.warnings[0].contains(name) && read.warnings[0].ends_with(meant));
+        assert_eq!(read.redis_addr, None);
+    }
+}
+
+#[test]
+fn a_service_of_any_name_may_inject_its_variables() {
+    for service in ["SERVICE", "EXPORTER", "REDIS", "PORT", "SUPPORT_PORTAL"] {
+        for (suffix, value) in [
+            ("SERVICE_HOST", "10.0.0.1"),
+            ("SERVICE_PORT", "80"),
+            ("SERVICE_PORT_HTTP_API", "80"),
+            ("PORT", "tcp://10.0.0.1:80"),
+            ("PORT_80_TCP", "tcp://10.0.0.1:80"),
+            ("PORT_80_TCP_PORT", "80"),
+            ("PORT_80_SCTP_ADDR", "10.0.0.1"),
+        ] {
+            let name = format!("HYPERCACHE_{service}_{suffix}");
+            assert!(
+                settings(&[], &[(&name, value)]).warnings.is_empty(),
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_unknown_flag_suggests_what_it_means_or_nothing() {
+    for (flag, meant) in [
+        ("--redis", "--redis-addr"),
+        ("--redis-port", "--redis-addr"),
+        ("--memcache", "--memcached-addr"),
+        ("--port", "--api-addr"),
+        ("--memory", "--memory-limit"),
+        ("--maxmemory", "--memory-limit"),
+        ("--token", "--auth-token"),
+        ("--seed", "--seeds"),
+    ] {
+        let error = refusal(&[flag, "1"], &[]);
+        assert!(error.contains(&format!("did you mean {meant}?")), "{error}");
+    }
+    assert!(!refusal(&["--daemonize"], &[]).contains("did you mean"));
+}
+
+#[test]
+fn the_body_limit_follows_the_value_limit() {
+    let large = ("HYPERCACHE_VALUE_LIMIT", "16MiB");
+    let followed = settings(&[], &[large]);
+    assert_eq!(followed.body_limit, ByteSize(16 << 20));
+    assert!(followed.warnings.is_empty());
+    for (limit, mib) in [
+        (("HYPERCACHE_BODY_LIMIT", "5MiB"), 5),
+        (("HYPERCACHE_BUFFER_LIMIT", "32MiB"), 8),
+    ] {
+        let held = settings(&[], &[large, limit]);
+        assert_eq!(held.body_limit, ByteSize(mib << 20));
+        assert!(held.warnings[0].contains("HYPERCACHE_BODY_LIMIT"));
+    }
+}
+
+#[test]
+fn hint_limits_are_given_or_follow_the_hint_memory() {
+    let limits = |args: &[&str]| {
+        let it = settings(args, &[]).hint_limits();
+        [it.total, it.per_node, it.total_bytes, it.per_node_bytes]
+    };
+    assert_eq!(
+        limits(&["--hint-bytes=1MiB"]),
+        [1024, 512, 1 << 20, 1 << 19]
+    );
+    let given = ["--hints=9", "--hints-per-node=7", "--hint-bytes-per-node=5"];
+    assert_eq!(limits(&given), [9, 7, 128 << 20, 5]);
+}
+
+#[test]
+fn requiring_exclusive_cpus_requires_pinning() {
+    let read = settings(&["--require-exclusive-cpus=true"], &[]);
+    assert_eq!(read.pin_cores, Pinning::Required);
+}
+
+#[test]
+fn no_refusal_shows_a_secret_that_was_given_in_the_wrong_place() {
+    let key = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2Vw5ECRET\n-----END PRIVATE KEY-----";
+    let one_line = key.replace('\n', " ");
+    for secret in [
+        key,
+        &one_line,
+        "redis://:5ECRET@host:1",
+        "9f86d081884c7d655ECRET x",
+    ] {
+        let mut outcomes = vec![read(&[secret], &[])];
+        for setting in TABLE {
+            outcomes.push(read(&[], &[(setting.variable, secret)]));
+            let unquoted = format!("{}={secret}", setting.flag());
+            let words: Vec<&str> = unquoted.split_whitespace().collect();
+            outcomes.push(read(&words, &[]));
+        }
+        for error in outcomes.into_iter().filter_map(Result::err) {
+            assert!(!error.to_string().contains("5ECRET"), "{error}");
+        }
+    }
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::security::Secret;
+use crate::auth::mistakes::is_file_contents;
 use crate::cluster::membership::Seed;
 use crate::commands::Consistency;
 use crate::duration::GoDuration;
@@ -19,6 +20,9 @@ pub(super) struct Format<T> {
     pub(super) secret: bool,
     /// Whether it cannot be switched off: then 0 gives the default.
     pub(super) never_off: bool,
+    /// Whether quotes around the value are part of it. Other nodes and clients compare such a value,
+    /// and those of earlier releases include the quotes.
+    pub(super) keeps_quotes: bool,
 }
 
 pub(super) const fn accepts<T>(expected: &'static str, parse: fn(&str) -> Option<T>) -> Format<T> {
@@ -27,14 +31,32 @@ pub(super) const fn accepts<T>(expected: &'static str, parse: fn(&str) -> Option
         parse,
         secret: false,
         never_off: false,
+        keeps_quotes: false,
     }
 }
 
-pub(super) const ADDRESS: Format<ListenAddr> = accepts("host:port or :port", ListenAddr::parse);
+impl<T> Format<T> {
+    pub(super) const fn keeping_quotes(self) -> Self {
+        Self {
+            keeps_quotes: true,
+            ..self
+        }
+    }
+}
+
+pub(super) const ADDRESS: Format<ListenAddr> =
+    accepts("host:port, :port or a port", ListenAddr::parse);
 pub(super) const OPTIONAL_ADDRESS: Format<Option<ListenAddr>> =
-    accepts("host:port or :port", |v| none_if("", v, ListenAddr::parse));
+    accepts("host:port, :port or a port", |v| {
+        none_if("", v, ListenAddr::parse)
+    });
 pub(super) const COUNT: Format<usize> =
     accepts("a whole number of at least 1", |v| number(v, 1..=1 << 30));
+pub(super) const OPTIONAL_COUNT: Format<Option<usize>> =
+    accepts("auto, or a whole number of at least 1", |v| {
+        none_if("auto", v, COUNT.parse)
+    });
+pub(super) const BOOLEAN: Format<bool> = accepts("true or false", boolean);
 pub(super) const BODY_SIZE: Format<ByteSize> = accepts("bytes such as 4MiB, at most 1GiB", |v| {
     bytes(v, 1..=1 << 30)
 });
@@ -53,10 +75,11 @@ pub(super) const OPTIONAL_LEVEL: Format<Option<Consistency>> =
     accepts("auto, ONE, QUORUM, ALL or LINEARIZABLE", |v| {
         none_if("auto", v, LEVEL.parse)
     });
-pub(super) const FILE: Format<PathBuf> = accepts("the path of a file", |v| Some(PathBuf::from(v)));
+pub(super) const FILE: Format<PathBuf> = accepts("the path of a file", path);
 pub(super) const CLAIM: Format<String> = accepts("the name of a claim", text);
 pub(super) const TOKEN: Format<Secret> = Format {
     secret: true,
+    keeps_quotes: true,
     ..accepts("visible characters without spaces", Secret::parse)
 };
 pub(super) const CLIENT_AUTH: Format<ClientAuth> = accepts("require or request", |v| {
@@ -67,7 +90,7 @@ pub(super) const CLIENT_AUTH: Format<ClientAuth> = accepts("require or request",
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
-/// Where to listen: `host:port`, or `:port` for every address.
+/// Where to listen: `host:port`, or `:port` or a bare port for every address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenAddr {
     /// A name or an address, without brackets.
@@ -78,7 +101,11 @@ pub struct ListenAddr {
 
 impl ListenAddr {
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':')?;
+        let Some((host, port)) = text.rsplit_once(':') else {
+            // A bare 0 disables a listener of Redis, but would open one here.
+            let port = number(text, 1..=u64::from(u16::MAX))?;
+            return Some(Self { host: None, port });
+        };
         let host = match host.strip_prefix('[') {
             Some(host) => host.strip_suffix(']').filter(|host| host.contains(':'))?,
             None if host.contains(':') => return None,
@@ -86,7 +113,7 @@ impl ListenAddr {
         };
         let visible = host
             .bytes()
-            .all(|byte| byte.is_ascii_graphic() && byte != b'@');
+            .all(|byte| byte.is_ascii_graphic() && !b"@\"'".contains(&byte));
         visible.then_some(Self {
             host: (!host.is_empty()).then(|| host.to_owned()),
             port: number(port, 0..=u64::from(u16::MAX))?,
@@ -111,8 +138,11 @@ pub(super) fn advertised(text: &str) -> Option<ListenAddr> {
     (names_host && address.port > 0).then_some(address)
 }
 
+/// Also takes the list as YAML, JSON and shells write it: in brackets, quoted, or with spaces.
 pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
-    let entries = text.split(',').map(str::trim);
+    let in_brackets = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    let is_between = |char: char| matches!(char, ',' | '"' | '\'') || char.is_whitespace();
+    let entries = in_brackets.unwrap_or(text).split(is_between);
     entries.filter(|text| !text.is_empty()).map(seed).collect()
 }
 
@@ -129,16 +159,38 @@ fn seed(text: &str) -> Option<Seed> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 
+impl fmt::Display for ByteSize {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut units = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+        let whole = units.find(|(shift, _)| self.0 > 0 && self.0.trailing_zeros() >= *shift);
+        let (shift, unit) = whole.unwrap_or((0, ""));
+        write!(f, "{}{unit}", self.0 >> shift)
+    }
+}
+
+/// A size such as `512mb` or `1.5GiB`. `1G` is 10⁹ bytes, as in Kubernetes and Redis. `1GB` is 2³⁰,
+/// as in Redis and Docker.
 pub(super) fn bytes(text: &str, range: RangeInclusive<u64>) -> Option<ByteSize> {
-    let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let shift = match unit {
-        "" => 0,
-        "Ki" | "KiB" => 10,
-        "Mi" | "MiB" => 20,
-        "Gi" | "GiB" => 30,
-        _ => return None,
+    let (amount, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let scale = match unit.to_ascii_lowercase().as_bytes() {
+        [] | [b'b'] => 1,
+        [prefix, rest @ ..] => {
+            let power = b"kmgt".iter().position(|known| known == prefix)? as u32 + 1;
+            match rest {
+                [] => 1000_u128.pow(power),
+                b"i" | b"ib" | b"b" => 1024_u128.pow(power),
+                _ => return None,
+            }
+        }
     };
-    let value = number::<u64>(digits, 0..=u64::MAX)?.checked_mul(1 << shift)?;
+    let (whole, fraction) = match amount.trim_end().split_once('.') {
+        None => (amount.trim_end(), ""),
+        Some(_) if scale == 1 => return None,
+        Some(parts) => parts,
+    };
+    let digits: u128 = number(&format!("{whole}{fraction}"), 0..=u64::MAX)?;
+    let value = digits * scale / 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    let value = u64::try_from(value).ok()?;
     range.contains(&value).then_some(ByteSize(value))
 }
 
@@ -224,19 +276,30 @@ pub(super) fn text(text: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
+pub(super) fn path(text: &str) -> Option<PathBuf> {
+    (!is_file_contents(text)).then(|| PathBuf::from(text))
+}
+
 pub(super) fn interval(text: &str) -> Option<Duration> {
     duration(text, Duration::from_millis(1)..=DAY)
 }
 
+/// A duration as Go writes it, or in words such as `5min` and `30 seconds`.
 pub(super) fn duration(text: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
-    let nanos = GoDuration::parse(text).ok()?.as_nanos();
-    let duration = Duration::from_nanos(u64::try_from(nanos).ok()?);
+    let duration = match GoDuration::parse(text) {
+        Ok(parsed) => Duration::from_nanos(u64::try_from(parsed.as_nanos()).ok()?),
+        // In lower case, `5M` is minutes and not months.
+        Err(_) => humantime::parse_duration(&text.to_ascii_lowercase()).ok()?,
+    };
     range.contains(&duration).then_some(duration)
 }
 
 pub(super) fn boolean(text: &str) -> Option<bool> {
-    let words = [("true", true), ("false", false), ("1", true), ("0", false)];
-    word(text, &words)
+    let is_any = |words: [&str; 6]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+    if is_any(["true", "1", "yes", "y", "on", "enabled"]) {
+        return Some(true);
+    }
+    is_any(["false", "0", "no", "n", "off", "disabled"]).then_some(false)
 }
 
 /// Whether threads keep to CPUs that no other process uses.

@@ -22,10 +22,6 @@ use crate::store::{SHARD_BYTES_MAX, Shard, ShardConfig};
 /// At most one part in so many of a core's memory is for copies of other cores' items.
 const COPIES_SHARE: usize = 16;
 
-/// Roughly. The setting limits the bytes of hints; this limits their number, so that the hints for
-/// a node that left are dropped quickly.
-const HINT_BYTES_MEAN: usize = 1 << 10;
-
 fn ms(duration: Duration) -> u64 {
     duration.as_millis() as u64
 }
@@ -134,16 +130,16 @@ fn cluster_config(
     copies_bytes_max: usize,
 ) -> Config {
     let share = |total: usize| (total / cores.get()).max(1);
-    let hint_bytes = settings.hint_bytes.0 as usize;
+    let hints = settings.hint_limits();
     Config {
         core,
         cores,
         hints: HintLimits {
-            ttl_ms: ms(settings.hint_ttl),
-            per_node: share(hint_bytes.div_ceil(2 * HINT_BYTES_MEAN)),
-            per_node_bytes: share(hint_bytes.div_ceil(2)),
-            total: share(hint_bytes.div_ceil(HINT_BYTES_MEAN)),
-            total_bytes: share(hint_bytes),
+            per_node: share(hints.per_node),
+            per_node_bytes: share(hints.per_node_bytes),
+            total: share(hints.total),
+            total_bytes: share(hints.total_bytes),
+            ..hints
         },
         hint_replay_ms: ms(settings.hint_replay),
         sync_interval_ms: ms(settings.sync_interval),

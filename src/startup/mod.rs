@@ -51,9 +51,10 @@ impl From<String> for StartError {
 
 /// Checks the files that the settings name. Returns the warnings that a node would start with.
 pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
-    Loader::load(settings)?;
+    let credentials = Loader::load(settings)?;
     Exporter::prepare(&settings.telemetry, &Arc::default())?;
-    let warnings = settings.warnings.iter().map(ToString::to_string);
+    let warnings = settings.warnings.iter();
+    let warnings = warnings.chain(&credentials.security.warnings).cloned();
     Ok(warnings.chain(snapshot::check(settings)?).collect())
 }
 
@@ -61,11 +62,11 @@ pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
 pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let (events, inbox) = mpsc::channel();
     threads::listen_for_signals(events.clone())?;
-    for warning in &settings.warnings {
-        tracing::warn!("{warning}");
-    }
     let credentials = Loader::load(&settings)?;
     let security = Arc::clone(&credentials.security);
+    for warning in settings.warnings.iter().chain(&security.warnings) {
+        tracing::warn!("{warning}");
+    }
     let export_counters = Arc::default();
     let (exporter, tracing) = Exporter::prepare(&settings.telemetry, &export_counters)?;
 

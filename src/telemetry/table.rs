@@ -132,6 +132,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.version.conflicts", "Writes that conflicted with a newer version", Sum(|c| c.cluster.coordinator.version_conflicts)).field("VersionConflicts"),
     counter("dist.version.tie_breaks", "Writes that conflicted with the same version from another node", Sum(|c| c.cluster.coordinator.version_tie_breaks)).field("VersionTieBreaks"),
     counter("dist.version.refused", "Versions refused because they were too far in the future", Sum(|c| c.cluster.coordinator.versions_refused)).field("VersionsRefused"),
+    counter("dist.clock_skew.refused", "The same count as dist.version.refused", Sum(|c| c.cluster.coordinator.versions_refused)).field("ClockSkewRefused"),
     counter("dist.hinted.queued", "Hints stored for owners that missed a write", Sum(|c| c.cluster.hints.queued)).field("HintedQueued"),
     counter("dist.hinted.replayed", "Hints delivered to their node", Sum(|c| c.cluster.hints.replayed)).field("HintedReplayed"),
     counter("dist.hinted.expired", "Hints that expired before they could be delivered", Sum(|c| c.cluster.hints.expired)).field("HintedExpired"),

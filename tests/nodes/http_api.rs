@@ -90,7 +90,7 @@ fn a_ttl_is_told_and_a_bad_one_is_named() {
     for none in ["/v1/cache/k", "/v1/cache/k?ttl=0", "/v1/cache/k?ttl=0s"] {
         assert!(client.put(none, b"v").json().get("ttl_ms").is_none());
     }
-    for bad in ["-1s", "10", "1d", "soon"] {
+    for bad in ["-1s", "10", "1w", "soon"] {
         let refused = client.put(&format!("/v1/cache/k?ttl={bad}"), b"other");
         refused.expect_error(400, "BAD_REQUEST");
         assert!(refused.text().contains(bad), "{refused:?}");

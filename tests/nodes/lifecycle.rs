@@ -207,7 +207,8 @@ fn reference_defect_21_a_bad_setting_is_one_line() {
         ("HYPERCACHE_CAPACITY", "many", "whole number"),
         ("HYPERCACHE_HINT_TTL", "30", "duration"),
         ("HYPERCACHE_EVICTION", "random", "sieve"),
-        ("HYPERCACHE_NO_SUCH", "1", "did you mean"),
+        ("HYPERCACHE_CAPACTIY", "1", "did you mean"),
+        ("HYPERCACHE_NO_SUCH", "1", "no such setting"),
     ] {
         let line = one_line(&output(command(&[(name, value)])));
         assert!(line.contains(name) && line.contains(expected), "{line}");

@@ -36,6 +36,7 @@ mod pipelined_order;
 mod planned_changes;
 mod redis;
 mod seccomp;
+mod settings;
 mod snapshot;
 mod tls;
 mod twins;

@@ -23,7 +23,7 @@
 
 {{/* Milliseconds in a duration: 250ms, 1m30s, 0. */}}
 {{- define "hypercache.milliseconds" -}}
-{{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 -}}
+{{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 "d" 86400000 -}}
 {{- $sum := 0.0 -}}
 {{- range regexFindAll "[0-9.]+[a-z]+" (toString .) -1 -}}
 {{- $unit := regexFind "[a-z]+" . -}}

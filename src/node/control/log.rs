@@ -5,9 +5,6 @@ use crate::cluster::View;
 use crate::cluster::membership::{Stage, State};
 use crate::runtime::{boot_ms, wall_time};
 
-/// The node warns when this machine's clock is further from those of most members.
-const CLOCK_SKEW_MS: u64 = 10_000;
-
 impl Control {
     pub(super) fn log_what_is_missing(&self) {
         let membership = self.membership.borrow();
@@ -36,7 +33,7 @@ impl Control {
         let mut membership = self.membership.borrow_mut();
         membership.set_wall(boot_ms(), wall_time());
         let offset_ms = membership.wall_offset_ms();
-        let is_wrong = offset_ms.unsigned_abs() > CLOCK_SKEW_MS;
+        let is_wrong = offset_ms.unsigned_abs() > self.node.settings.clock_skew.as_millis() as u64;
         match (self.wall_is_wrong.replace(is_wrong), is_wrong) {
             (false, true) => tracing::warn!(
                 offset_ms,

@@ -88,9 +88,6 @@ use prefetch::Prefetcher;
 /// Hints, repair and listings may take so many times as long as requests of clients.
 const BULK_TIMEOUTS: u32 = 5;
 
-/// TLS handshakes in progress on a node with clients, and as many with peers.
-const HANDSHAKES_MAX: usize = 1024;
-
 /// A TLS handshake with a peer may take this long, even if requests may not. It waits for its turn
 /// there; nodes under load that gave up early would begin again and again, and lose each other.
 const PEER_HANDSHAKE: Duration = Duration::from_secs(2);
@@ -181,7 +178,7 @@ impl Core {
         let timeout = settings.peer_timeout;
         let client_budget = Rc::new(CoreBudget::new(Arc::clone(&node.buffers)));
         let peer_buffers = Budget::new(limits::peer_buffers(settings, cores));
-        let handshakes_max = HANDSHAKES_MAX.div_ceil(cores.get());
+        let handshakes_max = settings.handshakes.div_ceil(cores.get());
         Rc::new(Self {
             id,
             cores,

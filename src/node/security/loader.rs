@@ -5,9 +5,9 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use super::Security;
-use crate::auth::Policy;
-use crate::auth::oidc;
+use crate::auth::mistakes::{TokenMistake, is_surely_path};
 use crate::auth::secret::MacKey;
+use crate::auth::{Policy, oidc, token_file};
 use crate::node::access::ListenerKind;
 use crate::peers::client::{PeerAuth, TlsAuth};
 use crate::peers::token::PeerToken;
@@ -17,7 +17,6 @@ use crate::tls::config::ConfigError;
 use crate::tls::{self, ClientVerifier, ServerTls};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-const TOKENS_MAX: usize = 64;
 
 /// The contents of all files that the settings name.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -40,24 +39,55 @@ impl Files {
         tls.files().all(is_same).then_some(security)
     }
 
-    fn text(&self, file: &NamedFile) -> Result<&str, String> {
-        std::str::from_utf8(self.of(file)).map_err(|_| format!("{file}: expected UTF-8"))
+    /// Decodes a text file. Windows tools start it with a byte order mark, or write UTF-16.
+    fn text(&self, file: &NamedFile) -> Result<String, String> {
+        let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+            let (pairs, _) = bytes.as_chunks();
+            String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
+        };
+        let text = match self.of(file) {
+            [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
+            [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+            [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+        };
+        text.ok_or_else(|| format!("{file}: expected UTF-8"))
     }
 
-    /// One token a line.
-    fn tokens(&self, file: &NamedFile) -> Result<Vec<String>, String> {
-        let lines = self.text(file)?.lines().map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty());
-        let tokens: Vec<String> = lines.map(str::to_owned).collect();
-        let visible = |token: &String| token.bytes().all(|byte| byte.is_ascii_graphic());
-        if tokens.is_empty() || tokens.len() > TOKENS_MAX || !tokens.iter().all(visible) {
-            return Err(format!(
-                "{file}: expected 1 to {TOKENS_MAX} tokens, one a line, \
-                 of visible characters without spaces"
-            ));
+    /// The tokens of a file, or else the one that is the value of `variable`.
+    fn tokens(
+        &self,
+        file: Option<&NamedFile>,
+        (variable, token): (&str, &Secret),
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<String>, String> {
+        if let Some(file) = file {
+            let mut found = Vec::new();
+            let tokens = token_file::parse(&self.text(file)?, &mut found);
+            warnings.extend(found.iter().map(|warning| format!("{file}: {warning}")));
+            return tokens.map_err(|error| format!("{file}: {error}"));
         }
-        Ok(tokens)
+        match TokenMistake::of(token.reveal()) {
+            _ if token.is_empty() => return Ok(Vec::new()),
+            // Ignoring it would let everybody in.
+            Some(mistake @ TokenMistake::Placeholder) => {
+                return Err(format!("{variable}: {mistake}"));
+            }
+            Some(mistake) => warnings.push(format!("{variable}: {mistake}")),
+            None => {}
+        }
+        Ok(vec![token.reveal().to_owned()])
     }
+}
+
+fn unreadable(file: &NamedFile, error: &io::Error) -> String {
+    if file.path.exists() || file.path.to_str().is_some_and(is_surely_path) {
+        return format!("{file}: cannot be read: {error}");
+    }
+    format!(
+        "{}=…: cannot be read: {error}; expected the path of a file; the value is hidden, as it \
+         may be the secret itself",
+        file.setting
+    )
 }
 
 fn read(file: &NamedFile) -> io::Result<Vec<u8>> {
@@ -112,7 +142,7 @@ impl Loader {
     pub(super) fn read(&self) -> Result<Files, String> {
         let read = |file: &NamedFile| match read(file) {
             Ok(bytes) => Ok((file.clone(), bytes)),
-            Err(error) => Err(format!("{file}: cannot be read: {error}")),
+            Err(error) => Err(unreadable(file, &error)),
         };
         let files = self.named_files().into_iter().map(read);
         files.collect::<Result<_, _>>().map(Files)
@@ -126,9 +156,17 @@ impl Loader {
         former: Option<(&Files, &Security)>,
     ) -> Result<Security, String> {
         let settings = &self.settings;
-        let client_tokens = tokens(files, &settings.auth_token_file, &settings.auth_token)?;
+        let mut warnings = Vec::new();
+        let token = ("HYPERCACHE_AUTH_TOKEN", &settings.auth_token);
+        let client_tokens =
+            files.tokens(settings.auth_token_file.as_ref(), token, &mut warnings)?;
         let policy = self.policy(files, &client_tokens)?;
-        let mut peer_tokens = tokens(files, &settings.peer_token_file, &settings.peer_token)?;
+        if let Some(file) = &settings.auth_config {
+            warnings.extend(policy.warnings.iter().map(|it| format!("{file}: {it}")));
+        }
+        let token = ("HYPERCACHE_PEER_TOKEN", &settings.peer_token);
+        let mut peer_tokens =
+            files.tokens(settings.peer_token_file.as_ref(), token, &mut warnings)?;
         if peer_tokens.is_empty() {
             peer_tokens = client_tokens;
         }
@@ -161,6 +199,7 @@ impl Loader {
             mgmt_tls: listener(&settings.mgmt_tls, ListenerKind::Management)?,
             peers_in_the_clear: peer_tls.is_some() && settings.peer_tls_mode != PeerMode::Require,
             peer_tls,
+            warnings,
         };
         if self.in_cluster && security.serves_plain_peers() && security.refuses_unknown_peers() {
             return Err(
@@ -188,7 +227,7 @@ impl Loader {
     fn policy(&self, files: &Files, tokens: &[String]) -> Result<Policy, String> {
         let settings = &self.settings;
         let policy = match &settings.auth_config {
-            Some(file) => Policy::parse(files.text(file)?, &self.mac_key)
+            Some(file) => Policy::parse(&files.text(file)?, &self.mac_key)
                 .map_err(|error| format!("{file}: {error}"))?,
             None if !tokens.is_empty() => Policy::of_tokens(tokens, &self.mac_key),
             None if settings.oidc.is_some() => Policy::closed(&self.mac_key),
@@ -210,15 +249,6 @@ impl Loader {
             ca_pem: ca.map(|file| files.of(file).to_vec()),
             ..self.settings.oidc.clone()?
         })
-    }
-}
-
-/// The tokens of a file, or the one given as a value.
-fn tokens(files: &Files, file: &Option<NamedFile>, token: &Secret) -> Result<Vec<String>, String> {
-    match file {
-        Some(file) => files.tokens(file),
-        None if token.is_empty() => Ok(Vec::new()),
-        None => Ok(vec![token.reveal().to_owned()]),
     }
 }
 

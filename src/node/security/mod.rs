@@ -40,6 +40,8 @@ pub struct Security {
     peer_tls: Option<ServerTls>,
     /// Whether peers are served without TLS although there is TLS for them.
     pub peers_in_the_clear: bool,
+    /// Likely mistakes in the tokens, one line each.
+    pub warnings: Vec<String>,
 }
 
 impl Security {

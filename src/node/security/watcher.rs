@@ -148,6 +148,9 @@ impl Watcher {
             Ok(security) => {
                 let number = security.number;
                 tracing::info!(number, "credentials reloaded");
+                for warning in &security.warnings {
+                    tracing::warn!("{warning}");
+                }
                 self.node.security_counters.reloads.count();
                 self.node.security_counters.reload_failing.set(0);
                 let former = std::mem::replace(&mut self.loaded.files, files);
