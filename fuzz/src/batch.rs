@@ -83,7 +83,7 @@ fn named_keys(kind: Kind, body: &Value) -> Option<Vec<String>> {
     };
     let named = items.iter().map(|item| {
         let key = match kind {
-            Kind::Put => item.get("key").unwrap_or(&Value::Null),
+            Kind::Put => key_of(item).unwrap_or(&Value::Null),
             Kind::Get | Kind::Delete => item,
         };
         match key {
@@ -92,4 +92,12 @@ fn named_keys(kind: Kind, body: &Value) -> Option<Vec<String>> {
         }
     });
     named.collect()
+}
+
+/// The field `key` of an item, or else that name in another case.
+fn key_of(item: &Value) -> Option<&Value> {
+    let is_key =
+        |(name, key): &(&String, &Value)| name.eq_ignore_ascii_case("key") && key.is_string();
+    let other = || item.as_object()?.iter().find(is_key).map(|(_, key)| key);
+    item.get("key").filter(|key| !key.is_null()).or_else(other)
 }

@@ -2,6 +2,7 @@
 
 use crate::auth::Scope;
 use crate::http::Method;
+use crate::server::parameters::Meaning;
 use crate::server::routes::{self, Endpoint};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +39,8 @@ const READ: Option<Scope> = Some(Scope::Read);
 const ADMIN: Option<Scope> = Some(Scope::Admin);
 const OPEN: Option<Scope> = None;
 
+const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
+
 pub static ENDPOINTS: [Endpoint<Operation>; 23] = {
     use Method::{Get, Post};
     use Operation::*;
@@ -53,17 +56,23 @@ pub static ENDPOINTS: [Endpoint<Operation>; 23] = {
         Endpoint::new(Get, "/cluster/events", Events, READ),
         Endpoint::new(Get, "/cluster/rebalance", Rebalance, READ),
         Endpoint::new(Get, "/dist/metrics", DistMetrics, READ),
-        Endpoint::new(Get, "/dist/owners", Owners, READ).taking(&["key"]),
+        Endpoint::new(Get, "/dist/owners", Owners, READ)
+            .taking(&["key"])
+            .guarding(&[Meaning::Namespace]),
         Endpoint::new(Get, "/stats", Stats, READ),
         Endpoint::new(Get, "/stats/cores", Cores, READ),
         Endpoint::new(Get, "/config", Config, READ),
         Endpoint::new(Get, "/cluster/partitions", Partitions, READ),
-        Endpoint::new(Get, "/internal/keys", Keys, READ).taking(&["cursor"]),
+        Endpoint::new(Get, "/internal/keys", Keys, READ)
+            .taking(&["cursor"])
+            .guarding(SELECTS),
         Endpoint::new(Get, "/internal/merkle", Digests, READ).taking(&["cursor"]),
         Endpoint::new(Get, "/debug/hotkeys", HotKeys, ADMIN),
         Endpoint::new(Post, "/evict", Evict, ADMIN),
         Endpoint::new(Post, "/trigger-expiration", Expire, ADMIN),
-        Endpoint::new(Post, "/clear", Clear, ADMIN).taking(&["namespace"]),
+        Endpoint::new(Post, "/clear", Clear, ADMIN)
+            .taking(&["namespace"])
+            .guarding(SELECTS),
         Endpoint::new(Post, "/cluster/recover", Recover, ADMIN).taking(&["lost"]),
     ]
 };

@@ -312,7 +312,7 @@ mod tests {
             let head = cached.unwrap().unwrap();
             assert_eq!(head.authorization, Some(&b"Bearer t"[..]));
             assert_eq!(head.rare.restriction, Some(Restriction::IfMatch));
-            assert!(head.rare.is_cross_site() && !head.keep_alive);
+            assert!(head.rare.may_be_forged() && !head.keep_alive);
             let cached = told(headers.parse_head(input.as_bytes(), &LIMITS));
             assert_eq!(cached, told(parse_head(input.as_bytes(), &LIMITS)));
         }

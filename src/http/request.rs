@@ -124,9 +124,10 @@ const CROSS_SITE: u8 = 1;
 const DESCRIBES_BODY: u8 = 2;
 
 impl Rare {
-    /// Whether a browser says that it sends this for a page of another site.
+    /// Whether a browser says that it sends this for a page of another site, and no header shows
+    /// that it would have had to ask first.
     #[inline]
-    pub fn is_cross_site(self) -> bool {
+    pub fn may_be_forged(self) -> bool {
         self.notes & CROSS_SITE != 0
     }
 
@@ -190,8 +191,10 @@ impl RequestError {
             Self::BareLineEnd => "lines must end in CR LF",
             Self::Version => "only HTTP/1.0 and HTTP/1.1 are served",
             Self::Target => "malformed request target",
-            Self::TargetTooLong => "the request target is too long",
-            Self::HeadTooLarge => "the request head is too large",
+            Self::TargetTooLong => "the request target is too long: see HYPERCACHE_TARGET_LIMIT",
+            Self::HeadTooLarge => {
+                "the request head is too large: see HYPERCACHE_HEAD_LIMIT and HYPERCACHE_HEADERS_LIMIT"
+            }
             Self::Host => "exactly one Host field that names a host is required",
             Self::ContentLength => "malformed or repeated Content-Length",
             Self::BothLengths => "both Content-Length and Transfer-Encoding",
@@ -199,7 +202,7 @@ impl RequestError {
             Self::UnknownCoding => "only the chunked transfer coding is served",
             Self::Expectation => "only the expectation 100-continue is served",
             Self::Authorization => "more than one Authorization field",
-            Self::BodyTooLarge => "the body is too large",
+            Self::BodyTooLarge => "the body is too large: see HYPERCACHE_BODY_LIMIT",
             Self::Chunk => "malformed chunked body",
             Self::Trailer => "malformed or forbidden trailer field",
         }
@@ -265,7 +268,7 @@ pub fn parse_head<'b>(buf: &'b [u8], limits: &Limits) -> Result<Option<Head<'b>>
         consistency: fields.consistency,
         traceparent: fields.traceparent,
         rare: Rare {
-            notes: (u8::from(fields.is_cross_site()) * CROSS_SITE)
+            notes: (u8::from(fields.is_cross_site() && !fields.needs_preflight) * CROSS_SITE)
                 | (u8::from(fields.describes_body) * DESCRIBES_BODY),
             restriction: fields.restriction,
             local_port: local_port(fields.host),
@@ -432,6 +435,8 @@ struct Fields<'b> {
     host: &'b [u8],
     origin: Option<&'b [u8]>,
     fetch_site: Option<&'b [u8]>,
+    /// Whether it has a header that a page cannot send to another site without a CORS preflight.
+    needs_preflight: bool,
     restriction: Option<Restriction>,
     describes_body: bool,
 }
@@ -487,6 +492,8 @@ impl<'b> Fields<'b> {
                 }
                 12 if name.eq_ignore_ascii_case(b"content-type") => {
                     fields.describes_body |= says_type(value);
+                    fields.needs_preflight |=
+                        media_type(value).eq_ignore_ascii_case(b"application/json");
                 }
                 12 if name.eq_ignore_ascii_case(b"x-cache-tags") => {
                     fields.describes_body = true;
@@ -518,6 +525,10 @@ impl<'b> Fields<'b> {
                 }
                 16 if name.eq_ignore_ascii_case(b"content-encoding") => {
                     fields.describes_body = true;
+                }
+                16 if name.eq_ignore_ascii_case(b"x-requested-with") => {
+                    // Android's WebView adds its app's package name to every request.
+                    fields.needs_preflight |= value.eq_ignore_ascii_case(b"XMLHttpRequest");
                 }
                 17 if name.eq_ignore_ascii_case(b"transfer-encoding") => {
                     if fields.chunked {
@@ -595,8 +606,7 @@ pub fn content_length(value: &[u8]) -> Option<u64> {
 /// Whether a `Content-Type` says more than "some bytes". The type of forms does not: curl and others
 /// send it unasked.
 pub fn says_type(value: &[u8]) -> bool {
-    let end = value.iter().position(|&byte| byte == b';');
-    let media_type = value[..end.unwrap_or(value.len())].trim_ascii();
+    let media_type = media_type(value);
     let says_nothing: [&[u8]; 3] = [
         b"",
         b"application/octet-stream",
@@ -604,6 +614,12 @@ pub fn says_type(value: &[u8]) -> bool {
     ];
     let mut says_nothing = says_nothing.iter();
     !says_nothing.any(|known| media_type.eq_ignore_ascii_case(known))
+}
+
+/// A `Content-Type` without its parameters.
+fn media_type(value: &[u8]) -> &[u8] {
+    let end = value.iter().position(|&byte| byte == b';');
+    value[..end.unwrap_or(value.len())].trim_ascii()
 }
 
 /// Exactly `chunked`; other codings alone are unknown, beside it suspicious.

@@ -192,7 +192,10 @@ impl ApiError {
 
     /// 403
     pub fn cross_site() -> Self {
-        Self::forbidden("a page of another site sent this write: it needs a bearer token")
+        Self::forbidden(
+            "a page of another site sent this write; a server that forwards it must send \
+             Content-Type: application/json, X-Requested-With: XMLHttpRequest or a bearer token",
+        )
     }
 
     /// Whether the error is about the caller, and not about the request.
@@ -204,7 +207,9 @@ impl ApiError {
     /// condition, which may survive on the owners that took it.
     pub fn of(failed: &Outcome<ValueView<'_>>, is_plain_write: bool) -> Self {
         match *failed {
-            Outcome::TooLarge(why) => Self::too_large(why.to_string()),
+            Outcome::TooLarge(why) => Self::too_large(format!(
+                "{why}: see HYPERCACHE_VALUE_LIMIT and HYPERCACHE_MEMORY_LIMIT"
+            )),
             Outcome::Unmet { present } => Self::precondition_failed(present),
             Outcome::NotANumber => Self::new(
                 Status::Conflict,

@@ -7,7 +7,7 @@
 //! | [`pipeline`] | keeps responses in the order of their requests |
 //! | [`response`] | writes HTTP responses |
 //! | [`errors`] | the errors clients see |
-//! | [`checks`] | rejects unsupported parameters and headers |
+//! | [`checks`], [`parameters`] | reject headers and query parameters that are unsafe to ignore |
 //! | [`routes`] | tables of endpoints, for listeners with fixed paths |
 //! | [`accept`](accept()) | accepts connections |
 //! | [`input`] | the receive buffer |
@@ -23,6 +23,7 @@ pub mod connection;
 pub mod errors;
 pub mod http;
 pub mod input;
+pub mod parameters;
 pub mod pipeline;
 pub mod response;
 pub mod routes;

@@ -3,7 +3,8 @@
 //! Each listener has one table, which defines the required scopes, the accepted query parameters
 //! and the `Allow` header. Paths are matched before percent-decoding.
 
-use super::{ApiError, checks};
+use super::ApiError;
+use super::parameters::{self, Meaning};
 use crate::auth::Scope;
 use crate::http::{Head, Method};
 
@@ -17,6 +18,8 @@ pub struct Endpoint<O: 'static> {
     /// Without one, no credentials are needed.
     pub scope: Option<Scope>,
     pub parameters: &'static [&'static str],
+    /// Unknown parameters with these meanings are refused. Others are ignored.
+    pub guarded: &'static [Meaning],
 }
 
 impl<O: Copy> Endpoint<O> {
@@ -32,6 +35,7 @@ impl<O: Copy> Endpoint<O> {
             operation,
             scope,
             parameters: &[],
+            guarded: &[],
         }
     }
 
@@ -39,13 +43,17 @@ impl<O: Copy> Endpoint<O> {
         Self { parameters, ..self }
     }
 
-    /// Refuses query parameters that this endpoint does not have; see [`checks::parameters`].
+    pub const fn guarding(self, guarded: &'static [Meaning]) -> Self {
+        Self { guarded, ..self }
+    }
+
+    /// Refuses query parameters that are unsafe to ignore; see [`parameters::check`].
     #[inline]
     pub fn check_query(&self, head: &Head<'_>) -> Result<(), ApiError> {
-        if head.query.is_none() || self.scope.is_none() {
+        if head.query.is_none() {
             return Ok(());
         }
-        checks::parameters(head.query, self.parameters)
+        parameters::check(head.query, self.parameters, self.guarded)
     }
 }
 

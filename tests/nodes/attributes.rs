@@ -62,21 +62,21 @@ fn a_type_that_clients_send_unasked_is_none() {
 }
 
 #[test]
-fn a_type_that_cannot_be_kept_is_refused() {
+fn a_value_is_stored_without_a_type_that_cannot_be_kept() {
     let node = Node::start(&[]);
     let mut client = node.connect();
-    client.put("/v1/cache/k", b"before");
-    let long = format!("Content-Type: text/plain; x={}\r\n", "y".repeat(200));
+    let long = format!("Content-Type: text/plain; x={}\r\n", "y".repeat(288));
     let twice = "Content-Type: text/plain\r\nContent-Type: text/html\r\n";
     for fields in [
         &*long,
         twice,
         "Content-Encoding: gzip\r\nContent-Encoding: br\r\n",
     ] {
-        let refused = client.request("PUT", "/v1/cache/k", fields, b"after");
-        refused.expect_error(400, "BAD_REQUEST");
+        let put = client.request("PUT", "/v1/cache/k", fields, fields.as_bytes());
+        assert_eq!(put.status, 200, "{put:?}");
+        let got = client.get("/v1/cache/k");
+        assert_eq!((&*got.text(), told(&got)), (fields, IS_OCTETS));
     }
-    assert_eq!(client.get("/v1/cache/k").text(), "before");
 }
 
 /// Whoever may write could else have the browser of whoever may do more act for them.

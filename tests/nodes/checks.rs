@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hypercache::admin::routes;
-use hypercache::auth::Scope;
 use hypercache::clients::http::router;
 
 use crate::support::node::{Answer, Client, Node};
@@ -65,59 +64,93 @@ fn a_misspelt_parameter_stores_and_lists_nothing() {
 }
 
 #[test]
-fn every_route_refuses_parameters_it_does_not_take_and_names_those_it_does() {
+fn every_route_ignores_parameters_that_lose_nothing() {
+    let node = Node::start(&[]);
+    let of_clients = router::ENDPOINTS
+        .iter()
+        .map(|it| (&node.api, it.method, it.path));
+    let of_management = routes::ENDPOINTS
+        .iter()
+        .map(|it| (&node.mgmt, it.method, it.path));
+    let peers = peers(&node);
+    let drain = (&peers, hypercache::http::Method::Post, "/dist/drain");
+    for (address, method, path) in of_clients.chain(of_management).chain([drain]) {
+        let (method, path) = (method.name(), path.replace("{key}", "k"));
+        // The stream of events has no end to wait for.
+        let method = if path == "/cluster/events" {
+            "HEAD"
+        } else {
+            method
+        };
+        let status = |query: &str| {
+            node.connect().put("/v1/cache/k", b"1");
+            ask(address, method, &format!("{path}{query}"), "", "").status
+        };
+        let extra = status("?_=123&format=prometheus&refresh=true&t=100%");
+        assert_eq!(extra, status(""), "{method} {path}");
+    }
+}
+
+#[test]
+fn a_parameter_is_refused_where_ignoring_it_would_change_more_than_was_asked() {
     let node = Node::start(&[]);
     node.connect().put("/v1/cache/k", b"old");
-    let of_clients = router::ENDPOINTS.iter().map(|it| {
-        let path = it.path.replace("{key}", "k");
-        (&node.api, it.method, path, it.scope, it.parameters)
-    });
-    let of_management = routes::ENDPOINTS.iter().map(|it| {
-        let path = it.path.to_owned();
-        (&node.mgmt, it.method, path, it.scope, it.parameters)
-    });
-    let peers = peers(&node);
-    let of_peers = [
+    for (address, method, target, body, lost) in [
         (
-            "/peer/v1/keys",
-            hypercache::http::Method::Get,
-            &["q", "match", "from", "to", "max", "namespace"][..],
+            &node.api,
+            "PUT",
+            "/v1/cache/k?nx=true",
+            "new",
+            "a condition",
         ),
-        ("/dist/drain", hypercache::http::Method::Post, &[]),
-    ]
-    .map(|(path, method, known)| (&peers, method, path.to_owned(), Some(Scope::Admin), known));
-    for (address, method, path, scope, known) in of_clients.chain(of_management).chain(of_peers) {
-        let method = method.name();
-        let asked = ask(address, method, &format!("{path}?nonsense=1"), "", "");
-        if scope.is_none() {
-            // A probe must not fail for what nobody reads.
-            assert!([200, 503].contains(&asked.status), "{path}: {asked:?}");
-            continue;
-        }
-        assert_eq!(asked.status, 400, "{method} {path}: {asked:?}");
-        if method == "HEAD" {
-            continue;
-        }
-        let said = asked.text();
-        let takes = match known {
-            [] => "none".to_owned(),
-            known => known.join(", "),
-        };
-        assert!(
-            said.contains("nonsense") && said.contains(&takes),
-            "{path}: {said}"
-        );
-        for name in known {
-            let twice = ask(
-                address,
-                method,
-                &format!("{path}?{name}=1&{name}=1"),
-                "",
-                "",
-            );
-            twice.expect_error(400, "BAD_REQUEST");
-            assert!(twice.text().contains("twice"), "{path}: {twice:?}");
-        }
+        (
+            &node.api,
+            "PUT",
+            "/v1/cache/k?ns=shop",
+            "new",
+            "a namespace",
+        ),
+        (
+            &node.api,
+            "DELETE",
+            "/v1/cache/k?if_version=1",
+            "",
+            "a condition",
+        ),
+        (
+            &node.api,
+            "POST",
+            "/v1/cache/k/append?ttl=1s",
+            "new",
+            "a TTL",
+        ),
+        (
+            &node.api,
+            "POST",
+            "/v1/cache/batch/put?ttl=1s",
+            ITEMS,
+            "a TTL",
+        ),
+        (
+            &node.api,
+            "POST",
+            "/v1/cache/batch/delete?db=1",
+            KEYS,
+            "a namespace",
+        ),
+        (&node.mgmt, "POST", "/clear?prefix=a", "", "a filter"),
+        (&node.mgmt, "POST", "/clear?Namespace=a", "", "a namespace"),
+        (
+            &peers(&node),
+            "GET",
+            "/peer/v1/keys?later=1",
+            "",
+            "a filter",
+        ),
+    ] {
+        let refused = ask(address, method, target, "", body);
+        refused.expect_error(400, "BAD_REQUEST");
+        assert!(refused.text().contains(lost), "{target}: {refused:?}");
     }
     assert_untouched(&node);
 }
@@ -179,6 +212,9 @@ fn pages_of_other_sites_change_nothing() {
         "Origin: null\r\n",
         "Origin: http://test\r\nSec-Fetch-Site: cross-site\r\n",
         "Sec-Fetch-Site: same-site\r\n",
+        // A page may send these without asking the node first.
+        "Origin: null\r\nContent-Type: text/plain; x=application/json\r\n",
+        "Origin: null\r\nX-Requested-With: com.example.app\r\n",
     ] {
         for (address, target, body) in controls(&node) {
             for shown in ["", &password, "Authorization: Bearer\r\n"] {
@@ -201,6 +237,8 @@ fn the_nodes_own_page_and_who_shows_a_token_may_change_things() {
         // A monitor's server passes on what its browser sent.
         "Origin: https://monitor.example\r\nAuthorization: Bearer anything\r\n",
         "Sec-Fetch-Site: cross-site\r\nAuthorization: bearer anything\r\n",
+        "Origin: https://monitor.example\r\nContent-Type: application/json; charset=utf-8\r\n",
+        "Sec-Fetch-Site: cross-site\r\nX-Requested-With: XMLHttpRequest\r\n",
     ] {
         let node = Node::start(&[]);
         for (address, target, body) in controls(&node) {

@@ -270,6 +270,34 @@ fn an_identity_can_have_rights_to_a_part_of_the_keys() {
 }
 
 #[test]
+fn a_tag_is_the_same_however_a_client_writes_it_in_the_header() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    let long = "%E6%9D%B1".repeat(80);
+    let ten = "a,b,c,d,e,f,g,h,i,x%20y";
+    for (header, tag) in [
+        (&b"caf\xE9"[..], "café"),
+        ("café".as_bytes(), "café"),
+        (b"caf%C3%A9", "café"),
+        (b"a, %E6%9D%B1%E4%BA%AC", "東京"),
+        (b"Paris%2C%20France", "Paris, France"),
+        (long.as_bytes(), &"東".repeat(80)),
+        (b"100%", "100%"),
+        (b"50%25", "50%25"),
+        (ten.as_bytes(), "x y"),
+        (ten.as_bytes(), "x%20y"),
+    ] {
+        let head = b"PUT /v1/cache/k HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\nX-Cache-Tags: ";
+        client.send([head, header, b"\r\n\r\n"].concat());
+        assert_eq!(client.answer().status, 200, "{tag}");
+        client.post("/v1/invalidate", r#"{"tags":["Paris","caf"]}"#);
+        assert_eq!(client.get("/v1/cache/k").status, 200, "{tag}");
+        client.post("/v1/invalidate", &format!(r#"{{"tags":["{tag}"]}}"#));
+        assert_eq!(client.get("/v1/cache/k").status, 404, "{tag}");
+    }
+}
+
+#[test]
 fn tags_that_would_be_ignored_are_refused() {
     let node = Node::start(&[]);
     let mut client = node.connect();

@@ -180,8 +180,6 @@ fn what_makes_no_sense_is_refused_and_a_lease_needs_both_scopes() {
         "lease=0",
         "lease=2m",
         "lease=soon",
-        "wait=1s",
-        "refresh=0.5",
         "lease=1s&wait=1h",
         "lease=1s&refresh=1",
         "lease=1s&refresh=x",

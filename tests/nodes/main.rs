@@ -8,6 +8,7 @@ mod support;
 
 mod attributes;
 mod auth;
+mod batch_fields;
 mod checks;
 mod clocks;
 mod cluster;

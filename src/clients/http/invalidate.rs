@@ -2,8 +2,8 @@
 
 use serde::Deserialize;
 
-use super::batch::parse;
-use super::key_requests;
+use super::json::parse;
+use super::tags;
 use crate::auth::{Identity, Scope};
 use crate::clients::keyspace::keys;
 use crate::commands::NotCleared;
@@ -56,9 +56,12 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
             "more than {TAGS_NAMED_MAX} tags; send them in parts"
         ))),
         (Some(tags), None) => {
-            let tag = |text: &String| key_requests::tag(&namespace, text.as_bytes());
+            let tags = tags
+                .iter()
+                .map(|text| tags::to_invalidate(&namespace, text));
+            let tags = tags.collect::<Result<Vec<_>, _>>()?;
             let name = |tag| Name::tag_in(&namespace, tag);
-            tags.iter().map(|text| tag(text).map(name)).collect()
+            Ok(tags.into_iter().flatten().map(name).collect())
         }
         (None, Some(prefix)) if !prefix.is_empty() => {
             let name = Name::prefix(&namespace, prefix.as_bytes());
@@ -100,7 +103,7 @@ mod tests {
     #[test]
     fn tags_and_prefixes_belong_to_the_namespace_that_is_named_with_them() {
         let shop = Namespace::parse(b"shop").unwrap();
-        let tag = Name::tag(key_requests::tag(&shop, b"user:42").unwrap());
+        let tag = Name::tag(crate::store::Tag::of(&shop, b"user:42"));
         assert_eq!(
             asked(r#"{"namespace":"shop","tags":["user:42"]}"#),
             Ok(vec![tag.clone()])
@@ -130,7 +133,7 @@ mod tests {
             r#"{"namespace":"a","tag":["t"]}"#,
             r#"{"namespace":"a","prefix":""}"#,
             r#"{"tags":["t"],"prefix":"p"}"#,
-            r#"{"tags":["a, b"]}"#,
+            r#"{"tags":[" a"]}"#,
             r#"{"tags":[""]}"#,
             r#"{"namespace":"a/b"}"#,
         ] {

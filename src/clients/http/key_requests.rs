@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::condition::given_twice;
 use super::render::Body;
 use super::router::Operation;
-use super::{Request, condition};
+use super::{Request, condition, tags};
 use crate::clients::keyspace::keys::value_in;
 use crate::clock::UnixMs;
 use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
@@ -14,12 +14,7 @@ use crate::http::{Head, Query, fields, percent_decode, says_type};
 use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
-use crate::store::{NewAttributes, TAGS_MAX, Tag, TooLarge};
-
-/// The maximum tag length. Items store only part of a tag's hash.
-pub const TAG_BYTES_MAX: usize = 256;
-
-const TAGS_FIELD: &str = "X-Cache-Tags";
+use crate::store::NewAttributes;
 
 /// The lifetime of a new value.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,7 +51,7 @@ pub fn life(operation: Operation, request: &Request<'_>) -> Result<Life, ApiErro
 ///
 /// # Errors
 ///
-/// 400 for an oversized or repeated header, a malformed `keep` or tag, or tags outside a PUT.
+/// 400 for a malformed `keep` or tag, or tags outside a PUT.
 #[inline]
 pub fn note_attributes(
     operation: Operation,
@@ -97,8 +92,9 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
     // Fast path: most queries are just a `ttl`, which contains neither byte.
     let query = query.filter(|query| memchr::memchr2(b'k', b'%', query).is_some());
     match Query::first(query, b"keep").as_deref() {
-        None | Some(b"false") => Ok(false),
-        Some(b"true") => Ok(true),
+        // Python writes its booleans with a capital.
+        None | Some(b"false" | b"False") => Ok(false),
+        Some(b"true" | b"True") => Ok(true),
         Some(other) => Err(ApiError::bad_request(format!(
             "keep {:?} is neither true nor false",
             as_text(other)
@@ -112,7 +108,7 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
 ///
 /// 400 if the header is present.
 pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
-    match fields(raw_head, [TAGS_FIELD]).map_err(given_twice)? {
+    match fields(raw_head, [tags::FIELD]).map_err(given_twice)? {
         [None] => Ok(()),
         [Some(_)] => Err(ApiError::bad_request(
             "X-Cache-Tags is allowed only on PUT; in-place updates keep their tags, and batch items have a tags field",
@@ -120,27 +116,35 @@ pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
     }
 }
 
+/// A type or an encoding that is too long or repeated is left out. Clients and proxies add these
+/// headers on their own, and the value is still good without them.
 fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, ApiError> {
-    let too_long = |name: &str, error: TooLarge| ApiError::bad_request(format!("{name}: {error}"));
     let mut attributes = NewAttributes::default();
-    let names = [TAGS_FIELD, "Content-Type", "Content-Encoding"];
-    let [tags, content_type, encoding] = fields(raw_head, names).map_err(given_twice)?;
+    let names = [tags::FIELD, "Content-Type", "Content-Encoding"];
+    let [tags, content_type, encoding] = match fields(raw_head, names) {
+        Ok(values) => values,
+        Err(_) => {
+            fields(raw_head, [tags::FIELD]).map_err(given_twice)?;
+            names.map(|name| fields(raw_head, [name]).ok().and_then(|[value]| value))
+        }
+    };
     if let Some(tags) = tags {
-        let texts = tags.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
-        attributes = with_tags(attributes, namespace, texts)?;
+        attributes = tags::with_header(attributes, namespace, tags)?;
     }
     if let Some(content_type) = content_type
         && says_type(content_type)
     {
-        let with_type = attributes.with_content_type(content_type);
-        attributes = with_type.map_err(|error| too_long("Content-Type", error))?;
+        attributes = attributes
+            .with_content_type(content_type)
+            .unwrap_or(attributes);
     }
     if let Some(encoding) = encoding
         && !encoding.is_empty()
         && !encoding.eq_ignore_ascii_case(b"identity")
     {
-        let with_encoding = attributes.with_content_encoding(encoding);
-        attributes = with_encoding.map_err(|error| too_long("Content-Encoding", error))?;
+        attributes = attributes
+            .with_content_encoding(encoding)
+            .unwrap_or(attributes);
     }
     Ok(attributes)
 }
@@ -271,42 +275,6 @@ pub fn consistency(
     }
 }
 
-/// Adds tags to `attributes`.
-///
-/// # Errors
-///
-/// 400 for more than [`TAGS_MAX`] tags, or an invalid [`tag`].
-pub fn with_tags<'t>(
-    attributes: NewAttributes,
-    namespace: &Namespace,
-    texts: impl Iterator<Item = &'t [u8]>,
-) -> Result<NewAttributes, ApiError> {
-    // Take one extra to detect too many.
-    let tags = texts.take(TAGS_MAX + 1).map(|text| tag(namespace, text));
-    let tags = tags.collect::<Result<Vec<_>, _>>()?;
-    let tagged = attributes.with_tags(&tags);
-    tagged.map_err(|_| {
-        ApiError::bad_request(format!("too many tags: the limit is {TAGS_MAX} per item"))
-    })
-}
-
-/// Validates and hashes a tag.
-///
-/// # Errors
-///
-/// 400 if the tag is empty, too long, or cannot be written in `X-Cache-Tags`.
-pub fn tag(namespace: &Namespace, text: &[u8]) -> Result<Tag, ApiError> {
-    let is_tag = (1..=TAG_BYTES_MAX).contains(&text.len())
-        && !text.contains(&b',')
-        && text.trim_ascii().len() == text.len();
-    is_tag.then(|| Tag::of(namespace, text)).ok_or_else(|| {
-        ApiError::bad_request(format!(
-            "invalid tag {:?}: expected 1 to {TAG_BYTES_MAX} bytes, with no commas and no leading or trailing spaces",
-            as_text(text)
-        ))
-    })
-}
-
 /// Percent-decodes the key in a path.
 ///
 /// # Errors
@@ -346,7 +314,7 @@ pub fn duration_ms(name: &str, value: &[u8]) -> Result<u64, ApiError> {
     let refuse = || {
         let value = as_text(value);
         ApiError::bad_request(format!(
-            "invalid {name} {value:?}: expected a non-negative duration such as 300ms, 90s or 1h30m"
+            "invalid {name} {value:?}: expected a non-negative duration such as 300ms, 1h30m or 7d"
         ))
     };
     let text = std::str::from_utf8(value).map_err(|_| refuse())?;

@@ -32,7 +32,8 @@ pub fn asks(head: &Head<'_>) -> bool {
 ///
 /// # Errors
 ///
-/// 400 for an invalid value, or for `wait` or `refresh` without `lease`.
+/// 400 for an invalid value. Without `lease`, `wait` and `refresh` are ignored: cache busters use
+/// these names too.
 pub fn asked(query: Option<&[u8]>) -> Result<Option<Asked>, ApiError> {
     let value = |name: &str| Query::first(query, name.as_bytes());
     let duration = |name: &'static str, most_ms: u64| {
@@ -48,15 +49,7 @@ pub fn asked(query: Option<&[u8]>) -> Result<Option<Asked>, ApiError> {
         }
     };
     let Some(lease_ms) = duration("lease", LEASE_MS_MAX.into())? else {
-        let alone = ["wait", "refresh"]
-            .into_iter()
-            .find(|name| value(name).is_some());
-        return match alone {
-            None => Ok(None),
-            Some(name) => Err(ApiError::bad_request(format!(
-                "{name} requires the lease parameter"
-            ))),
-        };
+        return Ok(None);
     };
     let refresh = match value("refresh") {
         None => Refresh::Never,

@@ -8,17 +8,20 @@
 //! | [`router`] | the endpoints |
 //! | [`key_requests`], [`condition`] | single-key requests to commands; TTL parsing |
 //! | [`render`] | command outcomes to responses |
-//! | [`batch`] | many keys in one request |
-//! | [`invalidate`] | invalidation by tag, prefix and namespace |
+//! | [`batch`], [`batch_body`] | many keys in one request |
+//! | [`json`] | reads JSON bodies |
+//! | [`invalidate`], [`tags`] | invalidation by tag, prefix and namespace |
 //! | [`leases`] | stampede protection |
 //! | [`list`] | key listings |
 //! | [`owners`], [`identity`] | key owners, cluster members, the caller's identity |
 //! | [`prefetch`] | for speed only |
 
 pub mod batch;
+mod batch_body;
 pub mod condition;
 pub mod identity;
 pub mod invalidate;
+mod json;
 pub mod key_requests;
 pub mod leases;
 pub mod list;
@@ -26,6 +29,7 @@ pub mod owners;
 pub mod prefetch;
 pub mod render;
 pub mod router;
+mod tags;
 
 pub use render::HttpFormat;
 pub use router::Route;

@@ -6,7 +6,7 @@ info:
     An in-memory cache over HTTP/1.1. Values are opaque bytes. Errors have a JSON body, except for HEAD.
     Undocumented paths return 404 and undocumented methods 405 with Allow, but HEAD works wherever GET does. An
     unsupported HTTP version (505), transfer coding (501) or expectation (417) closes the connection. Undocumented
-    query parameters return 400, except on /healthz and this document. Like PUT, all single-key and batch operations
+    query parameters are ignored, but return 400 if they look like a TTL, a filter or a condition. Like PUT, all single-key and batch operations
     accept the X-Cache-Consistency header, and all single-key writes accept If-Match and If-None-Match. A GET
     returns 304 if If-None-Match matches the current version. Entity tags are versions; they identify the raw value,
     not its JSON envelope.
@@ -172,7 +172,7 @@ paths:
           description: As for PUT.
           schema:
             type: string
-            pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
+            pattern: '^(0|([0-9]{1,4}(\.[0-9]{1,9})?d)?([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
             examples: [ 10m ]
       responses: &touchCacheItem
         "200":
@@ -452,7 +452,7 @@ paths:
           description: As for PUT.
           schema:
             type: string
-            pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
+            pattern: '^(0|([0-9]{1,4}(\.[0-9]{1,9})?d)?([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
             examples: [ 10m ]
       responses: *touchCacheItem
   /v1/ns/{namespace}/cache/{key}/add:
@@ -628,11 +628,11 @@ components:
       name: ttl
       in: query
       description: >-
-        Time to live; omit or use 0 for no expiry. Accepts any Go duration up to 292 years; the pattern covers only
+        Time to live; omit or use 0 for no expiry. Accepts any Go duration, and d for days, up to 292 years; the pattern covers only
         the usual form.
       schema:
         type: string
-        pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
+        pattern: '^(0|([0-9]{1,4}(\.[0-9]{1,9})?d)?([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
         examples: [ 300ms, 1h30m ]
     QueryStale:
       name: stale
@@ -642,7 +642,7 @@ components:
         Requires ttl.
       schema:
         type: string
-        pattern: '^(0|([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
+        pattern: '^(0|([0-9]{1,4}(\.[0-9]{1,9})?d)?([0-9]{1,6}(\.[0-9]{1,9})?h)?([0-9]{1,7}(\.[0-9]{1,9})?m)?([0-9]{1,9}(\.[0-9]{1,9})?(s|ms|us|µs|ns))?)$'
         examples: [ 1m ]
     QueryLease:
       name: lease
@@ -682,7 +682,7 @@ components:
     Tags:
       name: X-Cache-Tags
       in: header
-      description: Up to 10 tags of 1 to 256 bytes each. Invalidating any of them invalidates the item.
+      description: Up to 10 tags of 1 to 256 bytes each, which may be percent-encoded. Invalidating any of them invalidates the item.
       schema: { type: string, pattern: '^[^, \t]([^,]*[^, \t])?([ \t]*,[ \t]*[^, \t]([^,]*[^, \t])?){0,9}$', examples: [ "user:42, page" ] }
     IfNoneMatch:
       name: If-None-Match
@@ -705,7 +705,7 @@ components:
     UnauthorizedHead:
       description: credentials are missing or wrong
       headers: { WWW-Authenticate: { $ref: "#/components/headers/Challenge" } }
-    Forbidden: { description: "The caller lacks the scope, or a cross-site request has no bearer token.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    Forbidden: { description: "The caller lacks the scope, or a page of another site may have sent the request.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     NotFound: { description: no such key, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     TooSlow: { description: the request did not arrive in time, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     TooLarge: { description: exceeds a node limit, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
@@ -886,7 +886,7 @@ components:
         if_absent: { type: boolean, description: Write only if the key is missing. }
         tags: { type: array, maxItems: 10, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags on PUT." }
         keep: { type: boolean, description: As for PUT. }
-    Tag: { type: string, minLength: 1, maxLength: 256, pattern: '^[^, \t\n\f\r]([^,]*[^, \t\n\f\r])?$', description: "Up to 256 bytes in UTF-8, with no commas and no leading or trailing spaces.", examples: [ "user:42" ] }
+    Tag: { type: string, minLength: 1, maxLength: 256, pattern: '^[^ \t\n\f\r]([\s\S]*[^ \t\n\f\r])?$', description: "Up to 256 bytes in UTF-8, with no leading or trailing spaces.", examples: [ "user:42" ] }
     InvalidateRequest:
       description: Either tags or a prefix, in the given or default namespace. A namespace alone invalidates all its keys.
       type: object

@@ -8,6 +8,7 @@
 
 use crate::auth::Scope;
 use crate::http::Method;
+use crate::server::parameters::Meaning::{self, Condition, Filter, Namespace, Tags, Ttl};
 use crate::server::routes::{self, Endpoint};
 
 /// One operation of the client API.
@@ -97,27 +98,40 @@ const READ: Option<Scope> = Some(Scope::Read);
 const WRITE: Option<Scope> = Some(Scope::Write);
 const OPEN: Option<Scope> = None;
 
+const READS: &[Meaning] = &[Namespace];
+const STORES: &[Meaning] = &[Ttl, Condition, Namespace, Tags];
+const DELETES: &[Meaning] = &[Condition, Namespace];
+const SELECTS: &[Meaning] = &[Filter, Namespace, Tags];
+
 /// All client endpoints. The two busiest must come first: the router refers to them by index.
 pub static ENDPOINTS: [Endpoint<Operation>; 19] = {
     use Method::{Delete, Get, Head, Patch, Post, Put};
     use Operation::*;
     [
-        Endpoint::new(Get, KEY_PATH, GetKey, READ).taking(&["lease", "wait", "refresh"]),
-        Endpoint::new(Put, KEY_PATH, PutKey, WRITE).taking(&["ttl", "stale", "keep"]),
-        Endpoint::new(Head, KEY_PATH, HeadKey, READ),
-        Endpoint::new(Delete, KEY_PATH, DeleteKey, WRITE),
-        Endpoint::new(Patch, KEY_PATH, TouchKey, WRITE).taking(&["ttl"]),
+        Endpoint::new(Get, KEY_PATH, GetKey, READ)
+            .guarding(READS)
+            .taking(&["lease", "wait", "refresh"]),
+        Endpoint::new(Put, KEY_PATH, PutKey, WRITE)
+            .guarding(STORES)
+            .taking(&["ttl", "stale", "keep"]),
+        Endpoint::new(Head, KEY_PATH, HeadKey, READ).guarding(READS),
+        Endpoint::new(Delete, KEY_PATH, DeleteKey, WRITE).guarding(DELETES),
+        Endpoint::new(Patch, KEY_PATH, TouchKey, WRITE)
+            .guarding(STORES)
+            .taking(&["ttl"]),
         Endpoint::new(Post, CHANGES[0].1, AddToKey, WRITE)
+            .guarding(STORES)
             .taking(&["by", "initial", "min", "max", "ttl"]),
-        Endpoint::new(Post, CHANGES[1].1, AppendToKey, WRITE),
-        Endpoint::new(Post, CHANGES[2].1, PrependToKey, WRITE),
+        Endpoint::new(Post, CHANGES[1].1, AppendToKey, WRITE).guarding(STORES),
+        Endpoint::new(Post, CHANGES[2].1, PrependToKey, WRITE).guarding(STORES),
         Endpoint::new(Get, "/v1/cache/keys", ListKeys, READ)
+            .guarding(SELECTS)
             .taking(&["q", "cursor", "limit", "max"]),
-        Endpoint::new(Post, "/v1/cache/batch/get", BatchGet, READ),
-        Endpoint::new(Post, "/v1/cache/batch/put", BatchPut, WRITE),
-        Endpoint::new(Post, "/v1/cache/batch/delete", BatchDelete, WRITE),
-        Endpoint::new(Post, "/v1/invalidate", Invalidate, WRITE),
-        Endpoint::new(Get, OWNERS_PATH, Owners, READ),
+        Endpoint::new(Post, "/v1/cache/batch/get", BatchGet, READ).guarding(READS),
+        Endpoint::new(Post, "/v1/cache/batch/put", BatchPut, WRITE).guarding(STORES),
+        Endpoint::new(Post, "/v1/cache/batch/delete", BatchDelete, WRITE).guarding(DELETES),
+        Endpoint::new(Post, "/v1/invalidate", Invalidate, WRITE).guarding(SELECTS),
+        Endpoint::new(Get, OWNERS_PATH, Owners, READ).guarding(READS),
         Endpoint::new(Get, "/v1/me", Me, READ),
         Endpoint::new(Get, "/v1/me/can", MeCan, READ).taking(&["capability"]),
         Endpoint::new(Get, "/cluster/members", Members, READ),

@@ -185,7 +185,7 @@ impl KeyScan {
 
 impl Request {
     /// Parses the query of a client or a peer. Its parameter names were already validated by
-    /// [`checks::parameters`](crate::server::checks::parameters).
+    /// [`crate::server::parameters::check`].
     ///
     /// # Errors
     ///

@@ -29,6 +29,7 @@ use crate::peers::{
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
+use crate::server::parameters::{self, Meaning};
 use crate::server::pipeline::NoFormat;
 use crate::server::{self, ApiError, Pipeline, ResponseWriter, checks};
 use crate::telemetry::trace::ActiveSpan;
@@ -225,12 +226,9 @@ impl PeerService {
                 return Ok(None);
             }
             PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
-            PeerRoute::Drain => {
-                checks::parameters(head.query, &[])?;
-                PeerJob::Drain
-            }
+            PeerRoute::Drain => PeerJob::Drain,
             PeerRoute::Keys => {
-                checks::parameters(head.query, KEYS_PARAMETERS)?;
+                parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
                 PeerJob::Keys(scan::Request::parse(head.query)?)
             }
             PeerRoute::Unknown => return Err(ApiError::not_found("no such route")),

@@ -124,12 +124,12 @@ it("the cache handler for Next.js shares pages between servers, as it stands in 
   });
   const page = { kind: "APP_PAGE", html: "<h1>", rscData: Buffer.from("x"), headers: { "x-next-cache-tags": "a,_N_T_/blog" } };
   await one.set("/blog", page, {});
-  await one.set("fetched", { kind: "FETCH", data: {} }, { tags: ["b"] });
+  await one.set("fetched", { kind: "FETCH", data: {} }, { tags: ["café, 東京"] });
   expect((await other.get("/blog")).value).toEqual(page);
   await other.revalidateTag("_N_T_/blog");
   expect(await one.get("/blog")).toBeNull();
   expect((await one.get("fetched")).lastModified).toBeGreaterThan(0);
-  await one.revalidateTag(["b", "c"]);
+  await one.revalidateTag(["café, 東京", "c"]);
   expect(await other.get("fetched")).toBeNull();
   await one.set("/blog", null, {});
 });

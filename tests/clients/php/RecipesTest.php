@@ -23,13 +23,15 @@ class RecipesTest extends TestCase
     {
         $computed = 0;
         $read = function () use ($remember, &$computed) {
-            return $remember(['user:42', 'page'], 'profile/42', function () use (&$computed) { return ['n' => ++$computed]; });
+            return $remember(['user:42', 'café, 東京'], 'profile/42', function () use (&$computed) { return ['n' => ++$computed]; });
         };
         $this->assertSame([['n' => 1], ['n' => 1]], [$read(), $read()]);
         $flush(['other']);
         $this->assertSame(['n' => 1], $read());
         $flush(['none', 'user:42']);
         $this->assertSame([['n' => 2], ['n' => 2]], [$read(), $read()]);
+        $flush(['café, 東京']);
+        $this->assertSame(['n' => 3], $read());
     }
 
     public function testLaravel()
