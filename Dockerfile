@@ -28,8 +28,10 @@ RUN sed -i '/^\[\[/,/^$/d' Cargo.toml \
 # A node serves its runbooks itself.
 COPY docs/operations.md docs/operations.md
 COPY src src
+# The commit that --version names.
+ARG REVISION
 RUN find src -name '*.rs' -exec touch {} + \
-    && cargo build --profile dist --locked --bin hypercache --target "$(cat /target)" \
+    && BUILD_COMMIT="$REVISION" cargo build --profile dist --locked --bin hypercache --target "$(cat /target)" \
     && mv "target/$(cat /target)/dist/hypercache" /hypercache \
     && /hypercache --version
 
@@ -37,7 +39,7 @@ RUN find src -name '*.rs' -exec touch {} + \
 FROM scratch
 ARG SOURCE
 ARG REVISION
-ARG VERSION=0.1.0
+ARG VERSION=0.3.0
 LABEL org.opencontainers.image.title="hypercache" \
       org.opencontainers.image.description="A distributed in-memory cache node: thread per core, HTTP/1.1, replicated" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0" \

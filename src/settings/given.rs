@@ -92,9 +92,7 @@ impl Given {
             let text = arg.to_string_lossy().into_owned();
             match text.as_str() {
                 "--help" | "-h" => return Ok(Some(help())),
-                "--version" | "-V" => {
-                    return Ok(Some(format!("hypercache {}\n", env!("CARGO_PKG_VERSION"))));
-                }
+                "--version" | "-V" => return Ok(Some(version())),
                 "--check-config" => {
                     self.checks_only = true;
                     continue;
@@ -229,6 +227,13 @@ impl Given {
         open.map(|setting| (setting.variable, value(setting)))
             .collect()
     }
+}
+
+/// The text of `--version`. A build without git or a package's record does not know its commit.
+fn version() -> String {
+    let commit = option_env!("BUILD_COMMIT").and_then(|commit| commit.get(..12));
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), commit.unwrap_or("unknown"));
+    format!("hypercache {version} (commit {commit})\n")
 }
 
 fn refusal(setting: &Setting, given_as: &str, value: &str, cause: Option<&str>) -> SettingsError {

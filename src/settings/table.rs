@@ -462,7 +462,7 @@ pub(super) fn help() -> String {
         "hypercache: a distributed in-memory cache node\n\n\
          Usage: hypercache [--flag value | --flag=value]...\n\n  \
          -h, --help          print this\n  \
-         -V, --version       print the version\n  \
+         -V, --version       print the version and the commit\n  \
          --check-config      check the settings and exit\n\n\
          Each setting is a flag or an environment variable; the flag wins.\n\
          Sizes: 1k = 1000 bytes, 1kb = 1Ki = 1KiB = 1024. Durations: 250ms, 1m30s, 7d.\n\

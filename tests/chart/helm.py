@@ -82,7 +82,7 @@ def umbrella(folder, values):
     shutil.copytree(CHART, folder / "charts" / "hypercache")
     (folder / "templates").mkdir()
     (folder / "templates" / "NOTES.txt").write_text("shop")
-    dependency = {"name": "hypercache", "version": "0.1.0", "condition": "hypercache.enabled"}
+    dependency = {"name": "hypercache", "version": "*", "condition": "hypercache.enabled"}
     chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
     (folder / "Chart.yaml").write_text(yaml.safe_dump(chart))
     (folder / "values.yaml").write_text(yaml.safe_dump(values))

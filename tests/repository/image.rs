@@ -140,7 +140,7 @@ fn the_labels_say_what_the_manifest_says() {
     label("version", "${VERSION}");
     label("revision", "${REVISION}");
     let version = format!("VERSION={}", manifest("version"));
-    assert_eq!(all("ARG"), ["SOURCE", "REVISION", &version]);
+    assert_eq!(all("ARG"), ["REVISION", "SOURCE", "REVISION", &version]);
 }
 
 /// Whether the build gets this file: the last pattern that fits it, or a folder it is in,
