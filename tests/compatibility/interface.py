@@ -1,0 +1,158 @@
+"""Lists what programs can rely on, one fact per line, by asking a running binary and reading its tree."""
+
+import json
+import re
+import subprocess
+
+from launch import cluster, help_text
+
+KEY = "/v1/cache/k"
+JSON = {"Accept": "application/json"}
+BODIES = {
+    "/batch/get": '{"keys":["k","missing",""]}',
+    "/batch/put": '{"items":[{"key":"k","value":"1","ttl_ms":3600000},{"key":""}]}',
+    "/batch/delete": '{"keys":["k",""]}',
+    "/invalidate": '{"tags":["t"]}',
+}
+QUERIES = {"/v1/me/can": "?capability=cache.read", "/dist/owners": "?key=k"}
+# How the body is framed is the server's choice.
+FRAMING = {"content-length", "transfer-encoding", "connection", "date"}
+
+
+def describe(binary, tree):
+    facts = {*command_line(binary), *chart(tree)}
+    with cluster(binary, 3) as (node, *_):
+        facts.update(client_api(node))
+        if "redis" in node.listeners:
+            facts.update(redis(node), memcached(node, tree))
+        facts.update(management(node, tree))
+        facts.update(metrics(node))
+        facts.update(exchange(node, "peer", "GET", "/health"))
+        facts.update(exchange(node, "peer", "POST", "/dist/drain"))
+    return facts
+
+
+def command_line(binary):
+    text = help_text(binary)
+    for names in re.findall(r"^  (-[-\w]+(?:, [-\w]+)?)", text, re.MULTILINE):
+        for name in names.split(", "):
+            yield f"{'flag' if name.startswith('-') else 'setting'} {name}"
+
+
+def accepted_defaults(binary):
+    """Each default that the binary also takes when it is given, as a manifest would give it."""
+    found = re.findall(r"^  --\S+, (HYPERCACHE_\w+)\n.*\n.*; default (.*)$", help_text(binary), re.MULTILINE)
+    return {name: value for name, value in found if value != "empty" and not refusal(binary, [], {name: value})}
+
+
+def refusal(binary, flags, environment):
+    checked = subprocess.run(
+        [binary, "--check-config", *flags], env=environment, capture_output=True, text=True, check=False
+    )
+    return checked.stderr if checked.returncode else ""
+
+
+def fields(value, path=""):
+    """The path and the JSON type of everything in a document."""
+    if isinstance(value, dict):
+        for name, inner in value.items():
+            yield from fields(inner, f"{path}.{name}")
+    elif isinstance(value, list):
+        yield f"{path} array"
+        for inner in value:
+            yield from fields(inner, f"{path}[]")
+    elif value is not None:
+        yield f"{path} { {bool: 'boolean', str: 'string'}.get(type(value), 'number') }"
+
+
+def exchange(node, listener, method, target, body=None, headers=None, fails=False):
+    response, content = node.http(listener, method, target, body, headers)
+    # A later release may accept what this one refuses.
+    if response.status >= 400 and not fails:
+        return
+    request = f"{listener} {method} {target}{' (JSON)' if headers else ''}"
+    yield f"route {request} {response.status}"
+    for name in {name.lower() for name in response.headers} - FRAMING:
+        yield f"header {request} {name}"
+    if content and response.getheader("Content-Type", "").startswith("application/json"):
+        for field in fields(json.loads(content)):
+            yield f"field {request} {field}"
+
+
+def client_api(node):
+    document = node.http("api", "GET", "/v1/openapi.yaml")[1].decode()
+    for name, place in re.findall(r"name: ([-\w]+),?\s+in: (query|header)", document):
+        yield f"parameter {place} {name}"
+    paths = document.partition("\npaths:\n")[2].partition("\ncomponents:")[0]
+    for path, operations in re.findall(r"^  (/\S*):\n((?:(?!  /).*\n?)*)", paths, re.MULTILINE):
+        target = path.format(key="k", namespace="shop") + QUERIES.get(path, "")
+        body = next((body for end, body in BODIES.items() if path.endswith(end)), "1")
+        for method in re.findall(r"^    (get|head|put|patch|post|delete):", operations, re.MULTILINE):
+            for key in (KEY, "/v1/ns/shop/cache/k"):
+                node.http("api", "PUT", f"{key}?ttl=1h", "1", {"X-Cache-Consistency": "ALL"})
+            query = "?ttl=1h" if method in ("put", "patch") else ""
+            yield from exchange(node, "api", method.upper(), target + query, body if method[0] == "p" else None)
+    node.http("api", "PUT", f"{KEY}?ttl=1h", "1", {"X-Cache-Consistency": "ALL"})
+    yield from exchange(node, "api", "GET", KEY, headers=JSON)
+    yield from exchange(node, "api", "GET", f"{KEY}?_=123")
+    yield from exchange(node, "api", "GET", "/v1/cache/missing", fails=True)
+    yield from exchange(node, "api", "PUT", f"{KEY}?ttl=soon", "1", fails=True)
+
+
+def management(node, tree):
+    """The management listener does not describe itself, so its paths come from the route table."""
+    tables = "".join(file.read_text().partition("#[cfg(test)]")[0] for file in tree.glob("src/**/routes.rs"))
+    paths = sorted(set(re.findall(r'"(/[-a-z/]*)"', tables)))
+    assert "/metrics" in paths, "the route table of the management listener has moved"
+    posts = [path for path in paths if node.http("mgmt", "HEAD", path)[0].status == 405]
+    for path in paths:
+        if path not in posts:
+            yield from exchange(node, "mgmt", "GET", path + QUERIES.get(path, ""))
+    for path in posts:
+        yield from exchange(node, "mgmt", "POST", path)
+    yield from exchange(node, "mgmt", "GET", "/metrics?format=prometheus")
+
+
+def metrics(node):
+    text = node.http("mgmt", "GET", "/metrics")[1].decode()
+    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
+        yield f"metric {name} {kind}"
+    for name, labels in re.findall(r"^(\w+)\{(.*)\}", text, re.MULTILINE):
+        for label in re.findall(r'(?:^|,)(\w+)="', labels):
+            yield f"label {name} {label}"
+
+
+def redis(node):
+    for name, *_ in node.redis("COMMAND"):
+        yield f"command redis {name.upper()}"
+    for name in re.findall(r"^(\w+):", node.redis("INFO"), re.MULTILINE):
+        yield f"field redis INFO {name}"
+
+
+def memcached(node, tree):
+    """memcached's protocol cannot list its commands: try every word of the sources' strings."""
+    sources = "".join(file.read_text() for file in tree.glob("src/clients/memcached/**/*.rs"))
+    for line in node.memcached("stats")[:-1]:
+        yield f"field memcached stats {line.split()[1]}"
+    for word in sorted(set(re.findall(r'"([a-z_]+)"', sources))):
+        # A known command may answer ERROR too, if it lacks arguments.
+        forms = ("", " k", " k 1", " k 0 0 1\r\n1", " k 0 0 1 1\r\n1", " 1")
+        if any(node.memcached(word + form)[:1] != ["ERROR"] for form in forms):
+            yield f"command memcached {word}"
+
+
+def chart(tree):
+    folder = tree / "chart" / "hypercache"
+    schema = json.loads((folder / "values.schema.json").read_text())
+
+    def values(inner, path):
+        inner = schema.get("definitions", {}).get(inner.get("$ref", "").rpartition("/")[2], inner)
+        yield from (f"value {path[1:]}={choice}" for choice in inner.get("enum", []))
+        yield from (f"value {path[1:]}.{name}" for name in inner.get("propertyNames", {}).get("enum", []))
+        for name, property_ in inner.get("properties", {}).items():
+            yield f"value {f'{path}.{name}'[1:]}"
+            yield from values(property_, f"{path}.{name}")
+
+    yield from values(schema, "")
+    for name in re.findall(r"- alert: (\w+)", (folder / "files" / "alerts.yaml").read_text()):
+        yield f"alert {name}"

@@ -1,0 +1,44 @@
+"""Writes releases/VERSION from a release's own binary and tree: record VERSION REV BINARY."""
+
+import json
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import interface
+import snapshot
+from launch import help_text
+
+HERE = Path(__file__).resolve().parent
+# Some fields appear only in some states. Only what every run shows is recorded.
+RUNS = 3
+
+
+def git(*arguments):
+    return subprocess.run(["git", *arguments], cwd=HERE.parents[1], capture_output=True, check=True).stdout
+
+
+def write_json(path, value):
+    path.write_text(json.dumps(value, indent=1) + "\n")
+
+
+def record(version, revision, binary):
+    folder = HERE / "releases" / version
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    (folder / "commit").write_bytes(git("rev-parse", f"{revision}^{{commit}}"))
+    with tempfile.TemporaryDirectory() as tree:
+        subprocess.run(["tar", "-xC", tree], input=git("archive", revision, "src", "chart"), check=True)
+        facts = set.intersection(*(interface.describe(binary, Path(tree)) for _ in range(RUNS)))
+    (folder / "interface.txt").write_text("".join(f"{fact}\n" for fact in sorted(facts)))
+    write_json(folder / "defaults.json", interface.accepted_defaults(binary))
+    if "HYPERCACHE_SNAPSHOT_DIR" in help_text(binary):
+        (folder / "snapshot").mkdir()
+        snapshot.write(binary, folder / "snapshot")
+        write_json(folder / "snapshot.json", snapshot.read(binary, folder / "snapshot", snapshot.NODES))
+
+
+if __name__ == "__main__":
+    record(*sys.argv[1:])
