@@ -104,7 +104,12 @@ fn every_setting_and_route_that_a_page_names_exists() {
             .then_some((method, target))
     });
     let (management, peers) = (&ENDPOINTS, ["/dist/drain"]);
-    let clients = ["/v1/owners/{key}", "/v1/me", "/v1/invalidate"];
+    let clients = [
+        "/v1/owners/{key}",
+        "/v1/me",
+        "/v1/invalidate",
+        "/v1/cache/{key}/add",
+    ];
     for (method, target) in routes.clone() {
         let path = target.split('?').next().unwrap();
         let known = management
