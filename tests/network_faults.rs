@@ -25,6 +25,7 @@ mod network;
 #[path = "support/node.rs"]
 mod node;
 
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::panic::catch_unwind;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
@@ -56,6 +57,7 @@ const CASES: &[(&str, fn())] = cases![
     a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was,
     a_node_that_another_cannot_connect_to_is_not_ready,
     a_node_says_which_names_of_its_seeds_do_not_resolve,
+    all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address,
 ];
 
 /// Runs all cases, or those whose names contain one of the arguments before the first flag.
@@ -488,4 +490,59 @@ fn a_node_says_which_names_of_its_seeds_do_not_resolve() {
     network.enter(0, &mut command);
     let node = node::Node::spawn(command);
     assert!(node.has_logged_soon("nowhere.test:7946: the name does not resolve: "));
+}
+
+/// Takes connections in the namespace `front`, and passes them to a node from the node's own
+/// address, as Linkerd's proxy does.
+fn start_sidecar(network: &Network, front: usize, node: usize) {
+    let listener = network.spawn_in(front, || TcpListener::bind(("0.0.0.0", cluster::PEERS)));
+    let listener = listener.join().unwrap().unwrap();
+    let own = network.peer_host(node);
+    network.spawn_in(node, move || {
+        for outer in listener.incoming().flatten() {
+            let Ok(inner) = TcpStream::connect((&*own, cluster::PEERS)) else {
+                continue;
+            };
+            let back = (inner.try_clone().unwrap(), outer.try_clone().unwrap());
+            for (mut from, mut to) in [(outer, inner), back] {
+                std::thread::spawn(move || {
+                    let _ = std::io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Both);
+                });
+            }
+        }
+    });
+}
+
+fn all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address() {
+    const NODES: [usize; 3] = [0, 1, 2];
+    const KEYS: usize = 60;
+    let network = Arc::new(Network::between(2 * NODES.len()).unwrap());
+    // Nodes reach each other through their sidecars only.
+    network.set_between(&NODES, &NODES, CUT);
+    let (named, names) = (Arc::new(Named(Arc::clone(&network))), NameServer::get());
+    let env = [
+        ("HYPERCACHE_HEARTBEAT", "500ms"),
+        ("HYPERCACHE_REPLICATION", "1"),
+    ];
+    let mut cluster = Cluster::prepare_in(named.clone(), NODES.len(), &env);
+    for node in NODES {
+        let front = NODES.len() + node;
+        // A node listens on the address that its name has when it starts.
+        names.set(&named.peer_host(node), &network.peer_host(node));
+        cluster.launch(node);
+        start_sidecar(&network, front, node);
+        names.set(&named.peer_host(node), &network.peer_host(front));
+    }
+    cluster.settle();
+    let mut client = cluster.connect(0);
+    for key in 0..KEYS {
+        until("the key is stored", || {
+            client.put(&format!("/v1/cache/{key}"), b"v").status == 200
+        });
+    }
+    for node in NODES {
+        let listed = cluster.connect(node).get("/v1/cache/keys?limit=100").json();
+        assert_eq!(listed["keys"].as_array().unwrap().len(), KEYS, "{listed}");
+    }
 }

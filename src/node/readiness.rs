@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub struct Readiness {
     ready: AtomicBool,
     reached: AtomicBool,
+    incompatible_peer: AtomicBool,
     /// For each core the version of its view, [`STUCK`], and how many of its partitions lack data:
     /// in one word, so that they belong together.
     cores: Vec<AtomicU64>,
@@ -37,6 +38,7 @@ impl Readiness {
         Self {
             ready: AtomicBool::new(false),
             reached: AtomicBool::new(false),
+            incompatible_peer: AtomicBool::new(false),
             cores: (0..cores).map(|_| AtomicU64::new(UNKNOWN)).collect(),
         }
     }
@@ -59,6 +61,11 @@ impl Readiness {
     pub fn reached(&self) {
         self.reached.store(true, Ordering::Release);
         self.update();
+    }
+
+    /// Whether this node has no cluster and knows a peer that it cannot speak to.
+    pub fn set_incompatible_peer(&self, is_known: bool) {
+        self.incompatible_peer.store(is_known, Ordering::Release);
     }
 
     pub fn is_reached(&self) -> bool {
@@ -88,6 +95,7 @@ impl Readiness {
     pub fn unready(&self, draining: bool) -> Option<&'static str> {
         match (draining, self.bootstrapping()) {
             (true, _) => Some("draining"),
+            _ if self.incompatible_peer.load(Ordering::Acquire) => Some("incompatible peer"),
             (false, true) => Some("bootstrapping"),
             (false, false) => None,
         }

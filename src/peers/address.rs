@@ -3,8 +3,18 @@
 //! A peer's advertised address is usually a host name, whose DNS record may be stale or missing.
 //! Its observed source IP may belong to a router. Nodes keep both, and try the other if one fails.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+
+/// Where Istio's sidecar connects from in an IPv6 pod. For IPv4 it uses a loopback address.
+const ISTIO_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6));
+
+/// The IP address of the peer behind a connection that was accepted at `local`. `None` if it comes
+/// from this host, as from a sidecar proxy: dialing that address would reach this node itself.
+pub fn source(remote: IpAddr, local: Option<IpAddr>) -> Option<IpAddr> {
+    let is_this_host = remote.is_loopback() || remote == ISTIO_IPV6 || Some(remote) == local;
+    (!is_this_host).then_some(remote)
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerAddress {
@@ -29,16 +39,35 @@ impl PeerAddress {
     pub fn observed_listener(&self) -> Option<SocketAddr> {
         let is_name = self.advertised.parse::<SocketAddr>().is_err();
         let (_, port) = self.advertised.rsplit_once(':')?;
-        Some(SocketAddr::new(
-            self.observed.filter(|_| is_name)?,
-            port.parse().ok()?,
-        ))
+        // Peers of protocol 7 gossip a sidecar's address.
+        let observed = self.observed.filter(|ip| is_name && *ip != ISTIO_IPV6)?;
+        Some(SocketAddr::new(observed, port.parse().ok()?))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_address_of_a_sidecar_is_not_that_of_a_peer() {
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        for (remote, local) in [
+            ("10.0.0.1", "10.0.0.1"),
+            ("fd00::1", "fd00::1"),
+            ("127.0.0.6", "10.0.0.1"),
+            ("::6", "fd00::1"),
+        ] {
+            assert_eq!(source(ip(remote), Some(ip(local))), None, "{remote}");
+        }
+        let peer = ip("10.0.0.2");
+        assert_eq!(source(peer, Some(ip("10.0.0.1"))), Some(peer));
+        let gossiped = PeerAddress {
+            observed: Some(ip("::6")),
+            ..PeerAddress::from("node-1:7946")
+        };
+        assert_eq!(gossiped.observed_listener(), None);
+    }
 
     #[test]
     fn a_name_is_another_way_than_the_address_that_was_seen() {

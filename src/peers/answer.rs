@@ -19,6 +19,17 @@ pub struct AnswerHead {
     pub closes: bool,
 }
 
+/// Status 400: the peer cannot decode the request.
+#[derive(Debug, thiserror::Error)]
+#[error("the peer cannot read this release's messages")]
+pub struct Unreadable;
+
+impl Unreadable {
+    pub fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|inner| inner.is::<Self>())
+    }
+}
+
 /// Reads the head at the start of `bytes`; `None` while it is incomplete.
 ///
 /// # Errors
@@ -36,6 +47,7 @@ pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
     };
     match response.code {
         Some(200) => {}
+        Some(400) => return Err(io::Error::new(io::ErrorKind::InvalidData, Unreadable)),
         Some(401) => return Err(io::Error::from(io::ErrorKind::PermissionDenied)),
         Some(404) => return Err(io::Error::from(io::ErrorKind::NotFound)),
         _ => return Err(broken("the peer refused the request")),

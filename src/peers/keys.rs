@@ -9,6 +9,8 @@ use crate::clock::{Origin, Version};
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that added [`Format::Versions`].
 const KNOWS_VERSIONS: u8 = 7;
+/// The protocol that added [`KEYS_RECEIVER`](super::KEYS_RECEIVER).
+pub const KNOWS_RECEIVER: u8 = 8;
 
 /// What a listing says of each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@
 //! |---|---|---|
 //! | `POST /peer/v1/operations/{core}/{cores}?to&from` | a frame | the answers to it |
 //! | `POST /peer/v1/membership` | a message | the reply, or nothing |
-//! | `GET /peer/v1/keys?q&max` | | keys of this node |
+//! | `GET /peer/v1/keys?q&max&receiver` | | keys of this node |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
 //!
@@ -33,7 +33,18 @@ pub const RECEIVER: &str = "to=";
 pub const SENDER: &str = "from=";
 pub const MEMBERSHIP_PATH: &str = "/peer/v1/membership";
 pub const KEYS_PATH: &str = "/peer/v1/keys";
-pub const KEYS_PARAMETERS: &[&str] = &["q", "match", "from", "to", "max", "namespace", "versions"];
+pub const KEYS_PARAMETERS: &[&str] = &[
+    "q",
+    "match",
+    "from",
+    "to",
+    "max",
+    "namespace",
+    "versions",
+    "receiver",
+];
+/// The same as [`RECEIVER`] for a listing, where `to` is a partition. Nodes before protocol 8 reject it.
+pub const KEYS_RECEIVER: &str = "receiver=";
 
 pub const DRAIN_PATH: &str = "/dist/drain";
 

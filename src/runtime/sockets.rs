@@ -338,6 +338,12 @@ impl Stream {
         SockRef::from(&self.fd()).shutdown(Shutdown::Write)
     }
 
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        let local = SockRef::from(&self.fd()).local_addr()?;
+        let local = local.as_socket().ok_or(io::ErrorKind::Unsupported)?;
+        Ok(canonical(local))
+    }
+
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         let peer = SockRef::from(&self.fd()).peer_addr()?;
         let peer = peer.as_socket().ok_or(io::ErrorKind::Unsupported)?;

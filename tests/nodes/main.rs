@@ -20,6 +20,7 @@ mod http_api;
 mod http_framing;
 mod http_smuggling;
 mod identity;
+mod incompatible;
 mod invalidate;
 mod leases;
 mod lifecycle;

@@ -274,3 +274,15 @@ fn a_cluster_goes_over_to_tls_in_steps_whose_neighbours_speak_to_each_other() {
         assert_eq!(tls > 0, step[1] != "accept", "{step:?}");
     }
 }
+
+#[test]
+fn a_node_lists_no_keys_in_place_of_another() {
+    let node = crate::support::node::Node::start(&[]);
+    let mut peer = Client::connect(node.serving["peer"].as_str().unwrap());
+    let mut status = |id: &str| {
+        let receiver = hypercache::clock::NodeHash::of(id);
+        peer.get(&format!("/peer/v1/keys?receiver={receiver}"))
+            .status
+    };
+    assert_eq!([status("test-node"), status("another")], [200, 404]);
+}

@@ -86,7 +86,7 @@ impl Cluster {
         Self::prepare_in(Arc::new(Loopback::claim()), count, env)
     }
 
-    fn prepare_in(place: Arc<dyn Place>, count: usize, env: &[(&str, &str)]) -> Self {
+    pub fn prepare_in(place: Arc<dyn Place>, count: usize, env: &[(&str, &str)]) -> Self {
         Self {
             place,
             env: ENV
@@ -147,7 +147,11 @@ impl Cluster {
 
     /// The same with settings of its own.
     pub fn launch_with(&mut self, node: usize, env: &[(&str, &str)]) {
-        let mut command = command(&[]);
+        self.launch_by(node, command(&[]), env);
+    }
+
+    /// The same by a command of the test's own.
+    pub fn launch_by(&mut self, node: usize, mut command: Command, env: &[(&str, &str)]) {
         command
             .envs(self.env.iter().map(|(name, value)| (name, value)))
             .env("HYPERCACHE_NODE_ID", Self::id(node))

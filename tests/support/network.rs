@@ -160,6 +160,22 @@ impl Network {
         }
     }
 
+    /// Runs a thread in the namespace of a node. The threads that it starts are there too.
+    pub fn spawn_in<T: Send + 'static>(
+        &self,
+        node: usize,
+        run: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        let namespace = self.namespaces[node]
+            .try_clone()
+            .expect("descriptors are left");
+        std::thread::spawn(move || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
+                .expect("the namespace can be entered");
+            run()
+        })
+    }
+
     /// How many packets were lost because a link said so.
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)

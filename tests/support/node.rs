@@ -48,7 +48,12 @@ pub struct Node {
 
 /// The command of a node on free ports with two cores.
 pub fn command(env: &[(&str, &str)]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hypercache"));
+    command_of(env!("CARGO_BIN_EXE_hypercache"), env)
+}
+
+/// The same for another binary, such as that of a release.
+pub fn command_of(program: &str, env: &[(&str, &str)]) -> Command {
+    let mut command = Command::new(program);
     command
         .env_clear()
         .env("HYPERCACHE_API_ADDR", "127.0.0.1:0")

@@ -32,8 +32,8 @@
 //!   network partition removes the other, unless an operator overrides that ([`recovery`]).
 //! - The same calls with the same seed produce the same actions, byte for byte.
 //!
-//! See [`founding`] for **forming a cluster**, [`twins`] for **duplicate node ids** and
-//! [`returning`] for **restarting from a snapshot**.
+//! See [`founding`] for **forming a cluster**, [`twins`] for **duplicate node ids**,
+//! [`returning`] for **restarting from a snapshot** and [`incompatible`] for **other releases**.
 //!
 //! **A slow peer.** Each heartbeat, a node pings a few members in shuffled round-robin order
 //! (section 4.3), skipping any that just pinged it. A member that does not answer within half a
@@ -92,6 +92,7 @@ mod beliefs;
 mod clearing;
 mod confirmation;
 mod founding;
+mod incompatible;
 mod message;
 mod news;
 mod placing;
@@ -373,6 +374,8 @@ pub struct Membership {
     me: Member,
     others: BTreeMap<Arc<str>, Peer>,
     seeds: Vec<Seed>,
+    /// The addresses of incompatible peers, and when each is forgotten.
+    incompatible: BTreeMap<Arc<str>, u64>,
 
     /// The current time, excluding process stalls; see [`Self::advance`].
     now_ms: u64,
@@ -523,6 +526,7 @@ impl Membership {
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
             seeds,
+            incompatible: BTreeMap::new(),
             now_ms,
             clock: SteadyClock::new(UnixMs(now_ms), config.heartbeat_ms),
             clocks: Clocks::default(),
@@ -576,6 +580,7 @@ impl Membership {
         if self.now_ms >= self.next_gossip_ms {
             self.gossip(rng);
         }
+        self.expire_incompatible();
         self.look_for_cluster();
         self.mind_remembered();
         self.review(rng);
@@ -611,6 +616,7 @@ impl Membership {
             }
             return None;
         }
+        self.forget_incompatible(&message.from.peer_address);
         self.hear_remembered(&message);
         if self.has_missed_marks(&message) {
             return None;

@@ -8,7 +8,13 @@ use crate::runtime::{boot_ms, wall_time};
 impl Control {
     pub(super) fn log_what_is_missing(&self) {
         let membership = self.membership.borrow();
-        if !membership.joined() {
+        let peers = listed(membership.incompatible_peers());
+        if !membership.joined() && !peers.is_empty() {
+            tracing::error!(
+                peers,
+                "waiting for incompatible peers to stop: this node will not start a second cluster"
+            );
+        } else if !membership.joined() {
             let (met, seeds) = membership.seeds_met();
             let failures = self.failures.borrow();
             let failures = failures.iter().map(|(to, why)| format!("{to}: {why}"));

@@ -200,6 +200,8 @@ impl Control {
                             } else {
                                 let _ = reply.send(encoded(self.receive(message)));
                             }
+                        } else if let Some(address) = Gossip::incompatible_sender(&bytes) {
+                            self.meet_incompatible(address);
                         }
                     }
                     ControlMessage::Drain => self.drain(),
@@ -373,6 +375,15 @@ impl Control {
             self.renew_view();
         }
         let view = self.view();
+        // A working cluster stays ready, or one stray node could take it out of service.
+        let is_blocked = (!joined || view.solo())
+            && self
+                .membership
+                .borrow()
+                .incompatible_peers()
+                .next()
+                .is_some();
+        self.node.readiness.set_incompatible_peer(is_blocked);
         self.cores.borrow_mut().tell(|core, waiting| {
             let message = CoreMessage::View(Arc::clone(&view), waiting);
             self.node.mailboxes[core].try_send(message).is_ok()

@@ -15,6 +15,7 @@ use crate::cluster::View;
 use crate::cluster::membership::{Confirmation, Kind, Message as Gossip};
 use crate::peers::MEMBERSHIP_PATH;
 use crate::peers::address::PeerAddress;
+use crate::peers::answer::Unreadable;
 use crate::peers::client::Client;
 use crate::runtime;
 
@@ -93,6 +94,7 @@ impl Control {
     fn note_failure(self: &Rc<Self>, to: &Arc<str>, error: Option<&io::Error>) {
         let Some(error) = error else {
             self.failures.borrow_mut().remove(to);
+            self.membership.borrow_mut().forget_incompatible(to);
             return;
         };
         tracing::debug!(address = %to, %error, "a member did not answer");
@@ -108,8 +110,20 @@ impl Control {
                 self.drive(|membership, now, rng| membership.refused(now, rng, to));
                 self.follow_membership();
             }
+            _ if Unreadable::is(error) => self.meet_incompatible(Arc::clone(to)),
             _ => {}
         }
+    }
+
+    pub(super) fn meet_incompatible(self: &Rc<Self>, address: Arc<str>) {
+        if self.drive(|membership, now, _| membership.meet_incompatible(now, Arc::clone(&address)))
+        {
+            tracing::error!(
+                %address,
+                "incompatible peer: it runs a release that cannot form a cluster with this one"
+            );
+        }
+        self.follow_membership();
     }
 }
 

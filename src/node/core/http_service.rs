@@ -359,8 +359,9 @@ impl Core {
             let answers = Rc::clone(&state.answers);
             let (dialing, mut request) = (self.bulk_dialing.clone(), request.clone());
             request.format = keys::Format::of_protocol(view.protocol());
+            let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
             runtime::spawn(async move {
-                let scan = keys_of(dialing, address, &request).await;
+                let scan = keys_of(dialing, address, receiver, &request).await;
                 if scan.is_none() {
                     silent.borrow_mut().push(id);
                 }

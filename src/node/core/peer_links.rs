@@ -18,7 +18,7 @@ use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::peers::address::PeerAddress;
 use crate::peers::client::{Client, Dialing};
-use crate::peers::{KEYS_PATH, OPERATIONS_PATH, RECEIVER, SENDER, keys};
+use crate::peers::{KEYS_PATH, KEYS_RECEIVER, OPERATIONS_PATH, RECEIVER, SENDER, keys};
 use crate::runtime::{self, Steering};
 use crate::telemetry::work::Work;
 
@@ -171,16 +171,24 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
     }
 }
 
-/// The keys of one node; `None` when it does not answer.
+/// The keys of one node; `None` when it does not answer. With `receiver`, no other node answers
+/// in its place.
 pub async fn keys_of(
     dialing: Dialing,
     address: PeerAddress,
+    receiver: Option<NodeHash>,
     request: &scan::Request,
 ) -> Option<KeyScan> {
     let mut client = Client::new(dialing, address, None);
-    let target = format!("{KEYS_PATH}?{}", request.query());
+    let receiver = receiver.map_or_else(String::new, |hash| format!("{KEYS_RECEIVER}{hash}&"));
+    let target = format!("{KEYS_PATH}?{receiver}{}", request.query());
     let head = client.head("GET", &target, 0);
-    let body = client.exchange(head).await.ok()?;
+    let body = match client.exchange(head.clone()).await {
+        // Another node has answered, so the client now tries the peer's other address.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => client.exchange(head).await,
+        answered => answered,
+    };
+    let body = body.ok()?;
     let (truncated, entries) = keys::decode(request.format, &body).ok()?;
     Some(request.found_elsewhere(entries, truncated))
 }

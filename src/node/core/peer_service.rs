@@ -23,8 +23,8 @@ use crate::http::{Head, Method, Status};
 use crate::node::access::{ListenerKind, Session};
 use crate::node::messages::ControlMessage;
 use crate::peers::{
-    DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, MEMBERSHIP_PATH, OPERATIONS_PATH, RECEIVER, SENDER,
-    keys,
+    DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH, OPERATIONS_PATH,
+    RECEIVER, SENDER, address, keys,
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -127,8 +127,9 @@ impl PeerService {
         .await;
     }
 
-    async fn serve(self: Rc<Self>, mut stream: Stream, ip: IpAddr, watch: Watch) {
+    async fn serve(self: Rc<Self>, mut stream: Stream, from: IpAddr, watch: Watch) {
         let core = Rc::clone(&self.core);
+        let ip = address::source(from, stream.local_addr().ok().map(|local| local.ip()));
         let security = core.access.security();
         let in_the_clear = Session::in_the_clear(ListenerKind::Peer);
         let Some(tls) = security.tls(ListenerKind::Peer) else {
@@ -156,12 +157,12 @@ impl PeerService {
     fn serve_http(
         self: Rc<Self>,
         session: Session,
-        ip: IpAddr,
+        ip: Option<IpAddr>,
         stream: impl Transport,
         watch: Watch,
     ) -> impl Future<Output = ()> {
         let mut state = self.core.connection(session);
-        state.ip = Some(ip);
+        state.ip = ip;
         let shared = Rc::clone(&self.core.peers);
         let protocol = Http::new(&shared.limits);
         connection::serve(self, state, protocol, shared, stream, watch)
@@ -194,11 +195,21 @@ impl PeerService {
         });
     }
 
+    /// Fails if the parameter `name` says that the request is for another node.
+    fn check_receiver(&self, query: Option<&[u8]>, name: &str) -> Result<(), ApiError> {
+        match parameter(query, name) {
+            Some(receiver) if receiver != self.me.as_bytes() => {
+                Err(ApiError::not_found("this is another node"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Why a frame is refused: it is for another node, or its sender is no member. The sender may
     /// have lost its place to another process, or this node may not have heard of it yet.
     fn refusal(&self, query: Option<&[u8]>) -> Option<ApiError> {
-        if parameter(query, RECEIVER).is_some_and(|receiver| receiver != self.me.as_bytes()) {
-            return Some(ApiError::not_found("this is another node"));
+        if let Err(error) = self.check_receiver(query, RECEIVER) {
+            return Some(error);
         }
         let view = self.core.view();
         let is_member = |sender| process(sender).is_some_and(|sender| view.knows(sender));
@@ -229,6 +240,7 @@ impl PeerService {
             PeerRoute::Drain => PeerJob::Drain,
             PeerRoute::Keys => {
                 parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
+                self.check_receiver(head.query, KEYS_RECEIVER)?;
                 PeerJob::Keys(scan::Request::parse(head.query)?)
             }
             PeerRoute::Unknown => return Err(ApiError::not_found("no such route")),

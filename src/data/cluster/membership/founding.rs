@@ -46,7 +46,7 @@ impl Membership {
 
     /// Founds a cluster if it is time to.
     pub(super) fn look_for_cluster(&mut self) {
-        if self.joined || self.asks_rival() {
+        if self.joined || self.asks_rival() || !self.incompatible.is_empty() {
             return;
         }
         let knows_it = |member: &Member| member.state.is_probed() && member.standing.serves();

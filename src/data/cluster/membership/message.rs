@@ -246,6 +246,16 @@ impl Message {
         }
     }
 
+    /// The sender's peer address, if `bytes` is a message of another format. Every format begins
+    /// alike up to that address, and future ones must too.
+    pub fn incompatible_sender(bytes: &[u8]) -> Option<Arc<str>> {
+        let mut reader = Reader(bytes);
+        let [format, _kind, _joined] = reader.array().ok()?;
+        reader.id().ok()?;
+        let address = reader.text(ADDRESS_BYTES_MAX).ok()?;
+        (format != FORMAT).then_some(address)
+    }
+
     /// Decodes a message that fills all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(bytes);

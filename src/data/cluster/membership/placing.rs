@@ -182,7 +182,8 @@ impl Stage {
 /// | 5 | soft marks: staleness by name |
 /// | 6 | zones |
 /// | 7 | versions in key listings |
-pub const PROTOCOL: u8 = 7;
+/// | 8 | key listings name their receiver |
+pub const PROTOCOL: u8 = 8;
 
 /// The first [`PROTOCOL`] with zones.
 const KNOWS_ZONES: u8 = 6;

@@ -127,6 +127,7 @@ impl Membership {
     /// Reports a refused connection to `address`.
     pub fn refused(&mut self, now_ms: u64, rng: &mut Rng, address: &str) {
         self.advance(now_ms);
+        self.forget_incompatible(address);
         let is_asked = |rival: &Rival| *rival.identity.peer_address == *address;
         if self.rival.as_ref().is_some_and(is_asked) {
             self.miss_rival(rng);

@@ -83,3 +83,43 @@ fn where_settings_name_other_seeds_on_each_node_they_come_together_all_the_same(
     net.run(3 * CONFIG.join_timeout_ms);
     assert!(net.all_alive(3) && clusters(&net).len() == 1);
 }
+
+/// Two of three seeds, a majority, that have met a peer of another release at `address`.
+fn beside_an_incompatible_peer(address: &str) -> (Net, Vec<String>) {
+    let (mut net, seeds) = (Net::new(1), named_seeds(3));
+    net.cut(|_, to| to == "n2:7000");
+    for index in 0..2 {
+        start_named(&mut net, index, &seeds);
+        let now_ms = net.now_ms;
+        let machine = &mut net.node(index).machine;
+        assert!(machine.meet_incompatible(now_ms, arc(address)));
+        assert!(!machine.meet_incompatible(now_ms, arc(address)));
+    }
+    net.run(5 * CONFIG.join_timeout_ms);
+    assert_eq!(clusters(&net), []);
+    (net, seeds)
+}
+
+#[test]
+fn no_cluster_is_founded_until_an_incompatible_seed_is_upgraded() {
+    let (mut net, seeds) = beside_an_incompatible_peer("n2:7000");
+    start_named(&mut net, 2, &seeds);
+    net.heal();
+    net.run(5 * HEARTBEAT_MS);
+    assert!(net.all_alive(3) && clusters(&net).len() == 1);
+}
+
+#[test]
+fn a_cluster_is_founded_once_an_incompatible_seed_has_stopped() {
+    let (mut net, _) = beside_an_incompatible_peer("n2:7000");
+    net.heal();
+    net.run(CONFIG.join_timeout_ms + 2 * HEARTBEAT_MS);
+    assert_eq!(clusters(&net).len(), 1);
+}
+
+#[test]
+fn an_incompatible_peer_that_stays_silent_is_forgotten() {
+    let (mut net, _) = beside_an_incompatible_peer("old:7000");
+    net.run(crate::cluster::membership::incompatible::SILENT_HEARTBEATS * HEARTBEAT_MS);
+    assert_eq!(clusters(&net).len(), 1);
+}

@@ -1,0 +1,42 @@
+//! Peers whose release has another membership format.
+//!
+//! Such a peer may belong to a running cluster that holds the data. A node that founded its own
+//! beside it would serve misses, and a rolling upgrade would go on until the data is gone. So no
+//! cluster is founded while one is known. It is forgotten once a compatible node speaks from its
+//! address, nothing listens there, or it has been silent for [`SILENT_HEARTBEATS`].
+
+use std::sync::Arc;
+
+use super::{MEMBERS_MAX, Membership};
+
+/// Several times the interval at which any release pings unknown seeds and dead members.
+pub(super) const SILENT_HEARTBEATS: u64 = 60;
+
+impl Membership {
+    /// Reports that the peer at `address` sent a message of another format, or rejected ours.
+    /// Returns whether that is new.
+    pub fn meet_incompatible(&mut self, now_ms: u64, address: Arc<str>) -> bool {
+        self.advance(now_ms);
+        let has_room = self.incompatible.len() < MEMBERS_MAX;
+        if !has_room && !self.incompatible.contains_key(&address) {
+            return false;
+        }
+        let until_ms = self.heartbeats_from_now(SILENT_HEARTBEATS);
+        self.incompatible.insert(address, until_ms).is_none()
+    }
+
+    /// Reports that no incompatible peer listens at `address`.
+    pub fn forget_incompatible(&mut self, address: &str) {
+        self.incompatible.remove(address);
+    }
+
+    /// The addresses of the incompatible peers.
+    pub fn incompatible_peers(&self) -> impl Iterator<Item = &str> {
+        self.incompatible.keys().map(|address| &**address)
+    }
+
+    pub(super) fn expire_incompatible(&mut self) {
+        let now_ms = self.now_ms;
+        self.incompatible.retain(|_, until_ms| *until_ms > now_ms);
+    }
+}

@@ -1,0 +1,128 @@
+//! A node beside a peer whose release has another membership format.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+
+use crate::support::cluster::{Cluster, PEERS, until};
+use crate::support::node::{Client, Node, command_of};
+
+/// How a ping of format 3 begins: format, kind, joined, id and peer address.
+const OLD_PING: &[u8] = b"\x03\x01\x01\x03\x00old\x0b\x00127.0.0.1:1";
+
+fn ping(peer_address: &str) {
+    let mut peer = Client::connect(peer_address);
+    let answer = peer.request("POST", "/peer/v1/membership", "", OLD_PING);
+    assert_eq!(answer.status, 400);
+}
+
+fn health(mut management: Client) -> (u16, String) {
+    let answer = management.get("/health");
+    (answer.status, answer.text().to_string())
+}
+
+/// Rejects every message, as all releases do with a format that they do not know.
+fn reject_all(listener: &TcpListener) {
+    for mut stream in listener.incoming().flatten() {
+        let mut request = [0; 4096];
+        let _ = stream.read(&mut request);
+        let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+    }
+}
+
+#[test]
+fn a_majority_of_seeds_founds_no_cluster_beside_an_incompatible_one() {
+    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_JOIN_TIMEOUT", "1s")]);
+    let old = TcpListener::bind(cluster.address(2, PEERS)).unwrap();
+    std::thread::spawn(move || reject_all(&old));
+    (0..2).for_each(|node| cluster.launch(node));
+    for node in 0..2 {
+        // Logged after the join timeout, when it would have founded a cluster.
+        assert!(
+            cluster
+                .node(node)
+                .has_logged_soon("waiting for incompatible peers")
+        );
+        assert_eq!(
+            cluster
+                .node(node)
+                .times_logged("incompatible peer: it runs a release"),
+            1
+        );
+        let health = health(cluster.connect_management(node));
+        assert_eq!(health, (503, "incompatible peer".to_owned()));
+        assert_eq!(cluster.connect(node).put("/v1/cache/k", b"v").status, 503);
+    }
+}
+
+#[test]
+fn a_node_without_seeds_is_unready_when_an_incompatible_peer_calls() {
+    let node = Node::start(&[]);
+    ping(node.serving["peer"].as_str().unwrap());
+    let health = health(node.connect_management());
+    assert_eq!(health, (503, "incompatible peer".to_owned()));
+    assert!(node.has_logged_soon("127.0.0.1:1"));
+}
+
+#[test]
+fn a_working_cluster_logs_an_incompatible_peer_and_stays_ready() {
+    let cluster = Cluster::start(2, &[]);
+    until("it takes writes", || {
+        cluster.connect(0).put("/v1/cache/k", b"v").status == 200
+    });
+    ping(&cluster.address(0, PEERS));
+    assert!(cluster.node(0).has_logged_soon("incompatible peer"));
+    assert_eq!(health(cluster.connect_management(0)).0, 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rolling_upgrade_from_the_first_release_stops_and_keeps_the_data() {
+    let build = concat!(env!("CARGO_MANIFEST_DIR"), "/perf/build");
+    let built = std::process::Command::new(build)
+        .arg("954beed")
+        .output()
+        .unwrap();
+    assert!(built.status.success(), "{built:?}");
+    let first = format!(
+        "{}/hypercache",
+        String::from_utf8(built.stdout).unwrap().trim()
+    );
+    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_JOIN_TIMEOUT", "2s")]);
+    (0..3).for_each(|node| cluster.launch_by(node, command_of(&first, &[]), &[]));
+    cluster.settle();
+    let keys = || (0..200).map(|key| format!("/v1/cache/{key}"));
+    let mut client = cluster.connect(0);
+    for key in keys() {
+        let all = "X-Cache-Consistency: ALL\r\n";
+        until("it is stored", || {
+            client.request("PUT", &key, all, b"v").status == 200
+        });
+    }
+
+    // The second makes a majority of the seeds, which would otherwise found a cluster.
+    for node in [2, 1] {
+        cluster.kill(node);
+        cluster.launch(node);
+        assert!(
+            cluster
+                .node(node)
+                .has_logged_soon("waiting for incompatible peers")
+        );
+    }
+    for node in [2, 1] {
+        let health = health(cluster.connect_management(node));
+        assert_eq!(health, (503, "incompatible peer".to_owned()));
+    }
+
+    for node in [2, 1] {
+        cluster.kill(node);
+        cluster.launch_by(node, command_of(&first, &[]), &[]);
+    }
+    cluster.settle();
+    let mut client = cluster.connect(2);
+    for key in keys() {
+        until("it is there after the rollback", || {
+            client.get(&key).status == 200
+        });
+    }
+}
