@@ -22,6 +22,7 @@ use super::credentials::Credentials;
 use super::identity::{Identity, Scope};
 use super::policy::Policy;
 use super::secret::{Mac, same};
+use crate::tls::CertificateNames;
 
 /// The longest credentials that a connection remembers; longer ones are looked up each time.
 const REMEMBERED_BYTES_MAX: usize = 4 << 10;
@@ -89,8 +90,8 @@ pub enum Outcome {
 pub struct Caller {
     /// Whether it uses TLS.
     encrypted: bool,
-    /// The subject of a certificate that was verified.
-    common_name: Option<String>,
+    /// The names in a certificate that was verified.
+    certificate: Option<Box<CertificateNames>>,
     remembered: RefCell<Remembered>,
 }
 
@@ -106,11 +107,11 @@ struct Remembered {
 }
 
 impl Caller {
-    /// `common_name` is that of a verified client certificate.
-    pub fn new(encrypted: bool, common_name: Option<String>) -> Self {
+    /// `certificate` has the names of a verified client certificate.
+    pub fn new(encrypted: bool, certificate: Option<CertificateNames>) -> Self {
         Self {
             encrypted,
-            common_name,
+            certificate: certificate.map(Box::new),
             remembered: RefCell::default(),
         }
     }
@@ -324,15 +325,20 @@ impl Authenticator {
                 return resolved;
             }
         }
-        let by_certificate = caller.common_name.as_deref();
-        if let Some(identity) = by_certificate.and_then(|name| policy.certificates.get(name)) {
-            return known(identity);
+        let certificate = caller.certificate.as_deref();
+        if let Some(identity) = certificate.and_then(|names| policy.certificates.find(names)) {
+            return known(&identity);
         }
         if matches!(credentials, Some(Credentials::Bearer(_)))
             && policy.identity_tokens
             && let Some(resolved) = checked()
         {
-            return resolved;
+            return match resolved {
+                Resolved::Known(identity, until_s) => {
+                    Resolved::Known(policy.oidc_subjects.extend(identity), until_s)
+                }
+                unknown => unknown,
+            };
         }
         match &policy.anonymous {
             Some(identity) => known(identity),
@@ -416,6 +422,14 @@ mod tests {
 
     fn tls() -> Caller {
         Caller::new(true, None)
+    }
+
+    fn with_certificate(common_name: &str) -> Caller {
+        let names = CertificateNames {
+            common_name: Some(common_name.to_owned()),
+            ..CertificateNames::default()
+        };
+        Caller::new(true, Some(names))
     }
 
     fn basic(pair: &str) -> Vec<u8> {
@@ -522,7 +536,7 @@ mod tests {
     #[test]
     fn the_first_that_matches_wins() {
         let auth = Authenticator::new(policy(""), 1, NOW_S);
-        let batch = Caller::new(true, Some("batch".to_owned()));
+        let batch = with_certificate("batch");
         let admit = |shown| auth.admit(&batch, shown, Some(Scope::Read));
         assert_eq!(
             (admit(None), id(&batch)),
@@ -538,7 +552,7 @@ mod tests {
         );
         let found = after(&auth, &batch, &basic("olga:wrong"), Scope::Read, is_olga);
         assert_eq!((found, id(&batch)), (Decision::Granted, "batch".to_owned()));
-        let stranger = Caller::new(true, Some("stranger".to_owned()));
+        let stranger = with_certificate("stranger");
         assert_eq!(auth.admit(&stranger, None, Some(Scope::Read)), UNAUTHORIZED);
     }
 

@@ -27,6 +27,7 @@ pub mod authenticator;
 pub mod credentials;
 pub mod identity;
 pub mod mistakes;
+mod names;
 pub mod oidc;
 pub mod policy;
 pub mod secret;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::identity::{Identity, PartialScope, Scope, Scopes};
 use super::mistakes::{TokenMistake, may_be_secret};
+use super::names::{Certificates, Patterns};
 use super::secret::{Mac, MacKey};
 
 /// The identity behind a token that was given without one.
@@ -39,8 +40,9 @@ pub struct Policy {
     users: HashMap<String, User>,
     /// Checked for users that do not exist, so that they take as long: the most expensive hash.
     decoy: Option<Arc<str>>,
-    /// By the common name of a client certificate.
-    pub(super) certificates: HashMap<String, Arc<Identity>>,
+    pub(super) certificates: Certificates,
+    /// Scopes for the callers that identity tokens name.
+    pub(super) oidc_subjects: Patterns,
     /// The identity of callers without valid credentials, if they are allowed.
     pub(super) anonymous: Option<Arc<Identity>>,
     basic_needs_tls: bool,
@@ -66,6 +68,7 @@ struct File {
     tokens: Vec<TokenEntry>,
     users: Vec<UserEntry>,
     cert_identities: Vec<CertificateEntry>,
+    oidc_identities: Vec<OidcEntry>,
     #[serde(deserialize_with = "boolean")]
     allow_anonymous: bool,
     #[serde(deserialize_with = "boolean")]
@@ -93,8 +96,18 @@ struct UserEntry {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct OidcEntry {
+    subject: String,
+    #[serde(deserialize_with = "scope_names")]
+    scopes: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct CertificateEntry {
-    subject_cn: String,
+    subject_cn: Option<String>,
+    san_uri: Option<String>,
+    san_dns: Option<String>,
     #[serde(deserialize_with = "scope_names")]
     scopes: Vec<String>,
 }
@@ -141,7 +154,8 @@ impl Policy {
             tokens: HashMap::new(),
             users: HashMap::new(),
             decoy: None,
-            certificates: HashMap::new(),
+            certificates: Certificates::default(),
+            oidc_subjects: Patterns::default(),
             anonymous: None,
             basic_needs_tls: true,
             identity_tokens: false,
@@ -208,17 +222,25 @@ impl Policy {
         policy.decoy = costliest.map(|user| Arc::clone(&user.hash));
         for (index, entry) in file.cert_identities.iter().enumerate() {
             let place = format!("cert_identities[{index}]");
-            let name = entry.subject_cn.clone();
-            let identity = identity(&place, "subject_cn", &name, &entry.scopes)?;
-            let former = policy.certificates.insert(name, identity);
-            unique(former, &place, "subject_cn")?;
+            add_certificate(&mut policy.certificates, &place, entry)?;
+        }
+        for (index, entry) in file.oidc_identities.iter().enumerate() {
+            let place = format!("oidc_identities[{index}]");
+            check_pattern(&place, "subject", &entry.subject)?;
+            let identity = identity(&place, "subject", &entry.subject, &entry.scopes)?;
+            let former = policy
+                .oidc_subjects
+                .0
+                .insert(entry.subject.clone(), identity);
+            unique(former, &place, "subject")?;
         }
         policy.anonymous = file
             .allow_anonymous
             .then(|| Arc::new(Identity::anonymous()));
         policy.basic_needs_tls = !file.allow_basic_without_tls;
         if policy.knows_nobody() && !file.allow_anonymous {
-            let expected = "expected tokens, users, cert_identities or allow_anonymous: true";
+            let expected =
+                "expected tokens, users, cert_identities, oidc_identities or allow_anonymous: true";
             let why = policy.warnings.first().map_or(expected, String::as_str);
             return Err(PolicyError(format!("it lets nobody in: {why}")));
         }
@@ -237,7 +259,15 @@ impl Policy {
     }
 
     fn knows_nobody(&self) -> bool {
-        self.tokens.is_empty() && self.users.is_empty() && self.certificates.is_empty()
+        self.tokens.is_empty()
+            && self.users.is_empty()
+            && self.certificates.is_empty()
+            && !self.has_oidc_identities()
+    }
+
+    /// Whether there are scopes for the subjects of identity tokens.
+    pub fn has_oidc_identities(&self) -> bool {
+        !self.oidc_subjects.0.is_empty()
     }
 
     /// The MAC of a secret under the key of this policy.
@@ -280,6 +310,41 @@ fn unique<T>(former: Option<T>, place: &str, field: &str) -> Result<(), PolicyEr
     match former {
         Some(_) => refuse(place, field, "another entry has the same"),
         None => Ok(()),
+    }
+}
+
+fn add_certificate(
+    certificates: &mut Certificates,
+    place: &str,
+    entry: &CertificateEntry,
+) -> Result<(), PolicyError> {
+    let (field, name, known) = match (&entry.subject_cn, &entry.san_uri, &entry.san_dns) {
+        (Some(name), None, None) => ("subject_cn", name.clone(), &mut certificates.common_names),
+        (None, Some(uri), None) => {
+            check_pattern(place, "san_uri", uri)?;
+            ("san_uri", uri.clone(), &mut certificates.uris.0)
+        }
+        (None, None, Some(name)) if name.contains('*') => {
+            return refuse(place, "san_dns", "expected a full name, without *");
+        }
+        (None, None, Some(name)) => (
+            "san_dns",
+            name.to_ascii_lowercase(),
+            &mut certificates.dns_names,
+        ),
+        _ => {
+            let expected = "expected exactly one of subject_cn, san_uri and san_dns";
+            return Err(PolicyError(format!("{place}: {expected}")));
+        }
+    };
+    let identity = identity(place, field, &name, &entry.scopes)?;
+    unique(known.insert(name, identity), place, field)
+}
+
+fn check_pattern(place: &str, field: &str, pattern: &str) -> Result<(), PolicyError> {
+    match pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
+        true => refuse(place, field, "* is allowed only at the end"),
+        false => Ok(()),
     }
 }
 
@@ -401,7 +466,7 @@ mod tests {
             policy.user("nobody").unwrap_err().map(|hash| &**hash),
             Some(HASH)
         );
-        assert_eq!(&*policy.certificates["batch"].id, "batch");
+        assert_eq!(&*policy.certificates.common_names["batch"].id, "batch");
         assert!(policy.anonymous.is_none() && !policy.basic_needs_tls());
         assert!(!policy.is_open());
     }
@@ -472,6 +537,19 @@ mod tests {
             (
                 "cert_identities: [{subject_cn: '', scopes: [read]}]",
                 "cert_identities[0].subject_cn",
+            ),
+            ("cert_identities: [{scopes: [read]}]", "exactly one of"),
+            (
+                "cert_identities: [{subject_cn: a, san_dns: a, scopes: [read]}]",
+                "exactly one of",
+            ),
+            (
+                "cert_identities: [{san_dns: '*.a', scopes: [read]}]",
+                "without *",
+            ),
+            (
+                "oidc_identities: [{subject: 'a:*:b', scopes: [read]}]",
+                "only at the end",
             ),
             ("allow_anonymous: maybe", "expected true or false"),
             (

@@ -14,7 +14,8 @@ use crate::auth::{Authenticator, Caller, Decision, Identity, Refusal, Scope};
 use crate::clock::UnixMs;
 use crate::server::ApiError;
 use crate::server::http::AccessDecision;
-use crate::tls::config::{chain_end, subject_cn};
+use crate::tls::CertificateNames;
+use crate::tls::config::chain_end;
 use crate::tls::{ClientVerifier, TlsStream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,9 +62,9 @@ impl Session {
     /// `security` has made the handshake.
     pub fn over_tls(listener: ListenerKind, stream: &TlsStream, security: &Security) -> Self {
         let certificates = stream.peer_certificates().unwrap_or_default();
-        let common_name = certificates.first().and_then(|own| subject_cn(own));
+        let names = certificates.first().map(|own| CertificateNames::of(own));
         Self {
-            caller: Caller::new(true, common_name),
+            caller: Caller::new(true, names),
             listener,
             certificates: certificates.to_vec(),
             verified_under: Cell::new(security.number),

@@ -376,9 +376,9 @@ settings! {
         let oidc_audience: String = "HYPERCACHE_OIDC_AUDIENCE", "", accepts("a name", text),
             "required audience (aud) of tokens";
         let oidc_identity_claim: String = "HYPERCACHE_OIDC_IDENTITY_CLAIM", "sub", CLAIM,
-            "claim that names the caller";
+            "claim that names the caller; a.b is a nested claim";
         let oidc_scope_claim: String = "HYPERCACHE_OIDC_SCOPE_CLAIM", "scope", CLAIM,
-            "claim that lists the scopes";
+            "claim that lists the scopes; a.b is a nested claim";
         let oidc_leeway: Duration = "HYPERCACHE_OIDC_LEEWAY", "30s",
             accepts("a duration such as 30s, at most 10m", |v| duration(v, Duration::ZERO..=10 * MINUTE)),
             "allowed clock skew when validating tokens";
@@ -386,6 +386,14 @@ settings! {
             "how often to fetch the issuer's keys; also done when a token has an unknown key";
         let oidc_ca: PathBuf = "HYPERCACHE_OIDC_CA", "", FILE,
             "PEM certificates of the CAs that sign the issuer's certificate; the public CAs when empty";
+        let oidc_jwks_url: Option<(String, Scheme)> = "HYPERCACHE_OIDC_JWKS_URL", "",
+            accepts(
+                "an https URL, or http to a loopback host; http to any with HYPERCACHE_OIDC_ALLOW_HTTP=true",
+                |v| none_if("", v, |v| Some((v.to_owned(), oidc::issuer::check_url(v).ok()?))),
+            ),
+            "URL of the issuer's keys; taken from its discovery document when empty";
+        let oidc_token_file: PathBuf = "HYPERCACHE_OIDC_TOKEN_FILE", "", FILE,
+            "file with a bearer token to fetch the issuer's keys with, as Kubernetes requires";
     }
 
     checks {
@@ -422,6 +430,11 @@ settings! {
         oidc_issuer.needs(&oidc_audience)?;
         oidc_audience.needs(&oidc_issuer)?;
         oidc_ca.needs(&oidc_issuer)?;
+        if matches!(oidc_jwks_url.value, Some((_, Scheme::Http))) && !oidc_allow_http.value {
+            return Err(given.refusal(&oidc_jwks_url));
+        }
+        oidc_jwks_url.needs(&oidc_issuer)?;
+        oidc_token_file.needs(&oidc_issuer)?;
     }
 
     derived {
@@ -441,6 +454,8 @@ settings! {
                 scope_claim: oidc_scope_claim.value,
                 leeway: oidc_leeway.value,
                 refresh_interval: oidc_refresh.value,
+                jwks_url: oidc_jwks_url.value.map(|(url, _)| url),
+                token_file: oidc_token_file.named().map(|file| file.path),
                 ..oidc::Config::new(issuer, &oidc_audience.value)
             }),
             oidc_ca: oidc_ca.named(),

@@ -87,6 +87,7 @@ fn bad_value(variable: &str) -> Option<&'static str> {
         | "HYPERCACHE_AUTH_TOKEN_FILE"
         | "HYPERCACHE_PEER_TOKEN_FILE"
         | "HYPERCACHE_OIDC_CA"
+        | "HYPERCACHE_OIDC_TOKEN_FILE"
         | "HYPERCACHE_OIDC_AUDIENCE"
         | "HYPERCACHE_OIDC_IDENTITY_CLAIM"
         | "HYPERCACHE_OIDC_SCOPE_CLAIM" => return None,

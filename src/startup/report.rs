@@ -83,7 +83,7 @@ pub(super) fn log_start(
 fn warn_of_open_access(settings: &Settings, security: &Security) {
     let policy = &security.policy;
     let oidc = settings.security.oidc.as_ref();
-    if oidc.is_some_and(|oidc| oidc.issuer.scheme() == Scheme::Http) {
+    if oidc.is_some_and(|oidc| oidc.scheme() == Scheme::Http) {
         tracing::warn!(
             "the issuer's keys are fetched without TLS: anybody on the network path can forge tokens"
         );

@@ -33,7 +33,7 @@ use rustls::{
     OtherError, RootCertStore, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
 
-use super::x509::Certificate;
+use super::x509::{Certificate, CertificateNames};
 
 /// The versions spoken.
 static VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13, &rustls::version::TLS12];
@@ -229,8 +229,8 @@ fn first_of_each_subject<'a>(
     let mut firsts = Vec::with_capacity(chain.len());
     for der in chain {
         let certificate = Certificate::read(der).ok_or(CertificateError::BadEncoding)?;
-        if !subjects.contains(&certificate.subject) {
-            subjects.push(certificate.subject);
+        if !subjects.contains(certificate.subject()) {
+            subjects.push(certificate.subject().clone());
             firsts.push(CertificateDer::from(&der[..]));
         }
     }
@@ -246,9 +246,7 @@ pub fn chain_end(chain: &[CertificateDer<'_>]) -> Option<i64> {
 /// The common name of a certificate's subject, if it has exactly one that is text
 /// without control characters.
 pub fn subject_cn(cert_der: &[u8]) -> Option<String> {
-    let name = Certificate::read(cert_der)?.common_name()?;
-    let is_plain = !name.is_empty() && !name.chars().any(char::is_control);
-    is_plain.then(|| name.to_owned())
+    CertificateNames::of(cert_der).common_name
 }
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
@@ -298,7 +296,7 @@ fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     for (index, der) in chain.iter().enumerate() {
         let certificate = Certificate::read(der)
             .ok_or_else(|| ConfigError::BadCertificate(index + 1, "it is not X.509".into()))?;
-        first = first.min(certificate.expires_unix_s);
+        first = first.min(certificate.expires_unix_s());
     }
     Ok(first)
 }

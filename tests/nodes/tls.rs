@@ -285,6 +285,45 @@ fn a_client_is_known_by_its_certificate_and_a_token_goes_first() {
 }
 
 #[test]
+fn a_client_is_known_by_a_uri_or_dns_name_in_its_certificate() {
+    let setup = Setup::new();
+    let policy = setup.folder.file(
+        "policy",
+        "cert_identities:\n\
+         - {san_uri: 'spiffe://prod/ns/shop/sa/cart', scopes: [read, write]}\n\
+         - {san_uri: 'spiffe://prod/ns/shop/*', scopes: [read]}\n\
+         - {san_dns: Batch.Example.com, scopes: [read, admin]}\n\
+         - {subject_cn: cn.example.com, scopes: [admin]}\n",
+    );
+    let node = setup.start(&[("API", MUTUAL)], &[(POLICY, &policy)]);
+    let me = |name: &str| {
+        let certificate = setup.authority.sign("", &[], |params| {
+            params.distinguished_name = rcgen::DistinguishedName::new();
+            let text = name.try_into().unwrap();
+            params.subject_alt_names = vec![match name.contains("://") {
+                true => rcgen::SanType::URI(text),
+                false => rcgen::SanType::DnsName(text),
+            }];
+        });
+        connect(&node.api, &setup.showing(&certificate))
+            .unwrap()
+            .get("/v1/me")
+    };
+    for (name, scopes) in [
+        ("spiffe://prod/ns/shop/sa/cart", vec!["read", "write"]),
+        ("spiffe://prod/ns/shop/sa/other", vec!["read"]),
+        ("batch.example.com", vec!["read", "admin"]),
+    ] {
+        let me = me(name).json();
+        assert_eq!((&me["id"], &me["scopes"]), (&name.into(), &scopes.into()));
+    }
+    // A name counts only as what the policy lists it as.
+    for name in ["spiffe://prod/ns/shopping/sa/cart", "cn.example.com"] {
+        me(name).expect_error(401, "UNAUTHORIZED");
+    }
+}
+
+#[test]
 fn where_a_certificate_is_required_nobody_is_served_without() {
     let setup = Setup::new();
     let node = setup.start(&[("API", MUTUAL), ("MGMT", MUTUAL)], &[]);

@@ -220,6 +220,8 @@ pub fn now_unix_s() -> u64 {
 pub enum Mood {
     /// As it should.
     Well,
+    /// As Kubernetes does: only to this bearer token, and the keys only as their own media type.
+    Kubernetes(String),
     /// It accepts connections, and nothing more comes.
     Silent,
     /// It takes requests and does not answer until it is in another mood.
@@ -415,7 +417,7 @@ impl Shared {
 
     /// Answers one request. What the caller does not want to read is not our concern.
     fn answer(&self, mut stream: impl Read + Write) {
-        let Some(path) = requested(&mut stream) else {
+        let Some((path, head)) = requested(&mut stream) else {
             return;
         };
         let moved = path.starts_with("/moved/");
@@ -440,10 +442,18 @@ impl Shared {
             (Mood::EndlessHead, _) => {
                 self.write_without_end(&mut stream, b"HTTP/1.1 200 OK\r\nX-Long: ")
             }
-            (Mood::Well | Mood::Redirecting, Some(body)) => {
+            (Mood::Kubernetes(token), _) if !head.contains(&format!("Bearer {token}\r\n")) => {
+                write_answer(&mut stream, "403 Forbidden", "{}")
+            }
+            (Mood::Kubernetes(_), _)
+                if path.ends_with("/keys") && !head.contains("application/jwk-set+json") =>
+            {
+                write_answer(&mut stream, "406 Not Acceptable", "{}")
+            }
+            (Mood::Well | Mood::Redirecting | Mood::Kubernetes(_), Some(body)) => {
                 write_answer(&mut stream, "200 OK", &body)
             }
-            (Mood::Well | Mood::Redirecting, None) => {
+            (Mood::Well | Mood::Redirecting | Mood::Kubernetes(_), None) => {
                 write_answer(&mut stream, "404 Not Found", "{}")
             }
         };
@@ -479,8 +489,8 @@ impl Shared {
     }
 }
 
-/// Reads a request's head; its path.
-fn requested(stream: &mut impl Read) -> Option<String> {
+/// Reads a request's head; its path, and all of it.
+pub fn requested(stream: &mut impl Read) -> Option<(String, String)> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         let mut byte = [0];
@@ -490,7 +500,7 @@ fn requested(stream: &mut impl Read) -> Option<String> {
         head.push(byte[0]);
     }
     let head = String::from_utf8(head).ok()?;
-    head.split(' ').nth(1).map(str::to_owned)
+    Some((head.split(' ').nth(1)?.to_owned(), head))
 }
 
 fn write_answer(stream: &mut impl Write, status: &str, body: &str) -> std::io::Result<()> {

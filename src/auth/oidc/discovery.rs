@@ -41,9 +41,11 @@ impl Discovery {
 pub enum DiscoveryError {
     #[error("not a discovery document")]
     Document,
-    #[error("it is of another issuer, {0:?}")]
+    #[error(
+        "issuer mismatch: the document names {0:?}, and HYPERCACHE_OIDC_ISSUER must be exactly that"
+    )]
     Issuer(String),
-    #[error("its jwks_uri is refused: {0}")]
+    #[error("invalid jwks_uri: {0}")]
     KeysUrl(UrlError),
 }
 

@@ -6,26 +6,33 @@
 //! The issuer may be slow, down or hostile, so each fetch has a timeout and a size limit. Cached
 //! keys stay in use after a failure. Failures are counted, and logged when their kind changes.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use ureq::Agent;
-use ureq::http::header::ACCEPT;
+use ureq::http::HeaderValue;
+use ureq::http::header::{ACCEPT, AUTHORIZATION};
+use ureq::{Agent, Proxy};
 
 use super::Config;
 use super::discovery::{self, Discovery, DiscoveryError};
-use super::issuer::{Issuer, Scheme};
+use super::issuer::Scheme;
 use super::keys::{self, KeySet, KeysError};
 use super::refresh::Refresh;
+use super::token::TOKEN_BYTES_MAX;
 use crate::clock::SteadyMs;
 use crate::runtime;
 use crate::telemetry::counters::SecurityCounters;
 use crate::tls::blocking;
+
+/// Kubernetes serves its keys only as the first (RFC 7517, section 8.5).
+const KEYS_TYPES: &str = "application/jwk-set+json, application/json";
 
 /// The running thread. Dropping this ends it without waiting: the keys of a fetch in flight are not published.
 #[derive(Debug)]
@@ -41,7 +48,7 @@ impl Fetcher {
     ) -> Result<Self, StartError> {
         let client = blocking::client(config.ca_pem.as_deref()).ok_or(StartError::Authorities)?;
         let agent = client
-            .https_only(config.issuer.scheme() == Scheme::Https)
+            .https_only(config.scheme() == Scheme::Https)
             .timeout_resolve(Some(config.connect_timeout))
             .timeout_connect(Some(config.connect_timeout))
             .timeout_global(Some(config.fetch_timeout))
@@ -52,7 +59,7 @@ impl Fetcher {
             .new_agent();
         let shared = Arc::new(Shared::default());
         let worker = Worker {
-            issuer: config.issuer.clone(),
+            config: config.clone(),
             agent,
             publish,
             keys: None,
@@ -122,7 +129,7 @@ struct Shared {
 
 /// What the thread owns.
 struct Worker<P> {
-    issuer: Issuer,
+    config: Config,
     agent: Agent,
     publish: P,
     /// Those that were published last.
@@ -174,7 +181,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
         self.refresh.succeed(self.now());
         let now_s = runtime::wall_time().0 / 1000;
         self.counters.oidc_fetched_s.set(now_s);
-        let issuer = self.issuer.as_str();
+        let issuer = self.config.issuer.as_str();
         if self.logged.take().is_some() {
             tracing::info!(issuer, "fetching OIDC keys works again");
         }
@@ -207,7 +214,7 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
             return;
         }
         tracing::warn!(
-            issuer = self.issuer.as_str(),
+            issuer = self.config.issuer.as_str(),
             error = %error,
             keys = self.keys.as_ref().map_or(0, |keys| keys.len()),
             "failed to fetch OIDC keys: cached keys stay in use"
@@ -224,23 +231,69 @@ impl<P: FnMut(Arc<KeySet>)> Worker<P> {
     }
 
     fn download(&self) -> Result<KeySet, FetchError> {
-        let url = self.issuer.discovery_url();
-        let document = self.document(&url, discovery::DOCUMENT_BYTES_MAX)?;
-        let found = Discovery::parse(&document, &self.issuer).map_err(FetchError::Discovery)?;
-        let document = self.document(&found.jwks_uri, keys::DOCUMENT_BYTES_MAX)?;
+        let url = match &self.config.jwks_url {
+            Some(url) => url.clone(),
+            None => self.discover()?.jwks_uri,
+        };
+        let document = self.document(&url, KEYS_TYPES, keys::DOCUMENT_BYTES_MAX)?;
         KeySet::parse(&document).map_err(FetchError::Keys)
     }
 
-    fn document(&self, url: &str, bytes_max: u64) -> Result<Vec<u8>, FetchError> {
+    fn discover(&self) -> Result<Discovery, FetchError> {
+        let issuer = &self.config.issuer;
+        let url = issuer.discovery_url();
+        let document = self.document(&url, "application/json", discovery::DOCUMENT_BYTES_MAX)?;
+        Discovery::parse(&document, issuer).map_err(FetchError::Discovery)
+    }
+
+    fn document(&self, url: &str, types: &str, bytes_max: u64) -> Result<Vec<u8>, FetchError> {
+        let get = |proxy| self.get(url, types, bytes_max, proxy);
+        let Some(proxy) = self.config.proxy.as_ref().and_then(|it| it.for_url(url)) else {
+            return get(None);
+        };
+        // Platforms set HTTPS_PROXY for every process, also where the proxy does not reach the issuer.
+        get(Some(proxy))
+            .or_else(|error| get(None).map_err(|_| FetchError::Proxied(Box::new(error))))
+    }
+
+    fn get(
+        &self,
+        url: &str,
+        types: &str,
+        bytes_max: u64,
+        proxy: Option<&Proxy>,
+    ) -> Result<Vec<u8>, FetchError> {
         let failed = |error| FetchError::of(url, error);
-        let request = self.agent.get(url).header(ACCEPT, "application/json");
+        let mut request = self.agent.get(url).header(ACCEPT, types);
+        if let Some(path) = &self.config.token_file {
+            request = request.header(AUTHORIZATION, bearer(path).map_err(FetchError::TokenFile)?);
+        }
+        let request = request.config().proxy(proxy.cloned()).build();
         let mut answer = request.call().map_err(failed)?;
-        if answer.status() != 200 {
-            return Err(FetchError::Status(url.to_owned(), answer.status().as_u16()));
+        match answer.status().as_u16() {
+            200 => {}
+            status @ (401 | 403) => return Err(FetchError::Denied(url.to_owned(), status)),
+            status => return Err(FetchError::Status(url.to_owned(), status)),
         }
         let body = answer.body_mut().with_config().limit(bytes_max);
         body.read_to_vec().map_err(failed)
     }
+}
+
+/// The `Authorization` header for the token in a file.
+pub fn bearer(path: &Path) -> io::Result<HeaderValue> {
+    let mut text = String::new();
+    let file = File::open(path)?;
+    file.take(TOKEN_BYTES_MAX as u64 + 1)
+        .read_to_string(&mut text)?;
+    let token = text.trim();
+    let fits = !token.is_empty() && text.len() <= TOKEN_BYTES_MAX;
+    let header = HeaderValue::from_str(&format!("Bearer {token}")).ok();
+    let mut header = header
+        .filter(|_| fits)
+        .ok_or_else(|| io::Error::other("expected one token"))?;
+    header.set_sensitive(true);
+    Ok(header)
 }
 
 /// Why keys could not be fetched, with the URL of the document concerned.
@@ -254,6 +307,12 @@ enum FetchError {
     Tls(String, String),
     #[error("{0}: answers {1}")]
     Status(String, u16),
+    #[error("{0}: answers {1}: HYPERCACHE_OIDC_TOKEN_FILE must name a token that it accepts")]
+    Denied(String, u16),
+    #[error("HYPERCACHE_OIDC_TOKEN_FILE: {0}")]
+    TokenFile(io::Error),
+    #[error("through HTTPS_PROXY: {0}; a direct connection failed too")]
+    Proxied(Box<FetchError>),
     #[error("{0}: the response is too large")]
     TooLarge(String),
     #[error("discovery document: {0}")]

@@ -66,7 +66,7 @@ pub enum UrlError {
     Form,
     #[error("it does not begin with https://")]
     Scheme,
-    #[error("it is http, and the issuer's URL is safer")]
+    #[error("it uses http, which is less secure than the issuer's URL")]
     Plaintext,
     #[error("it must not name a user")]
     User,
@@ -77,7 +77,7 @@ pub enum UrlError {
 }
 
 /// Whether keys may be fetched from this URL, and how.
-pub(super) fn check_url(url: &str) -> Result<Scheme, UrlError> {
+pub fn check_url(url: &str) -> Result<Scheme, UrlError> {
     let plain = |byte: u8| byte.is_ascii_graphic() && byte != b'\\';
     if url.len() > URL_BYTES_MAX || !url.bytes().all(plain) {
         return Err(UrlError::Form);

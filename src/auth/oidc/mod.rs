@@ -10,18 +10,21 @@
 //! - Until the first keys are fetched, no token is accepted.
 //! - Clients cannot make a node flood the issuer with requests.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub mod discovery;
 pub mod fetch;
 pub mod issuer;
 pub mod keys;
+pub mod proxy;
 pub mod refresh;
 pub mod token;
 
 pub use fetch::Fetcher;
 pub use issuer::{Issuer, Scheme};
 pub use keys::KeySet;
+pub use proxy::HttpsProxy;
 pub use token::{Refusal, Verified, verify};
 
 /// Which issuer is trusted, and for what.
@@ -42,9 +45,20 @@ pub struct Config {
     pub fetch_timeout: Duration,
     /// PEM authorities that the issuer's certificate is verified by, instead of the public ones.
     pub ca_pem: Option<Vec<u8>>,
+    /// Where the keys are, if the discovery document is not to be asked.
+    pub jwks_url: Option<String>,
+    /// A bearer token for the issuer. It is read for each request, because a kubelet replaces it.
+    pub token_file: Option<PathBuf>,
+    pub proxy: Option<HttpsProxy>,
 }
 
 impl Config {
+    /// How the keys are fetched.
+    pub fn scheme(&self) -> Scheme {
+        let given = self.jwks_url.as_deref().map(issuer::check_url);
+        given.and_then(Result::ok).unwrap_or(self.issuer.scheme())
+    }
+
     /// Tokens of `issuer` for `audience`, and defaults for the rest.
     pub fn new(issuer: Issuer, audience: &str) -> Self {
         Self {
@@ -57,6 +71,9 @@ impl Config {
             connect_timeout: Duration::from_secs(5),
             fetch_timeout: Duration::from_secs(10),
             ca_pem: None,
+            jwks_url: None,
+            token_file: None,
+            proxy: None,
         }
     }
 }

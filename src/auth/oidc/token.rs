@@ -46,9 +46,9 @@ pub enum Refusal {
     #[error("not a signed token")]
     Malformed,
     /// By its header's `typ`.
-    #[error("a token for something else")]
+    #[error("wrong token type (typ)")]
     Type,
-    #[error("the token demands an extension that is not known")]
+    #[error("unsupported critical header (crit)")]
     Critical,
     #[error("the token's algorithm is not accepted")]
     Algorithm,
@@ -56,19 +56,19 @@ pub enum Refusal {
     NoKeys,
     #[error("the token's key is not known")]
     UnknownKey,
-    #[error("the token's signature does not hold")]
+    #[error("invalid signature")]
     Signature,
-    #[error("the token is of another issuer")]
+    #[error("issuer mismatch (iss)")]
     Issuer,
-    #[error("the token is for another audience")]
+    #[error("audience mismatch (aud)")]
     Audience,
-    #[error("the token does not say when it expires")]
+    #[error("the token has no expiry (exp)")]
     NoExpiry,
     #[error("the token has expired")]
     Expired,
     #[error("the token is not valid yet")]
     NotYetValid,
-    #[error("the token does not say who the caller is")]
+    #[error("the identity claim is missing or invalid")]
     Identity,
 }
 
@@ -97,7 +97,7 @@ pub fn verify(
     let expires_at_unix_s = check_time(config, &claims, now_unix_s)?;
     Ok(Verified {
         id: identity(&claims, &config.identity_claim)?,
-        scopes: scopes(claims.get(&config.scope_claim)),
+        scopes: scopes(config, &claims),
         expires_at_unix_s,
     })
 }
@@ -190,7 +190,8 @@ fn check_origin(config: &Config, claims: &Claims) -> Result<(), Refusal> {
     let for_us = match claims.get("aud") {
         Some(Value::Array(audiences)) => audiences.iter().any(is_us),
         Some(audience) => is_us(audience),
-        None => false,
+        // Cognito's access tokens name their audience only in their scopes.
+        None => scope_names(config, claims).any(|name| audience_scope(config, name).is_some()),
     };
     for_us.then_some(()).ok_or(Refusal::Audience)
 }
@@ -221,9 +222,8 @@ fn unix_s(claim: &Value) -> Option<u64> {
     claim.as_u64().or(exact.map(|seconds| seconds as u64))
 }
 
-fn identity(claims: &Claims, claim: &str) -> Result<Arc<str>, Refusal> {
-    claims
-        .get(claim)
+fn identity(claims: &Claims, name: &str) -> Result<Arc<str>, Refusal> {
+    claim(claims, name)
         .and_then(Value::as_str)
         .filter(|id| !id.is_empty() && id.len() <= IDENTITY_BYTES_MAX)
         .filter(|id| !id.contains(char::is_control))
@@ -231,18 +231,36 @@ fn identity(claims: &Claims, claim: &str) -> Result<Arc<str>, Refusal> {
         .ok_or(Refusal::Identity)
 }
 
-/// The scopes that a claim lists, in a string or an array; those we do not know count for
-/// nothing.
-fn scopes(claim: Option<&Value>) -> Scopes {
-    match claim {
-        Some(Value::String(list)) => list.split(' ').filter_map(Scope::named).collect(),
-        Some(Value::Array(list)) => list
-            .iter()
-            .filter_map(Value::as_str)
-            .filter_map(Scope::named)
-            .collect(),
-        _ => Scopes::default(),
-    }
+/// The claim with this name, or else the nested one at this path, such as `realm_access.roles`.
+/// Names may have dots themselves, as in `kubernetes.io.namespace`.
+fn claim<'a>(claims: &'a Claims, path: &str) -> Option<&'a Value> {
+    let nested = |(dot, _)| claim(claims.get(&path[..dot])?.as_object()?, &path[dot + 1..]);
+    claims
+        .get(path)
+        .or_else(|| path.match_indices('.').find_map(nested))
+}
+
+/// What the scope claim lists, in a string or an array.
+fn scope_names<'a>(config: &Config, claims: &'a Claims) -> impl Iterator<Item = &'a str> {
+    let claim = claim(claims, &config.scope_claim);
+    let words = claim.and_then(Value::as_str).into_iter();
+    let items = claim.and_then(Value::as_array).into_iter().flatten();
+    words
+        .flat_map(|list| list.split(' '))
+        .chain(items.filter_map(Value::as_str))
+}
+
+/// A scope that is written `<audience>/read`.
+fn audience_scope(config: &Config, name: &str) -> Option<Scope> {
+    Scope::named(name.strip_prefix(&config.audience)?.strip_prefix('/')?)
+}
+
+/// The scopes of a token. Unknown ones are ignored, and so are bare ones in a token without `aud`:
+/// they may be meant for another service.
+fn scopes(config: &Config, claims: &Claims) -> Scopes {
+    let bare = |name| Scope::named(name).filter(|_| claims.contains_key("aud"));
+    let scope = |name| bare(name).or_else(|| audience_scope(config, name));
+    scope_names(config, claims).filter_map(scope).collect()
 }
 
 /// Whether a member is present, with any value.

@@ -233,8 +233,16 @@ impl Loader {
             None if settings.oidc.is_some() => Policy::closed(&self.mac_key),
             None => Policy::open(&self.mac_key),
         };
-        if settings.oidc.is_none() {
+        let Some(oidc) = &settings.oidc else {
+            if policy.has_oidc_identities() {
+                let why = "expected a value, because the policy has oidc_identities";
+                return Err(format!("HYPERCACHE_OIDC_ISSUER is empty: {why}"));
+            }
             return Ok(policy);
+        };
+        if let Some(path) = &oidc.token_file {
+            oidc::fetch::bearer(path)
+                .map_err(|error| format!("HYPERCACHE_OIDC_TOKEN_FILE: cannot be read: {error}"))?;
         }
         if let Some(ca) = &settings.oidc_ca {
             tls::client_config(files.of(ca), None).map_err(|error| format!("{ca}: {error}"))?;

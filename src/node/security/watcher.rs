@@ -213,6 +213,10 @@ impl Watcher {
         let Some(config) = self.loaded.loader.oidc(&self.loaded.files) else {
             return Ok(());
         };
+        let config = oidc::Config {
+            proxy: oidc::HttpsProxy::from_env(),
+            ..config
+        };
         self.fetchers += 1;
         let (wake, number) = (self.wake.clone(), self.fetchers);
         let fetcher = Fetcher::start(&config, &self.node.security_counters, move |keys| {

@@ -242,6 +242,21 @@ fn a_subject_has_one_common_name_or_none_that_counts() {
     assert_eq!(subject_cn(&[]), None);
 }
 
+#[test]
+fn unusual_certificates_that_webpki_accepts_are_read() {
+    let authority = Authority::new("authority");
+    let unusual = authority.sign("alice", &[], |params| {
+        params.serial_number = Some(vec![0x7f; 30].into());
+        params.not_after = rcgen::date_time_ymd(9999, 12, 31);
+        let wide = rcgen::DnValue::BmpString("shop".try_into().unwrap());
+        params
+            .distinguished_name
+            .push(DnType::OrganizationName, wide);
+    });
+    assert_eq!(subject_cn(&unusual.der()).as_deref(), Some("alice"));
+    assert_eq!(chain_end(&[unusual.der()]), Some(253_402_214_400));
+}
+
 proptest! {
     #[test]
     fn no_certificate_makes_the_reader_fail(changes in prop::collection::vec((0..600_usize, any::<u8>()), 0..20), cut in 0..600_usize) {
