@@ -1,287 +1,296 @@
-# Every value, explained in the line above it. What this chart does not know is refused
-# (values.schema.json); what would make a cluster that does not keep its word is refused with
-# a sentence that says what to set.
+# Unknown values are rejected (values.schema.json). So are combinations that would make the cluster
+# unsafe; the error says what to set.
 
-# Pods, each a node of the cluster; with autoscaling the fewest. Have as many in each zone.
+# Number of pods, each a cache node; the minimum with autoscaling. Use the same number in each zone.
 replicaCount: 5
 
 image:
-  # Where the image is.
+  # Image registry. Replaces the host in repository, if it has one. Defaults to global.imageRegistry.
+  registry: ""
+  # Image repository.
   repository: hypercache
-  # Which one; the chart's appVersion when empty.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # Its digest, sha256:…, which then decides.
+  # Image digest (sha256:…). Overrides the tag.
   digest: ""
-  # When the kubelet fetches it.
+  # Image pull policy.
   pullPolicy: IfNotPresent
-  # Secrets to fetch it with, as [{name: …}].
+  # Image pull secrets, as [{name: …}]. Those in global.imagePullSecrets are added.
   pullSecrets: []
 
-# Takes the place of "hypercache" in the names of all objects.
+# Replaces "hypercache" in object names.
 nameOverride: ""
-# The name of all objects, instead of <release>-hypercache.
+# Replaces <release>-hypercache in object names.
 fullnameOverride: ""
-# The domain of the Kubernetes cluster's DNS names.
+# DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
+# Labels for all objects and pods. Selectors do not use them.
+commonLabels: {}
+# Annotations for all objects.
+commonAnnotations: {}
 
 serviceAccount:
-  # Whether to make one; it gets no token and no rights.
+  # Create a ServiceAccount. It has no permissions.
   create: true
-  # Its name; that of the StatefulSet when empty, "default" when none is made.
+  # ServiceAccount name. Defaults to the StatefulSet's name, or to "default" if create is false.
   name: ""
-  # Its annotations.
+  # ServiceAccount annotations.
   annotations: {}
 
 ports:
-  # Clients.
+  # HTTP client port.
   api: 8080
-  # Management: health, metrics, the state of the cluster.
+  # Management port: health, metrics and cluster state.
   mgmt: 8081
-  # Peers; also readiness.
+  # Peer port. The readiness probe uses it too.
   dist: 7946
-  # Clients that speak Redis' protocol, usually at 6379; 0 for none.
+  # Redis port, usually 6379. 0 disables it.
   redis: 0
-  # Clients that speak memcached's protocol, usually at 11211; 0 for none.
+  # memcached port, usually 11211. 0 disables it.
   memcached: 0
 
 cluster:
-  # Copies of each key.
+  # Number of copies of each key.
   replicationFactor: 3
-  # Items a node holds at most; 0 for no bound but memory.
+  # Maximum items per node. With 0, only memory limits them.
   capacity: 0
-  # The share of the memory limit that items may take, in percent; the rest is for requests in progress, hints and the process.
+  # Percentage of the memory limit for items. The rest is for request buffers, hints and the process.
   memoryShare: 70
-  # How many pods every pod is told of; the others find the cluster through these.
+  # Number of pods in the seed list. Other pods join through them.
   seedPods: 5
-  # How often nodes probe each other; one is suspect after 3 of these and dead after 6.
+  # Interval between probes of other nodes. A silent node is suspect after 3 intervals and dead after 6.
   heartbeat: 1s
-  # Relays of an indirect probe; 0 for none.
+  # Number of nodes that relay an indirect probe. 0 disables indirect probes.
   indirectProbeK: 2
-  # Life of a write that is kept for a node that is away.
+  # How long a write is queued for a node that is down.
   hintTTL: 30s
-  # How often such writes are tried again.
+  # Interval between retries of queued writes.
   hintReplay: 200ms
-  # How often replicas are compared while a node lacks what it owns.
+  # Interval between replica comparisons while a node is missing data.
   rebalanceInterval: 250ms
-  # The label of a pod that names its zone: the copies of a key are in different ones. Kubernetes sets this one since 1.35; none when empty.
+  # Pod label that names the zone; copies of a key go to different zones. Kubernetes sets it since 1.35. Empty disables zones.
   zoneLabel: topology.kubernetes.io/zone
-  # debug, info, warn or error.
+  # Log level: debug, info, warn or error.
   logLevel: info
 
-# Any other setting of a node by its variable, such as HYPERCACHE_EVICTION: lfu.
+# Other node settings by variable name, such as HYPERCACHE_EVICTION: lfu.
 settings: {}
 
 auth:
   token:
-    # The bearer token of clients, management and peers, in a Secret this chart makes; one a line, empty for none.
+    # Bearer tokens for clients, management and peers, one per line. The chart stores them in a Secret. Empty for none.
     value: ""
-    # A Secret of yours that holds it instead, one token a line; takes precedence over value.
+    # Existing Secret with the tokens, one per line. Overrides value.
     existingSecret: ""
-    # Its key.
+    # Key of the tokens in that Secret.
     existingSecretKey: token
-    # A key with one token alone and no line's end, for Prometheus, which reads no lists; the one above when empty.
+    # Key with a single token and no trailing newline, for Prometheus. Defaults to existingSecretKey.
     existingSecretScrapeKey: ""
-    # "file": mounted and read again when it changes; "environment": as a variable, which takes a restart.
+    # "file" mounts the token and reloads it when it changes. "environment" passes it as a variable, so a change needs a restart.
     from: file
   peerToken:
-    # A Secret with a token for peers alone, one a line; theirs is the one above when empty.
+    # Existing Secret with tokens for peers only, one per line. Defaults to auth.token.
     existingSecret: ""
-    # Its key.
+    # Key of the peer tokens in that Secret.
     existingSecretKey: token
   policy:
-    # A Secret with the policy file: identities and their scopes.
+    # Existing Secret with the policy file, which lists identities and their scopes.
     existingSecret: ""
-    # Its key.
+    # Key of the policy file in that Secret.
     existingSecretKey: policy.yaml
   oidc:
-    # The OpenID Connect issuer whose identity tokens are taken; empty for none.
+    # URL of the OpenID Connect issuer whose tokens are accepted. Empty disables OIDC.
     issuer: ""
-    # Take an issuer whose URL is http: an attacker between it and the pods can then forge tokens.
+    # Allow an http issuer URL. An attacker on the network path can then forge tokens.
     allowHttp: false
-    # The audience they must have.
+    # Audience that tokens must have.
     audience: ""
-    # The claim that is the identity.
+    # Claim that names the caller. Write a.b for a nested claim.
     identityClaim: sub
-    # The claim that holds the scopes.
+    # Claim that lists the scopes. Write a.b for a nested claim.
     scopeClaim: scope
+    # Accept this Kubernetes cluster's service account tokens: fetch the keys from its API server. Needs issuer, audience and auth.policy.
+    kubernetes: false
 
 tls:
   client:
-    # A Secret of type kubernetes.io/tls for the client port; plain HTTP when empty.
+    # Existing TLS Secret for the HTTP, Redis and memcached ports. Empty disables TLS.
     existingSecret: ""
-    # The key of its certificate chain.
+    # Key of the certificate chain in that Secret.
     certKey: tls.crt
-    # The key of its private key.
+    # Key of the private key in that Secret.
     keyKey: tls.key
-    # The key of the authorities of clients' certificates; empty to ask for none.
+    # Key of the CA bundle that verifies client certificates. Empty disables client certificates.
     caKey: ""
-    # Whether clients must show one (require) or may (request); counts with caKey only.
+    # Whether client certificates are mandatory (require) or optional (request). Needs caKey.
     clientAuth: require
   mgmt:
-    # The same for the management port.
+    # Existing TLS Secret for the management port. Empty disables TLS.
     existingSecret: ""
-    # The key of its certificate chain.
+    # Key of the certificate chain in that Secret.
     certKey: tls.crt
-    # The key of its private key.
+    # Key of the private key in that Secret.
     keyKey: tls.key
-    # The key of the authorities of clients' certificates; they may show one, since kubelets have none.
+    # Key of the CA bundle that verifies client certificates. They are optional, because kubelet probes have none.
     caKey: ""
   peer:
-    # A Secret for TLS between peers, who then show each other this certificate; plain when empty.
+    # Existing TLS Secret for mutual TLS between nodes. Empty disables TLS.
     existingSecret: ""
-    # The key of its certificate chain.
+    # Key of the certificate chain in that Secret.
     certKey: tls.crt
-    # The key of its private key.
+    # Key of the private key in that Secret.
     keyKey: tls.key
-    # The key of the authorities of the nodes' certificates.
+    # Key of the CA bundle that verifies node certificates.
     caKey: ca.crt
-    # require; accept, then prefer, are the steps by which a running cluster comes to TLS.
+    # Peer TLS mode. To enable TLS on a running cluster, upgrade to accept, then prefer, then require.
     mode: require
-    # A name that every node's certificate has; when empty, that of the pod: *.<name>-headless.<namespace>.svc.<clusterDomain>.
+    # Name to verify in node certificates. Defaults to the pod's name, *.<name>-headless.<namespace>.svc.<clusterDomain>.
     serverName: ""
 
 service:
   client:
-    # ClusterIP, NodePort or LoadBalancer.
+    # Client Service type: ClusterIP, NodePort or LoadBalancer.
     type: ClusterIP
-    # The port clients use.
+    # Client Service port.
     port: 8080
-    # The host:port at which clients outside Kubernetes reach a pod, with $(HYPERCACHE_NODE_ID) for the pod's name; all clients are told it. When empty, the pod's name inside Kubernetes.
+    # host:port that nodes advertise to all clients, for access from outside Kubernetes. $(HYPERCACHE_NODE_ID) is the pod's name. Defaults to the pod's DNS name.
     advertiseAddress: ""
-    # Annotations, such as those of a load balancer.
+    # Client Service annotations, for example for a load balancer.
     annotations: {}
-    # The port of every machine, for type NodePort or LoadBalancer; chosen by Kubernetes when null.
+    # Node port, for type NodePort or LoadBalancer. Kubernetes picks one if null.
     nodePort: null
-    # The implementation of a load balancer, for type LoadBalancer.
+    # Load balancer class, for type LoadBalancer.
     loadBalancerClass: ""
-    # Who may use the load balancer, as CIDRs; everybody when empty.
+    # CIDRs that may use the load balancer. Empty allows all.
     loadBalancerSourceRanges: []
-    # Cluster, or Local to keep the client's address, for type NodePort or LoadBalancer.
+    # Cluster, or Local to keep the client's address. For type NodePort or LoadBalancer.
     externalTrafficPolicy: ""
-    # auto keeps clients in their zone where Kubernetes can (1.31 and newer); or a value of Kubernetes' own, or none when empty.
+    # auto keeps clients in their zone on Kubernetes 1.31 and newer. Other values are passed to the Service. Empty leaves it unset.
     trafficDistribution: auto
   mgmt:
-    # ClusterIP, NodePort or LoadBalancer.
+    # Management Service type: ClusterIP, NodePort or LoadBalancer.
     type: ClusterIP
-    # The port.
+    # Management Service port.
     port: 8081
-    # Annotations.
+    # Management Service annotations.
     annotations: {}
-    # The port of every machine, for type NodePort or LoadBalancer; chosen by Kubernetes when null.
+    # Node port, for type NodePort or LoadBalancer. Kubernetes picks one if null.
     nodePort: null
-  # SingleStack, PreferDualStack or RequireDualStack, for all Services; Kubernetes' own default when empty.
+  # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. Empty uses the cluster's default.
   ipFamilyPolicy: ""
-  # The families, first one first, such as [IPv6, IPv4]; those of the Kubernetes cluster when empty.
+  # IP families of all Services, primary first, such as [IPv6, IPv4]. Empty uses the cluster's default.
   ipFamilies: []
 
-# Each pod is Guaranteed: requests are the limits, so set the limits alone. Whole cores: each is a shard with a thread of its own.
+# Set only the limits. Requests default to them, which gives pods the Guaranteed QoS class.
 resources:
   limits:
-    # Whole cores.
+    # CPU limit in whole cores. Each core runs one shard.
     cpu: 2
-    # What the container may take; a share of it is for items (cluster.memoryShare).
+    # Memory limit. Items may use cluster.memoryShare percent of it.
     memory: 2Gi
 
 cpuPinning:
-  # Refuse values by which a kubelet could not give a pod CPUs of its own: parts of cores, requests unlike limits, no memory limit. When false, cores are not pinned.
+  # Require resources that qualify for exclusive CPUs: whole cores, a memory limit, and requests equal to limits. If false, threads are not pinned.
   enabled: true
-  # Have a node refuse to start on CPUs that others use too; needs kubelets with the static CPU manager policy.
+  # Fail startup on shared CPUs. Needs kubelets with the static CPU manager policy.
   requireExclusive: false
 
 snapshots:
-  # Give each pod a volume where it keeps its items while it is stopped, so that a cluster that was stopped as a whole comes back with them. It is no backup. A release that is there takes a new StatefulSet for a change of this.
+  # Give each pod a volume for its items, so that they survive a stop of the whole cluster. This is not a backup. Changing it means recreating the StatefulSet.
   enabled: false
-  # The StorageClass of the volumes, each as large as the memory limit; the default one when empty.
+  # StorageClass of the volumes. Empty uses the default class.
   storageClassName: ""
+  # Size of each volume. Defaults to the memory limit at install and then stays fixed. Set it if you deploy rendered manifests, as Argo CD does.
+  size: ""
 
 ioUring:
-  # Insist on io_uring, by a seccomp profile on the machines. When false, a node uses it where RuntimeDefault allows it (containerd before 2.0), else epoll.
+  # Require io_uring, using a seccomp profile on the machines. If false, nodes use io_uring where RuntimeDefault allows it (containerd before 2.0), and epoll otherwise.
   enabled: false
-  # Where that profile is, below the kubelet's seccomp folder; files/seccomp-io-uring.json of this chart is to be put there.
+  # Path of the profile in the kubelet's seccomp directory. Copy this chart's files/seccomp-io-uring.json there.
   localhostProfile: hypercache/io-uring.json
 
 probes:
-  # Until it succeeds the others wait; a node answers before it has its data, so this takes as long as a start, no longer.
+  # Startup probe: GET /healthz on the client port. It does not wait for the node to copy its data.
   startup:
-    # Before the first.
+    # Seconds before the first startup probe.
     initialDelaySeconds: 0
-    # Between two.
+    # Seconds between startup probes.
     periodSeconds: 2
-    # For an answer.
+    # Timeout of a startup probe in seconds.
     timeoutSeconds: 2
-    # So many failures in a row end the container.
+    # Consecutive failures before the container restarts.
     failureThreshold: 60
-  # Whether the process answers: GET /healthz on the client port.
+  # Liveness probe: GET /healthz on the client port.
   liveness:
-    # Before the first.
+    # Seconds before the first liveness probe.
     initialDelaySeconds: 5
-    # Between two.
+    # Seconds between liveness probes.
     periodSeconds: 10
-    # For an answer.
+    # Timeout of a liveness probe in seconds.
     timeoutSeconds: 5
-    # So many failures in a row end the container.
+    # Consecutive failures before the container restarts.
     failureThreshold: 6
-  # Whether the node has its data and is not draining: GET /health on the peer port.
+  # Readiness probe: GET /health on the peer port. It passes when the node has its data and is not draining.
   readiness:
-    # Before the first.
+    # Seconds before the first readiness probe.
     initialDelaySeconds: 0
-    # Between two.
+    # Seconds between readiness probes.
     periodSeconds: 2
-    # For an answer.
+    # Timeout of a readiness probe in seconds.
     timeoutSeconds: 2
-    # So many failures in a row take the pod out of the Services.
+    # Consecutive failures before the pod is removed from the Services.
     failureThreshold: 2
 
 podDisruptionBudget:
-  # Whether to make one.
+  # Create a PodDisruptionBudget.
   enabled: true
-  # Pods that must stay through a voluntary disruption, as a number or a percentage.
+  # Number or percentage of pods that must stay available during evictions.
   minAvailable: null
-  # Pods that may be away instead; one when both are null.
+  # Number or percentage of pods that may be unavailable. Defaults to 1 if minAvailable is null too.
   maxUnavailable: null
 
 autoscaling:
-  # Have Kubernetes add and remove pods by their load.
+  # Create a HorizontalPodAutoscaler.
   enabled: false
-  # The most pods.
+  # Maximum number of pods.
   maxReplicas: 12
-  # The use of their CPUs to aim at, in percent.
+  # Target CPU utilization in percent.
   cpuPercent: 60
-  # Metrics besides, as in a HorizontalPodAutoscaler; docs/kubernetes.md has one that keeps all pods while owners change.
+  # Additional HorizontalPodAutoscaler metrics. docs/kubernetes.md has one that pauses scale-down during a rebalance.
   metrics: []
   behavior:
-    # How fast pods are added, as in a HorizontalPodAutoscaler. New pods copy their data before they take load.
+    # Scale-up behavior. New pods copy their data before they take load.
     scaleUp:
       stabilizationWindowSeconds: 60
       policies: [{type: Pods, value: 2, periodSeconds: 180}]
-    # How fast pods are removed. Leave time for one to end, for HYPERCACHE_DEAD_GRACE, and for the others to copy its keys.
+    # Scale-down behavior. Allow time for a pod to stop, for HYPERCACHE_DEAD_GRACE, and for the others to copy its keys.
     scaleDown:
       stabilizationWindowSeconds: 600
       policies: [{type: Pods, value: 1, periodSeconds: 300}]
 
-# How long a pod is ready before the rolling update goes on.
+# Seconds that a pod must be ready before a rolling update continues.
 minReadySeconds: 10
-# From SIGTERM, and what comes before it, to the end. A node has this less preStopSleepSeconds and 10 seconds to hand over its data.
+# Seconds that a pod has to stop. The node hands off its data in this time, minus preStopSleepSeconds and 10 seconds.
 terminationGracePeriodSeconds: 45
-# How long a pod that must go still serves: Services send it clients until all of Kubernetes knows. Needs Kubernetes 1.30; 0 for none.
+# Seconds that a terminating pod keeps serving while Services remove it. Needs Kubernetes 1.30. 0 disables the delay.
 preStopSleepSeconds: 5
 
-# Scheduling, as in a pod.
+# Pod affinity.
 affinity: {}
-# Labels of the machines to run on.
+# Pod node selector.
 nodeSelector: {}
-# Taints to put up with.
+# Pod tolerations.
 tolerations: []
-# How pods are spread; without a labelSelector this release's pods are meant. When empty: over machines and zones, as far as possible.
+# Pod topology spread constraints. labelSelector defaults to this release's pods. Empty spreads pods over machines and zones where possible.
 topologySpreadConstraints: []
-# The PriorityClass of the pods.
+# Pod PriorityClass.
 priorityClassName: ""
-# Annotations of the pods.
+# Pod annotations.
 podAnnotations: {}
-# Labels of the pods.
+# Pod labels.
 podLabels: {}
 
-# The security context of the pods.
+# Pod security context.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -290,86 +299,91 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
-# The security context of the containers.
+# Container security context.
 containerSecurityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+openshift:
+  # Omit the default user, group and fsGroup so that OpenShift assigns them: auto (if OpenShift is detected), force or disabled.
+  adaptSecurityContext: auto
 
-# Variables of the container besides, as in a pod, such as the OTEL_ ones.
+# Additional environment variables, such as the OTEL_ ones.
 extraEnv: []
-# Volumes of the pods besides, as in a pod.
+# Additional pod volumes.
 extraVolumes: []
-# Where to mount them.
+# Additional volume mounts.
 extraVolumeMounts: []
 
 otlp:
-  # Where metrics and traces are sent by OTLP over HTTP, such as http://collector.monitoring:4318; nowhere when empty.
+  # OTLP endpoint for metrics and traces, such as http://collector.monitoring:4318. Empty disables export.
   endpoint: ""
 
 networkPolicy:
-  # Let only those named below reach the pods.
+  # Create a NetworkPolicy. By itself it restricts only the peer port: also set clients and monitoring.
   enabled: false
-  # Who reaches the client port, as peers of a NetworkPolicy; everybody when empty.
+  # NetworkPolicy peers that may reach the HTTP, Redis and memcached ports. Empty allows everyone.
   clients: []
-  # Who reaches the management port, likewise.
+  # NetworkPolicy peers that may reach the management port. Empty allows everyone.
   monitoring: []
 
 serviceMonitor:
-  # Have the Prometheus operator scrape the pods through the management Service.
+  # Create a ServiceMonitor for the Prometheus operator.
   enabled: false
-  # How often; Prometheus' own default when empty.
+  # Scrape interval. Empty uses Prometheus' default.
   interval: ""
-  # Labels by which a Prometheus finds it.
+  # Labels that Prometheus selects the monitor by.
   labels: {}
-  # How its certificate is checked, as in a ServiceMonitor's tlsConfig, when management has TLS.
+  # The monitor's tlsConfig, used if the management port has TLS.
   tlsConfig: {}
-  # What Prometheus shows, as in a ServiceMonitor's authorization; auth.token when empty.
+  # The monitor's authorization. Defaults to auth.token.
   authorization: {}
 
 podMonitor:
-  # The same without the Service; one of the two.
+  # Create a PodMonitor instead of a ServiceMonitor.
   enabled: false
-  # How often; Prometheus' own default when empty.
+  # Scrape interval. Empty uses Prometheus' default.
   interval: ""
-  # Labels by which a Prometheus finds it.
+  # Labels that Prometheus selects the monitor by.
   labels: {}
-  # How its certificate is checked, when management has TLS.
+  # The monitor's tlsConfig, used if the management port has TLS.
   tlsConfig: {}
-  # What Prometheus shows, as in a PodMonitor's authorization; auth.token when empty.
+  # The monitor's authorization. Defaults to auth.token.
   authorization: {}
 
 prometheusRule:
-  # Have the Prometheus operator load the alerts, for this release alone.
+  # Create a PrometheusRule with the alerts for this release.
   enabled: false
-  # Labels by which a Prometheus finds them.
+  # Labels that Prometheus selects the rule by.
   labels: {}
-  # The job label of this release's series; what the monitors above set when empty.
+  # The job label of this release's metrics. Defaults to the one that the monitors set.
   job: ""
 
 grafanaDashboard:
-  # A ConfigMap with the dashboard, for Grafana's sidecar.
+  # Create a ConfigMap with the dashboard, for Grafana's sidecar.
   enabled: false
-  # Labels by which the sidecar finds it.
+  # Labels that the sidecar selects the ConfigMap by.
   labels:
     grafana_dashboard: "1"
-  # Its annotations, such as the folder.
+  # ConfigMap annotations, such as the Grafana folder.
   annotations: {}
 
 tests:
   token:
-    # A Secret with the token that the `helm test` pod shows; auth.token when empty.
+    # Existing Secret with the token that `helm test` uses. Defaults to auth.token.
     existingSecret: ""
-    # Its key.
+    # Key of the token in that Secret.
     existingSecretKey: token
   tls:
-    # A Secret by which it checks the client port (ca.crt), and whose certificate it shows where one is asked for; without one it checks nothing.
+    # Existing Secret with the CA (ca.crt) and, if required, the client certificate for `helm test`. Empty skips verification of the server.
     existingSecret: ""
   image:
-    # Its image: a shell with curl.
+    # Test image registry. Defaults to global.imageRegistry.
+    registry: ""
+    # Image of the test pod. It needs a shell and curl.
     repository: curlimages/curl
-    # Which one.
+    # Test image tag.
     tag: 8.16.0
-    # When the kubelet fetches it.
+    # Test image pull policy.
     pullPolicy: IfNotPresent

@@ -61,6 +61,12 @@ SCENARIOS = {
                        "--set", "tls.peer.existingSecret=peer-tls",
                        "--set", "podMonitor.enabled=true,podMonitor.authorization.credentials.name=m",
                        "--set", "tests.token.existingSecret=hyc-tester"],
+    "service accounts": ["--set", "auth.oidc.kubernetes=true,auth.policy.existingSecret=hyc-policy",
+                         "--set", "auth.oidc.issuer=https://kubernetes.default.svc,auth.oidc.audience=hyc",
+                         "--set", "auth.peerToken.existingSecret=hyc-peers"],
+    "what platforms set": [*TOKEN, "--set", "global.imageRegistry=mirror.example,global.imagePullSecrets={pull}",
+                           "--set", "commonLabels.team=shop,commonAnnotations.owner=shop",
+                           "--set", "openshift.adaptSecurityContext=force,snapshots.enabled=true,snapshots.size=9Gi"],
     "two tokens": ["--set", "auth.token.value=bmV3\nb2xk\n", "--set", "serviceMonitor.enabled=true"],
     "an image by digest": ["--set", f"image.digest=sha256:{'a' * 64}", "--set", "image.tag=v1-"],
     "what is nothing": ["--set", "podLabels=null,podAnnotations=null,podSecurityContext=null",
@@ -155,6 +161,8 @@ REFUSED = {
     "auth.token.value=two words": ["auth.token.value", "without spaces"],
     "auth.oidc.issuer=https://id.example": ["auth.oidc.audience", "both or neither"],
     "auth.oidc.issuer=http://id.example,auth.oidc.audience=a": ["http://id.example", "allowHttp=true"],
+    "auth.oidc.kubernetes=true": ["auth.oidc.issuer", "auth.policy.existingSecret"],
+    "image.registry=https://mirror.example": ["registry", "pattern"],
     "cluster.heartbeat=0.5ms": ["cluster.heartbeat=0.5ms", "1ms to 24h"],
     "cluster.rebalanceInterval=24h1ms": ["cluster.rebalanceInterval=24h1ms", "1ms to 24h"],
     "cluster.hintTTL=5m,settings.HYPERCACHE_TOMBSTONE_TTL=300s": ["HYPERCACHE_TOMBSTONE_TTL=300s", "hintTTL=5m"],
@@ -655,7 +663,7 @@ class Chart(unittest.TestCase):
             self.assertIn("helm test --namespace hyc-prod hyc", rendered.notes)
             self.assertNotIn("<no value>", rendered.notes)
         self.assertIn("Everybody who reaches the client port", self.defaults.notes)
-        self.assertNotIn("MIND", self.rendered["examples/secured.yaml"].notes)
+        self.assertNotIn("WARNINGS", self.rendered["examples/secured.yaml"].notes)
         self.assertIn("Authorization", self.rendered["an inline token"].notes)
         few = template(["--set", "replicaCount=2"]).notes
         self.assertIn("2 nodes cannot keep 3 copies", few)
@@ -674,7 +682,7 @@ class Chart(unittest.TestCase):
     def test_the_node_takes_every_environment(self):
         secret = certificates() | {"token": b"a-token", "policy.yaml": b"allow_anonymous: true"}
         names = ["client-tls", "mgmt-tls", "peer-tls", "hyc-policy", "hyc-peers", "hyc-client-tls",
-                 "hyc-mgmt-tls", "hyc-peer-tls"]
+                 "hyc-mgmt-tls", "hyc-peer-tls", "api-server"]
         secrets = dict.fromkeys(names, secret)
         for rendered in self.each():
             with tempfile.TemporaryDirectory() as root:
@@ -712,7 +720,8 @@ class Chart(unittest.TestCase):
         offered = readme.schema()["properties"]["settings"]["propertyNames"]["enum"]
         owned = {it["name"] for rendered in self.rendered.values() for it in rendered.container["env"]}
         given = {"HYPERCACHE_EVICTION", "HYPERCACHE_CONNECTIONS", "HYPERCACHE_BUFFER_LIMIT",
-                 "HYPERCACHE_HINT_BYTES"}
+                 "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
+                 "HYPERCACHE_OIDC_TOKEN_FILE"}
         self.assertLessEqual(given, owned)
         expected = set(settings()) - (owned - given) - NO_VALUES
         self.assertEqual(sorted(expected), offered)

@@ -10,6 +10,9 @@ SNAPSHOTS = "/var/lib/hypercache"
 # One secret for all that are not the chart's own; who cares for its content gives one.
 PLACEHOLDER = {"token": b"a-token"}
 
+# The projected volume, as a Secret that tests can give.
+API_SERVER = {"secretName": "api-server", "items": [{"key": it, "path": it} for it in ("token", "ca.crt")]}
+
 
 def bytes_of(quantity):
     units = {"Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "k": 10**3, "M": 10**6, "G": 10**9}
@@ -62,7 +65,7 @@ def mount(rendered, root, secrets=None):
         if place["name"] in claims:
             (pathlib.Path(root) / place["mountPath"].lstrip("/")).mkdir(parents=True, exist_ok=True)
             continue
-        volume = volumes[place["name"]]
+        volume = volumes.get(place["name"], API_SERVER)
         assert place["mountPath"].startswith(MOUNTED + "/"), place
         folder = pathlib.Path(root) / place["mountPath"].lstrip("/")
         folder.mkdir(parents=True, exist_ok=True)

@@ -26,6 +26,7 @@ from helm import template
 from nodes import GUARD_S, dies_with_us
 
 NODE = os.environ["NODE"]
+PROTOCOLS = ["--set", "ports.redis=6379,ports.memcached=11211"]
 NAMESPACE, HERE = "hyc-prod", 254
 # One core each: several nodes share this machine.
 BESIDES = {"HYPERCACHE_CORES": "1"}
@@ -189,7 +190,7 @@ class Release:
 class Pods(unittest.TestCase):
     def test_a_release_finds_itself_grows_and_restarts_without_loss(self):
         token = "bXktdG9rZW4/+w=="
-        arguments = ["--set", f"auth.token.value={token}"]
+        arguments = ["--set", f"auth.token.value={token}", *PROTOCOLS]
         rendered = template(arguments)
         bearer = {"Authorization": f"Bearer {token}"}.items()
         with tempfile.TemporaryDirectory() as work, Release(work, rendered, 4) as release:
@@ -213,7 +214,10 @@ class Pods(unittest.TestCase):
 
             done = release.helm_test()
             self.assertEqual(0, done.returncode, done.stdout + done.stderr)
-            self.assertIn("a value went through hyc-hypercache.hyc-prod.svc.cluster.local:8080", done.stdout)
+            for port in (8080, 6379, 11211):
+                self.assertIn(f"a value went through hyc-hypercache.hyc-prod.svc.cluster.local:{port}", done.stdout)
+            release.rendered = template([*arguments, "--set", "ports.memcached=11212"])
+            self.assertEqual(1, release.helm_test().returncode, "nothing listens there")
 
             # Beyond the seeds: what it is told does not name it.
             release.rendered = template([*arguments, "--set", "replicaCount=6"])
@@ -240,6 +244,7 @@ class Pods(unittest.TestCase):
             "--set", "tls.client.existingSecret=hyc-tls,tls.client.caKey=ca.crt",
             "--set", "tls.mgmt.existingSecret=hyc-tls",
             "--set", "tls.peer.existingSecret=hyc-tls,tests.tls.existingSecret=hyc-tls",
+            *PROTOCOLS,
         ]
         domain = f"{NAMESPACE}.svc.k8s.example"
         authority = trustme.CA()
@@ -260,5 +265,6 @@ class Pods(unittest.TestCase):
             self.assertEqual(0, release.ask(0, "api", "HTTPS", "/healthz")[0])
             done = release.helm_test()
             self.assertEqual(0, done.returncode, done.stdout + done.stderr)
+            self.assertEqual(3, done.stdout.count("and back"))
             for ordinal in range(3):
                 self.assertEqual(0, release.terminate(ordinal))

@@ -52,7 +52,7 @@ def values():
 
 def table():
     comments = described()
-    lines = ["| value | default | |", "|---|---|---|"]
+    lines = ["| value | default | description |", "|---|---|---|"]
     for path, value in leaves(values(), schema()):
         # Of two levels that are one value, the comment stands at the upper one.
         comment = comments.get(path) or comments.get(path[:-1], "")

@@ -25,6 +25,7 @@ from kubelet import run_pods
 from metrics import serve_metrics
 from running import Running, provide_images
 
+RELEASES = ["954beed", "510ad7c"]
 HELMS = ["helm3", "helm4"]
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
 DEFAULT = {
@@ -56,6 +57,8 @@ OPTIONAL = [
     "tls.client.caKey=ca.crt",
     "tls.mgmt.existingSecret=mgmt-tls",
     "tls.peer.existingSecret=peer-tls",
+    "auth.oidc.kubernetes=true,auth.oidc.issuer=https://kubernetes.default.svc,auth.oidc.audience=hyc",
+    "commonLabels.owner=shop,commonAnnotations.owner=shop",
     "ioUring.enabled=true",
     "otlp.endpoint=http://collector.monitoring:4318",
     "service.client.type=LoadBalancer",
@@ -272,6 +275,68 @@ def upgrades_and_rolls_back(site):
     site.expect_made(before, DEFAULT)
     site.uninstall()
     site.expect_all_gone(before)
+
+
+def chart_of(site, release):
+    """Unpacks the chart of a release, and returns its folder."""
+    tree = subprocess.check_output(["git", "archive", release, "chart"], cwd=site.chart.parents[1])
+    folder = site.home / release
+    folder.mkdir()
+    subprocess.run(["tar", "-x"], input=tree, cwd=folder, check=True)
+    return str(folder / site.folder)
+
+
+@case
+def reuses_the_values_of_each_release(site):
+    """`helm upgrade --reuse-values` works from each release, and with a value that it lacked."""
+    site.make_namespace(RESTRICTED)
+    for release in RELEASES:
+        name = f"of-{release}"
+        site.helm("install", name, chart_of(site, release), "--namespace", site.namespace, "--set", "replicaCount=3")
+        site.upgrade("--reuse-values", release=name)
+        site.upgrade("--reuse-values", "--set", "autoscaling.enabled=true,commonLabels.team=shop", release=name)
+        found = site.settled(3, f"{name}-hypercache")
+        expect("its label", found["metadata"]["labels"]["team"], "shop")
+
+
+@case
+def raises_the_memory_limit_beside_snapshots(site):
+    """With snapshots, the memory limit of the last release can be raised, and then the volume size."""
+    site.make_namespace(RESTRICTED)
+
+    def sizes():
+        spec = site.settled(5)["spec"]
+        memory = spec["template"]["spec"]["containers"][0]["resources"]["limits"]["memory"]
+        return memory, spec["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+
+    values = "snapshots.enabled=true,resources.limits.memory=1.5Gi"
+    site.helm("install", "hyc", chart_of(site, RELEASES[-1]), "--namespace", site.namespace, "--set", values)
+    notes = site.upgrade("--reuse-values", "--set", "resources.limits.memory=4Gi")
+    expect("memory and volume", sizes(), ("4Gi", "1536Mi"))
+    expect("warned of", "raise snapshots.size" in notes, True)
+    site.upgrade("--reuse-values", "--set", "snapshots.size=1.5Gi")
+
+    larger = ("--reuse-values", "--set", "snapshots.size=4Gi")
+    done = site.attempt("upgrade", "hyc", site.folder, "--namespace", site.namespace, *larger)
+    expect(f"told what to do ({done.stderr.strip()})", "--cascade=orphan" in done.stderr, True)
+
+    def claims():
+        return {it["metadata"]["uid"] for it in site.server.list("persistentvolumeclaims", "/api/v1", site.namespace)}
+
+    before = claims()
+    site.server.delete(f"/apis/apps/v1/namespaces/{site.namespace}/statefulsets/hyc-hypercache?propagationPolicy=Orphan")
+    wait_for("the StatefulSet to be gone", lambda: not site.stateful_set())
+    site.upgrade(*larger)
+    expect("memory and volume", sizes(), ("4Gi", "4Gi"))
+    expect("claims", (len(before), claims()), (5, before))
+
+
+@case
+def leaves_user_ids_to_openshift(site):
+    """Where the API of OpenShift is, pods name no user, unless that is turned off."""
+    openshift = ("--api-versions", "security.openshift.io/v1")
+    for options, count in [((), 2), (openshift, 0), ((*openshift, "--set", "openshift.adaptSecurityContext=disabled"), 2)]:
+        expect(f"pods with a user for {options}", site.template(*options).count("runAsUser:"), count)
 
 
 @case

@@ -102,7 +102,7 @@ class ControlPlane:
         tls = ["-keyout", "tls.key", "-out", "tls.crt", "-days", "2", "-subj", "/CN=kube-apiserver"]
         for arguments in [
             ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", *tls]
-            + ["-addext", f"subjectAltName=IP:{HOST},IP:10.96.0.1"],
+            + ["-addext", f"subjectAltName=IP:{HOST},IP:10.96.0.1,DNS:kubernetes.default.svc"],
             ["genrsa", "-out", "accounts.key", "2048"],
         ]:
             subprocess.run(["openssl", *arguments], cwd=FOLDER, check=True, capture_output=True)

@@ -92,13 +92,38 @@ def has_a_cpu_of_its_own(site):
 
 
 def passes_its_test(site):
-    """`helm test` writes and reads through the client Service, where clients need a token."""
-    site.start(3, *TRIAL)
+    """`helm test` writes and reads through each port of the client Service, where clients need a token."""
+    site.start(3, *TRIAL, *set_values(ports__redis=6379, ports__memcached=11211))
     stranger = Client(*site.client_of()[:2], "not-the-token")
     stranger.insist("GET", "/v1/cache/key", wanted=(401,))
     done = site.attempt("test", "hyc", "--namespace", site.namespace, "--logs")
     expect(f"exit code ({done.stderr.strip()} {done.stdout.strip()})", done.returncode, 0)
-    expect("said by the test", "and back" in done.stdout, True)
+    expect("said by the test", done.stdout.count("and back"), 3)
+
+
+def takes_service_account_tokens(site):
+    """Service accounts log in with their tokens and get the scopes that the policy gives them."""
+    accounts = f"/api/v1/namespaces/{site.namespace}/serviceaccounts"
+    subject = f"system:serviceaccount:{site.namespace}:"
+    policy = [{"subject": f"{subject}cart", "scopes": ["read", "write"]}, {"subject": f"{subject}*", "scopes": ["read"]}]
+    oidc = set_values(auth__oidc__issuer="https://kubernetes.default.svc", auth__oidc__audience="hypercache")
+    # As on OpenShift, the user is not that of the image.
+    user = set_values(podSecurityContext__runAsUser=1000680000, podSecurityContext__fsGroup=1000680000)
+    site.install(*TRIAL, *oidc, *user, *set_values(auth__oidc__kubernetes="true", auth__policy__existingSecret="policy"))
+    secret = {"metadata": {"name": "policy"}, "stringData": {"policy.yaml": json.dumps({"oidc_identities": policy})}}
+    site.server.post(f"/api/v1/namespaces/{site.namespace}/secrets", secret)
+    site.server.post(accounts, {"metadata": {"name": "cart"}})
+    site.await_rollout(3)
+
+    def client(account, *audiences):
+        answer = site.server.post(f"{accounts}/{account}/token", {"spec": {"audiences": audiences}})
+        return Client(*site.client_of()[:2], answer["status"]["token"])
+
+    client("cart", "hypercache").insist("PUT", "/v1/cache/key", "value")
+    reader = client("default", "hypercache")
+    expect("what another account reads", reader.insist("GET", "/v1/cache/key", **QUORUM)[1], b"value")
+    reader.insist("PUT", "/v1/cache/key", "other", (403,))
+    client("cart").insist("GET", "/v1/cache/key", wanted=(401,))
 
 
 def runs_on_io_uring_by_the_profile(site):
@@ -380,5 +405,6 @@ SIDE_BY_SIDE = [
     comes_back_when_killed_for_memory,
     ends_at_sigterm,
     passes_its_test,
+    takes_service_account_tokens,
     runs_on_io_uring_by_the_profile,
 ]

@@ -47,3 +47,19 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | trunc 63 | trimAll "-_." | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
+
+{{/*
+The labels and annotations of an object. Takes a list: the root, and optionally the object's own
+labels and annotations. These override the common ones, and the chart's labels override both.
+*/}}
+{{- define "hypercache.metadata" -}}
+{{- $given := concat . (list dict dict) -}}
+{{- $root := first . -}}
+{{- $labels := include "hypercache.labels" $root | fromYaml -}}
+labels:
+  {{- toYaml (merge $labels (index $given 1 | default dict) ($root.Values.commonLabels | default dict)) | nindent 2 }}
+{{- with merge dict (index $given 2 | default dict) ($root.Values.commonAnnotations | default dict) }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}

@@ -38,6 +38,7 @@ empty without one.
 {{/*
 The Secrets that a node reads as files, as a list of `name`, `secret` and `files`, each of these with
 its `path`, the Secret's `key` and the node's `variable`. Mounted at /etc/hypercache/<name>.
+An entry without `secret` is the pod's service account token and the CA of the API server.
 */}}
 {{- define "hypercache.mounts" -}}
 {{- $mounts := list -}}
@@ -58,6 +59,10 @@ its `path`, the Secret's `key` and the node's `variable`. Mounted at /etc/hyperc
 {{- $files := list (dict "path" "policy.yaml" "key" .existingSecretKey "variable" "HYPERCACHE_AUTH_CONFIG") -}}
 {{- $mounts = append $mounts (dict "name" "policy" "secret" .existingSecret "files" $files) -}}
 {{- end -}}
+{{- end -}}
+{{- if .Values.auth.oidc.kubernetes -}}
+{{- $files := list (dict "path" "token" "variable" "HYPERCACHE_OIDC_TOKEN_FILE") (dict "path" "ca.crt" "variable" "HYPERCACHE_OIDC_CA") -}}
+{{- $mounts = append $mounts (dict "name" "api-server" "files" $files) -}}
 {{- end -}}
 {{- $prefixes := dict "client" "HYPERCACHE_API_TLS" "mgmt" "HYPERCACHE_MGMT_TLS" "peer" "HYPERCACHE_PEER_TLS" -}}
 {{- range $name, $prefix := $prefixes -}}
@@ -136,6 +141,10 @@ its `path`, the Secret's `key` and the node's `variable`. Mounted at /etc/hyperc
 {{- $set = set $set "HYPERCACHE_OIDC_AUDIENCE" .audience -}}
 {{- $set = set $set "HYPERCACHE_OIDC_IDENTITY_CLAIM" .identityClaim -}}
 {{- $set = set $set "HYPERCACHE_OIDC_SCOPE_CLAIM" .scopeClaim -}}
+{{- if .kubernetes -}}
+{{- /* Pods often cannot reach or verify the URL in the discovery document. */ -}}
+{{- $set = set $set "HYPERCACHE_OIDC_JWKS_URL" "https://kubernetes.default.svc/openid/v1/jwks" -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- range $mount := include "hypercache.mounts" . | fromYamlArray -}}

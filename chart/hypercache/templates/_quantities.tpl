@@ -12,7 +12,7 @@
 {{- define "hypercache.bytes" -}}
 {{- $text := toString . -}}
 {{- $number := regexFind "^[0-9]+([.][0-9]+)?" $text -}}
-{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
 {{- $unit := trimPrefix $number $text -}}
 {{- if kindIs "float64" . -}}
 {{ int64 . }}
@@ -66,4 +66,16 @@ replicaCount would undo what the autoscaler did. Where nothing can be looked up,
 {{- end -}}
 {{- end -}}
 {{ $replicas }}
+{{- end }}
+
+{{/* The volume size in the installed StatefulSet. Empty if there is none, or no cluster to ask. */}}
+{{- define "hypercache.installedSnapshotSize" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
+{{- range .spec.volumeClaimTemplates }}{{ .spec.resources.requests.storage }}{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The claim template of a StatefulSet is immutable, so an installed size must not follow the memory limit. */}}
+{{- define "hypercache.snapshotSize" -}}
+{{ include "hypercache.plain" (.Values.snapshots.size | default (include "hypercache.installedSnapshotSize" .) | default .Values.resources.limits.memory) }}
 {{- end }}

@@ -1,6 +1,7 @@
-{{/* Refuses values that would make a cluster that does not keep its word. */}}
+{{/* Rejects values that would break a guarantee of the cluster. */}}
 {{- define "hypercache.validate" -}}
 {{- include "hypercache.validateQos" . -}}
+{{- include "hypercache.validateSnapshots" . -}}
 {{- include "hypercache.validateDisruptions" . -}}
 {{- include "hypercache.validateIntervals" . -}}
 {{- include "hypercache.validateTermination" . -}}
@@ -14,7 +15,7 @@
 {{- $seen := dict -}}
 {{- range include "hypercache.environment" . | fromYamlArray -}}
 {{- if hasKey $seen .name -}}
-{{- fail (printf "extraEnv has %s, which is set already: use the value that sets it, or settings" .name) -}}
+{{- fail (printf "extraEnv has %s, which the chart already sets: use the matching chart value or settings instead" .name) -}}
 {{- end -}}
 {{- $_ := set $seen .name true -}}
 {{- end -}}
@@ -23,7 +24,7 @@
 {{- end -}}
 {{- range concat (include "hypercache.mounts" . | fromYamlArray) (.Values.extraVolumes | default list) -}}
 {{- if hasKey $seen (printf "volume %s" .name) -}}
-{{- fail (printf "extraVolumes has %s, a volume that is there already: give it another name" .name) -}}
+{{- fail (printf "extraVolumes has %s, which is already the name of a volume: choose another name" .name) -}}
 {{- end -}}
 {{- $_ := set $seen (printf "volume %s" .name) true -}}
 {{- end -}}
@@ -33,37 +34,47 @@
 {{- $limits := .Values.resources.limits -}}
 {{- $requests := .Values.resources.requests | default dict -}}
 {{- if .Values.cpuPinning.enabled -}}
-{{- $otherwise := "Or set cpuPinning.enabled=false and do without CPUs of its own." -}}
+{{- $otherwise := "Or set cpuPinning.enabled=false to run on shared CPUs." -}}
 {{- if not $limits.cpu -}}
 {{- fail (printf "resources.limits.cpu is not set, so the pod would not be Guaranteed: set it to a whole number of cores. %s" $otherwise) -}}
 {{- end -}}
 {{- $milli := include "hypercache.milliCpu" $limits.cpu | int64 -}}
 {{- if or (lt $milli 1000) (ne (mod $milli 1000) 0) -}}
-{{- fail (printf "resources.limits.cpu=%v is no whole number of cores, so no kubelet would give them to the pod alone: set it to 1, 2, 4 …. %s" $limits.cpu $otherwise) -}}
+{{- fail (printf "resources.limits.cpu=%v is not a whole number of cores, so the pod would not get exclusive CPUs: set it to 1, 2, 4 or similar. %s" $limits.cpu $otherwise) -}}
 {{- end -}}
 {{- if not $limits.memory -}}
 {{- fail (printf "resources.limits.memory is not set, so the pod would not be Guaranteed: set it, for example to 4Gi. %s" $otherwise) -}}
 {{- end -}}
 {{- if and $requests.cpu (ne (include "hypercache.milliCpu" $requests.cpu) (include "hypercache.milliCpu" $limits.cpu)) -}}
-{{- fail (printf "resources.requests.cpu=%v is not resources.limits.cpu=%v, so the pod would not be Guaranteed: set both to the same, or the limit alone. %s" $requests.cpu $limits.cpu $otherwise) -}}
+{{- fail (printf "resources.requests.cpu=%v differs from resources.limits.cpu=%v, so the pod would not be Guaranteed: set both to the same value, or set only the limit. %s" $requests.cpu $limits.cpu $otherwise) -}}
 {{- end -}}
 {{- if and $requests.memory (ne (include "hypercache.bytes" $requests.memory) (include "hypercache.bytes" $limits.memory)) -}}
-{{- fail (printf "resources.requests.memory=%v is not resources.limits.memory=%v, so the pod would not be Guaranteed: set both to the same, or the limit alone. %s" (include "hypercache.plain" $requests.memory) (include "hypercache.plain" $limits.memory) $otherwise) -}}
+{{- fail (printf "resources.requests.memory=%v differs from resources.limits.memory=%v, so the pod would not be Guaranteed: set both to the same value, or set only the limit. %s" (include "hypercache.plain" $requests.memory) (include "hypercache.plain" $limits.memory) $otherwise) -}}
 {{- end -}}
 {{- else if .Values.cpuPinning.requireExclusive -}}
-{{- fail "cpuPinning.requireExclusive=true needs cpuPinning.enabled=true: shared CPUs would keep every node from starting" -}}
-{{- end -}}
-{{- if and .Values.snapshots.enabled (not $limits.memory) -}}
-{{- fail "snapshots.enabled=true needs resources.limits.memory: the volumes are as large" -}}
+{{- fail "cpuPinning.requireExclusive=true needs cpuPinning.enabled=true: otherwise no node could start" -}}
 {{- end -}}
 {{- if and $limits.memory (lt (include "hypercache.bytes" $limits.memory | int64) 67108864) -}}
-{{- fail (printf "resources.limits.memory=%v is too little for a node: set at least 64Mi, better 2Gi" (include "hypercache.plain" $limits.memory)) -}}
+{{- fail (printf "resources.limits.memory=%v is too small: set at least 64Mi (2Gi is recommended)" (include "hypercache.plain" $limits.memory)) -}}
 {{- end -}}
 {{- if $limits.memory -}}
 {{- $items := div (mul (include "hypercache.bytes" $limits.memory | int64) (int64 .Values.cluster.memoryShare)) 100 -}}
 {{- $cores := div (add (include "hypercache.milliCpu" (default 0 $limits.cpu) | int64) 999) 1000 -}}
 {{- if lt $items (max 16777216 (mul $cores 1048576)) -}}
-{{- fail (printf "cluster.memoryShare=%d of resources.limits.memory=%v is less than the 16Mi that items take at least, and 1Mi for each core: raise one of them" (int64 .Values.cluster.memoryShare) (include "hypercache.plain" $limits.memory)) -}}
+{{- fail (printf "cluster.memoryShare=%d of resources.limits.memory=%v leaves too little for items, which need at least 16Mi and 1Mi for each core: raise either value" (int64 .Values.cluster.memoryShare) (include "hypercache.plain" $limits.memory)) -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{- define "hypercache.validateSnapshots" -}}
+{{- if .Values.snapshots.enabled -}}
+{{- $size := .Values.snapshots.size -}}
+{{- if not (or $size .Values.resources.limits.memory) -}}
+{{- fail "snapshots.enabled=true needs a volume size: set snapshots.size or resources.limits.memory" -}}
+{{- end -}}
+{{- $installed := include "hypercache.installedSnapshotSize" . -}}
+{{- if and $size $installed (ne (include "hypercache.bytes" $size) (include "hypercache.bytes" $installed)) -}}
+{{- fail (printf "snapshots.size=%s differs from the installed %s, and Kubernetes cannot change it in place: expand the PersistentVolumeClaims, run `kubectl delete statefulset --namespace %s %s --cascade=orphan` (the pods keep running), then upgrade again" (include "hypercache.plain" $size) $installed .Release.Namespace (include "hypercache.fullname" .)) -}}
 {{- end -}}
 {{- end -}}
 {{- end }}
@@ -73,16 +84,16 @@
 {{- $pods := int64 .Values.replicaCount -}}
 {{- if $budget.enabled -}}
 {{- if and (not (kindIs "invalid" $budget.minAvailable)) (not (kindIs "invalid" $budget.maxUnavailable)) -}}
-{{- fail "podDisruptionBudget has minAvailable and maxUnavailable: set one of them" -}}
+{{- fail "podDisruptionBudget has both minAvailable and maxUnavailable: set only one of them" -}}
 {{- end -}}
 {{- if not (kindIs "invalid" $budget.minAvailable) -}}
 {{- if ge (include "hypercache.podsOf" (dict "value" $budget.minAvailable "pods" $pods) | int64) $pods -}}
-{{- fail (printf "podDisruptionBudget.minAvailable=%v of %d pods would block every eviction, and no machine could be drained: set at most %d, or leave it out for that" (include "hypercache.plain" $budget.minAvailable) $pods (sub $pods 1)) -}}
+{{- fail (printf "podDisruptionBudget.minAvailable=%v of %d pods would block every eviction and machine drain: set at most %d, or leave it unset" (include "hypercache.plain" $budget.minAvailable) $pods (sub $pods 1)) -}}
 {{- end -}}
 {{- end -}}
 {{- if not (kindIs "invalid" $budget.maxUnavailable) -}}
 {{- if lt (include "hypercache.podsOf" (dict "value" $budget.maxUnavailable "pods" $pods) | int64) 1 -}}
-{{- fail (printf "podDisruptionBudget.maxUnavailable=%v would block every eviction, and no machine could be drained: set at least 1" (include "hypercache.plain" $budget.maxUnavailable)) -}}
+{{- fail (printf "podDisruptionBudget.maxUnavailable=%v would block every eviction and machine drain: set at least 1" (include "hypercache.plain" $budget.maxUnavailable)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -98,13 +109,13 @@
 {{- end -}}
 {{- $remembered := get (.Values.settings | default dict) "HYPERCACHE_TOMBSTONE_TTL" -}}
 {{- if and (regexMatch "^[0-9]" (toString $remembered)) (le (include "hypercache.milliseconds" $remembered | float64) (include "hypercache.milliseconds" .Values.cluster.hintTTL | float64)) -}}
-{{- fail (printf "settings.HYPERCACHE_TOMBSTONE_TTL=%v is not longer than cluster.hintTTL=%v, so a late hint could bring a deleted key back: leave it out, and it follows" $remembered .Values.cluster.hintTTL) -}}
+{{- fail (printf "settings.HYPERCACHE_TOMBSTONE_TTL=%v is not longer than cluster.hintTTL=%v, so a late hint could bring a deleted key back: raise it, or leave it unset to derive it from cluster.hintTTL" $remembered .Values.cluster.hintTTL) -}}
 {{- end -}}
 {{- end }}
 
 {{- define "hypercache.validateTermination" -}}
 {{- if lt (include "hypercache.shutdownSeconds" . | int64) 5 -}}
-{{- fail (printf "terminationGracePeriodSeconds=%d leaves a node no time to hand over its data: set at least %d (preStopSleepSeconds, 10 to spare and 5), better 45" (int64 .Values.terminationGracePeriodSeconds) (add (int64 .Values.preStopSleepSeconds) 15)) -}}
+{{- fail (printf "terminationGracePeriodSeconds=%d leaves a node no time to hand off its data: set at least %d (preStopSleepSeconds plus 15; 45 is recommended)" (int64 .Values.terminationGracePeriodSeconds) (add (int64 .Values.preStopSleepSeconds) 15)) -}}
 {{- end -}}
 {{- end }}
 
@@ -112,24 +123,27 @@
 {{- $token := .Values.auth.token -}}
 {{- $value := default "" $token.value | trim -}}
 {{- if regexMatch "[^!-~\r\n]" $value -}}
-{{- fail "auth.token.value has characters that no header can carry: set visible ASCII characters without spaces, for example by $(openssl rand -base64 32)" -}}
+{{- fail "auth.token.value has characters that are invalid in a header: use visible ASCII characters without spaces, for example $(openssl rand -base64 32)" -}}
 {{- end -}}
 {{- if and (eq $token.from "environment") (regexMatch "[\r\n]" $value) -}}
-{{- fail "auth.token.value has several tokens, and a variable holds one: set auth.token.from=file" -}}
+{{- fail "auth.token.value has several tokens, but an environment variable holds only one: set auth.token.from=file" -}}
 {{- end -}}
 {{- $oidc := .Values.auth.oidc -}}
 {{- if ne (empty $oidc.issuer) (empty $oidc.audience) -}}
-{{- fail "auth.oidc.issuer and auth.oidc.audience go together: set both or neither" -}}
+{{- fail "auth.oidc.issuer and auth.oidc.audience depend on each other: set both or neither" -}}
+{{- end -}}
+{{- if and $oidc.kubernetes (not (and $oidc.issuer .Values.auth.policy.existingSecret)) -}}
+{{- fail "auth.oidc.kubernetes=true needs auth.oidc.issuer (see `kubectl get --raw /.well-known/openid-configuration`) and auth.policy.existingSecret, whose oidc_identities give service accounts their scopes" -}}
 {{- end -}}
 {{- $issuer := default "" $oidc.issuer -}}
 {{- $local := regexMatch "^http://(localhost|127[.][0-9.]+|[[]::1])([:/]|$)" $issuer -}}
 {{- if and (hasPrefix "http:" $issuer) (not $local) (not $oidc.allowHttp) -}}
-{{- fail (printf "auth.oidc.issuer=%s has no TLS, so an attacker in between could forge tokens: use https, or set auth.oidc.allowHttp=true" $issuer) -}}
+{{- fail (printf "auth.oidc.issuer=%s has no TLS, so an attacker on the network path could forge tokens: use https, or set auth.oidc.allowHttp=true" $issuer) -}}
 {{- end -}}
 {{- $asked := or $token.value $token.existingSecret $oidc.issuer .Values.auth.policy.existingSecret -}}
 {{- $known := or $token.value $token.existingSecret .Values.auth.peerToken.existingSecret .Values.tls.peer.existingSecret -}}
 {{- if and $asked (not $known) -}}
-{{- fail "clients are asked who they are and peers could do everything: set auth.peerToken.existingSecret, auth.token or tls.peer.existingSecret" -}}
+{{- fail "clients must authenticate, but the peer port would be open to everyone: set auth.peerToken.existingSecret, auth.token or tls.peer.existingSecret" -}}
 {{- end -}}
 {{- end }}
 
@@ -148,7 +162,7 @@
 {{- end -}}
 {{- end -}}
 {{- if and .Values.serviceMonitor.enabled .Values.podMonitor.enabled -}}
-{{- fail "serviceMonitor.enabled and podMonitor.enabled would have every pod scraped twice: set one of them" -}}
+{{- fail "serviceMonitor.enabled and podMonitor.enabled would scrape every pod twice: enable only one of them" -}}
 {{- end -}}
 {{- $ports := list (int .Values.ports.api) (int .Values.ports.mgmt) (int .Values.ports.dist) -}}
 {{- range $name := list "redis" "memcached" -}}
@@ -157,13 +171,13 @@
 {{- end -}}
 {{- end -}}
 {{- if ne (len (uniq $ports)) (len $ports) -}}
-{{- fail (printf "ports.api=%v, ports.mgmt=%v, ports.dist=%v, ports.redis=%v, ports.memcached=%v: each listener of a pod needs a port of its own" .Values.ports.api .Values.ports.mgmt .Values.ports.dist .Values.ports.redis .Values.ports.memcached) -}}
+{{- fail (printf "ports.api=%v, ports.mgmt=%v, ports.dist=%v, ports.redis=%v, ports.memcached=%v: each listener needs its own port" .Values.ports.api .Values.ports.mgmt .Values.ports.dist .Values.ports.redis .Values.ports.memcached) -}}
 {{- end -}}
 {{- end }}
 
 {{- define "hypercache.validateAutoscaling" -}}
 {{- $most := int64 .Values.autoscaling.maxReplicas -}}
 {{- if and .Values.autoscaling.enabled (lt $most (int64 .Values.replicaCount)) -}}
-{{- fail (printf "autoscaling.maxReplicas=%d is less than replicaCount=%d, the fewest pods: set one of them" $most (int64 .Values.replicaCount)) -}}
+{{- fail (printf "autoscaling.maxReplicas=%d is less than replicaCount=%d, which is the minimum: raise the first or lower the second" $most (int64 .Values.replicaCount)) -}}
 {{- end -}}
 {{- end }}

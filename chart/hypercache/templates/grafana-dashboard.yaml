@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- with .Values.grafanaDashboard }}
 {{- if .enabled }}
 apiVersion: v1
@@ -5,15 +6,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "hypercache.fullname" $ }}-dashboard
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
-  {{- with .annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "hypercache.metadata" (list $ .labels .annotations) | nindent 2 }}
 data:
   {{ include "hypercache.fullname" $ }}.json: |-
     {{- $.Files.Get "files/dashboard.json" | nindent 4 }}

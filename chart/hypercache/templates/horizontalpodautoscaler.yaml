@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- with .Values.autoscaling }}
 {{- if .enabled }}
 apiVersion: autoscaling/v2
@@ -5,8 +6,7 @@ kind: HorizontalPodAutoscaler
 metadata:
   name: {{ include "hypercache.fullname" $ }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 spec:
   scaleTargetRef:
     apiVersion: apps/v1

@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- define "hypercache.scrape" -}}
 port: mgmt
 path: /metrics
@@ -33,11 +34,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ include "hypercache.fullname" $ }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "hypercache.metadata" (list $ .labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -55,11 +52,7 @@ kind: PodMonitor
 metadata:
   name: {{ include "hypercache.fullname" $ }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "hypercache.metadata" (list $ .labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:

@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $selector := include "hypercache.selectorLabels" . }}
 apiVersion: networking.k8s.io/v1
@@ -5,8 +6,7 @@ kind: NetworkPolicy
 metadata:
   name: {{ include "hypercache.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" . | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 spec:
   podSelector:
     matchLabels:

@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- with .Values.podDisruptionBudget }}
 {{- if .enabled }}
 apiVersion: policy/v1
@@ -5,8 +6,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ include "hypercache.fullname" $ }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 spec:
   {{- if not (kindIs "invalid" .maxUnavailable) }}
   maxUnavailable: {{ .maxUnavailable }}

@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- with .Values.prometheusRule }}
 {{- if .enabled }}
 {{- $job := default (include "hypercache.fullname" $) .job }}
@@ -17,11 +18,7 @@ kind: PrometheusRule
 metadata:
   name: {{ include "hypercache.fullname" $ }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
-    {{- with .labels }}
-    {{- toYaml . | nindent 4 }}
-    {{- end }}
+  {{- include "hypercache.metadata" (list $ .labels) | nindent 2 }}
 spec:
   {{- toYaml $rules | nindent 2 }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{- with .Values.auth.token }}
 {{- if and .value (not .existingSecret) }}
 apiVersion: v1
@@ -5,8 +6,7 @@ kind: Secret
 metadata:
   name: {{ include "hypercache.fullname" $ }}-auth
   namespace: {{ $.Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" $ | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 type: Opaque
 data:
   token: {{ .value | trim | b64enc }}

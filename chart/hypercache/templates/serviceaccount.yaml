@@ -1,14 +1,10 @@
+{{- include "hypercache.defaults" . -}}
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "hypercache.serviceAccountName" . }}
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "hypercache.metadata" (list $ dict .Values.serviceAccount.annotations) | nindent 2 }}
 automountServiceAccountToken: false
 {{- end }}

@@ -1,4 +1,4 @@
-{{- $labels := include "hypercache.labels" . }}
+{{- include "hypercache.defaults" . -}}
 {{- $selector := include "hypercache.selectorLabels" . }}
 {{- define "hypercache.ipFamilies" -}}
 {{- with .Values.service.ipFamilyPolicy -}}
@@ -15,8 +15,7 @@ kind: Service
 metadata:
   name: {{ include "hypercache.headless" . }}
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- $labels | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -48,13 +47,7 @@ kind: Service
 metadata:
   name: {{ include "hypercache.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- $labels | nindent 4 }}
-    app.kubernetes.io/component: client
-  {{- with .Values.service.client.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "client") .Values.service.client.annotations) | nindent 2 }}
 spec:
   {{- with .Values.service.client }}
   type: {{ .type }}
@@ -102,13 +95,7 @@ kind: Service
 metadata:
   name: {{ include "hypercache.fullname" . }}-mgmt
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- $labels | nindent 4 }}
-    app.kubernetes.io/component: management
-  {{- with .Values.service.mgmt.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "management") .Values.service.mgmt.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.mgmt.type }}
   {{- with include "hypercache.ipFamilies" . }}

@@ -1,11 +1,11 @@
+{{- include "hypercache.defaults" . -}}
 {{- include "hypercache.validate" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "hypercache.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "hypercache.labels" . | nindent 4 }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
 spec:
   serviceName: {{ include "hypercache.headless" . }}
   replicas: {{ include "hypercache.replicas" . }}
@@ -23,7 +23,7 @@ spec:
   template:
     metadata:
       labels:
-        {{- toYaml (merge (include "hypercache.selectorLabels" . | fromYaml) (.Values.podLabels | default dict)) | nindent 8 }}
+        {{- toYaml (merge (include "hypercache.selectorLabels" . | fromYaml) (.Values.podLabels | default dict) (.Values.commonLabels | default dict)) | nindent 8 }}
       {{- $annotations := .Values.podAnnotations | default dict | deepCopy }}
       {{- with .Values.auth.token }}
       {{- if and .value (not .existingSecret) (eq .from "environment") }}
@@ -39,9 +39,8 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
+      {{- with include "hypercache.pullSecrets" . }}
+      {{- . | nindent 6 }}
       {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
@@ -72,14 +71,14 @@ spec:
         {{- end }}
         {{- end }}
       securityContext:
-        {{- $security := .Values.podSecurityContext | default dict | deepCopy }}
+        {{- $security := include "hypercache.podSecurityContext" . | fromYaml }}
         {{- if .Values.ioUring.enabled }}
         {{- $security = set $security "seccompProfile" (dict "type" "Localhost" "localhostProfile" .Values.ioUring.localhostProfile) }}
         {{- end }}
         {{- toYaml $security | nindent 8 }}
       containers:
         - name: hypercache
-          image: "{{ .Values.image.repository }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}"
+          image: "{{ include "hypercache.repository" (list . .Values.image) }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           securityContext:
             {{- toYaml (.Values.containerSecurityContext | default dict) | nindent 12 }}
@@ -137,6 +136,7 @@ spec:
       volumes:
         {{- range $mounts }}
         - name: {{ .name }}
+          {{- if .secret }}
           secret:
             secretName: {{ .secret }}
             defaultMode: 0440
@@ -145,6 +145,18 @@ spec:
               - key: {{ .key }}
                 path: {{ .path }}
               {{- end }}
+          {{- else }}
+          projected:
+            defaultMode: 0440
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+                  items:
+                    - key: ca.crt
+                      path: ca.crt
+          {{- end }}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
@@ -156,7 +168,9 @@ spec:
     whenDeleted: Delete
     whenScaled: Retain
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: snapshots
       spec:
         accessModes: [ReadWriteOnce]
@@ -165,5 +179,5 @@ spec:
         {{- end }}
         resources:
           requests:
-            storage: {{ $limits.memory }}
+            storage: {{ include "hypercache.snapshotSize" . }}
   {{- end }}

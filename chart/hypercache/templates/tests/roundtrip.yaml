@@ -1,3 +1,4 @@
+{{- include "hypercache.defaults" . -}}
 {{/* Of no release's selectors, so that no Service sends clients to the pod of the test. */}}
 {{- define "hypercache.testLabels" -}}
 app.kubernetes.io/name: {{ printf "%s-test" (include "hypercache.name" . | trunc 58 | trimSuffix "-") }}
@@ -11,25 +12,25 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $token = dict "secret" .existingSecret "key" .existingSecretKey }}
 {{- end }}
 {{- end }}
-{{- $client := printf "%s.%s.svc.%s:%d" (include "hypercache.fullname" .) .Release.Namespace .Values.clusterDomain (int .Values.service.client.port) }}
-# Puts and gets a value through the client Service, as a client in this namespace would.
+{{- $host := printf "%s.%s.svc.%s" (include "hypercache.fullname" .) .Release.Namespace .Values.clusterDomain }}
+{{- $client := printf "%s:%d" $host (int .Values.service.client.port) }}
+# Writes and reads a value through each port of the client Service, as a client in this namespace would.
 apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "hypercache.fullname" . }}-test
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "hypercache.testLabels" . | nindent 4 }}
+    {{- toYaml (merge (include "hypercache.testLabels" . | fromYaml) (.Values.commonLabels | default dict)) | nindent 4 }}
   annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+    {{- toYaml (merge $hook (.Values.commonAnnotations | default dict)) | nindent 4 }}
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
   enableServiceLinks: false
-  {{- with .Values.image.pullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
+  {{- with include "hypercache.pullSecrets" . }}
+  {{- . | nindent 2 }}
   {{- end }}
   {{- with .Values.nodeSelector }}
   nodeSelector:
@@ -40,10 +41,10 @@ spec:
     {{- toYaml . | nindent 4 }}
   {{- end }}
   securityContext:
-    {{- toYaml (.Values.podSecurityContext | default dict) | nindent 4 }}
+    {{- include "hypercache.podSecurityContext" . | nindent 4 }}
   containers:
     - name: client
-      image: "{{ .Values.tests.image.repository }}:{{ .Values.tests.image.tag }}"
+      image: "{{ include "hypercache.repository" (list . .Values.tests.image) }}:{{ .Values.tests.image.tag }}"
       imagePullPolicy: {{ .Values.tests.image.pullPolicy }}
       securityContext:
         {{- toYaml (.Values.containerSecurityContext | default dict) | nindent 8 }}
@@ -56,10 +57,9 @@ spec:
         - |
           url={{ empty $tls.existingSecret | ternary "http" "https" }}://{{ $client }}/v1/cache/helm-test-$HOSTNAME
           value="written by $HOSTNAME"
-          ask() {
-            {{- if $token.secret }}
-            set -- -H "Authorization: Bearer ${TOKEN%%[[:space:]]*}" "$@"
-            {{- end }}
+          token=${TOKEN:-}
+          token=${token%%[[:space:]]*}
+          connect() {
             {{- if and $tls.existingSecret $shown }}
             set -- --cacert /tls/ca.crt "$@"
             {{- else if $tls.existingSecret }}
@@ -68,7 +68,11 @@ spec:
             {{- if and $tls.existingSecret $tls.caKey $shown }}
             set -- --cert /tls/tls.crt --key /tls/tls.key "$@"
             {{- end }}
-            curl -sS --fail-with-body --max-time 10 --retry 5 --retry-connrefused "$@"
+            curl -sS --max-time 10 "$@"
+          }
+          ask() {
+            [ -z "$token" ] || set -- -H "Authorization: Bearer $token" "$@"
+            connect --fail-with-body --retry 5 --retry-connrefused "$@"
           }
           ask -X PUT "$url?ttl=1m" --data-binary "$value"
           echo
@@ -76,6 +80,44 @@ spec:
           [ "$got" = "$value" ] || { echo "put '$value' and got '$got'"; exit 1; }
           ask -X DELETE "$url"
           echo "a value went through {{ $client }} and back"
+          {{- if or .Values.ports.redis .Values.ports.memcached }}
+          key=helm-test-$HOSTNAME
+          # send PORT LINE...: prints the replies.
+          send() {
+            address={{ $host }}:$1
+            shift
+            {{- if $tls.existingSecret }}
+            # Gopher is curl's only way to send plain lines over TLS: they go in the URL, percent-encoded.
+            rest=$(printf '%s\r\n' "$@") lines=
+            while [ -n "$rest" ]; do
+              lines=$lines$(printf '%%%02x' "'$rest")
+              rest=${rest#?}
+            done
+            connect "gophers://$address/_${lines%???}"
+            {{- else }}
+            printf '%s\r\n' "$@" | connect "telnet://$address"
+            {{- end }}
+          }
+          # check PORT LINE...: whether the value is among the replies.
+          check() {
+            got=$(send "$@" 2>&1) || true
+            case $got in
+              *"$value"*) echo "a value went through {{ $host }}:$1 and back" ;;
+              *) return 1 ;;
+            esac
+          }
+          {{- end }}
+          {{- with .Values.ports.redis }}
+          set -- "SET $key \"$value\" EX 60" "GET $key" "DEL $key" QUIT
+          [ -z "$token" ] || set -- '*2' '$4' AUTH '$'"${#token}" "$token" "$@"
+          check {{ . }} "$@" || { echo "the Redis port answered: $got"; exit 1; }
+          {{- end }}
+          {{- with .Values.ports.memcached }}
+          set -- "set $key 0 60 ${#value}" "$value" "get $key" "delete $key" quit
+          # A login looks like a write, so it is tried second: an open port would store the token.
+          check {{ . }} "$@" || check {{ . }} "set login 0 1 ${#token}" "$token" "$@" ||
+            { echo "the memcached port answered: $got"; exit 1; }
+          {{- end }}
       {{- with $token }}
       {{- if .secret }}
       env:

@@ -1,0 +1,27 @@
+# The defaults of all values that some release lacks. `helm upgrade --reuse-values` replaces values.yaml
+# with that of the installed release, so templates/_defaults.tpl fills in what is missing from here.
+image: {registry: ""}
+commonLabels: {}
+commonAnnotations: {}
+ports: {redis: 0, memcached: 0}
+cluster: {zoneLabel: topology.kubernetes.io/zone}
+auth:
+  oidc: {allowHttp: false, kubernetes: false}
+service:
+  client: {advertiseAddress: ""}
+snapshots: {enabled: false, storageClassName: "", size: ""}
+autoscaling:
+  enabled: false
+  maxReplicas: 12
+  cpuPercent: 60
+  metrics: []
+  behavior:
+    scaleUp:
+      stabilizationWindowSeconds: 60
+      policies: [{type: Pods, value: 2, periodSeconds: 180}]
+    scaleDown:
+      stabilizationWindowSeconds: 600
+      policies: [{type: Pods, value: 1, periodSeconds: 300}]
+openshift: {adaptSecurityContext: auto}
+tests:
+  image: {registry: ""}

@@ -1,0 +1,132 @@
+"""The chart among registries, OpenShift, network policies and its own earlier releases.
+
+HELM=… python -m unittest platforms
+"""
+
+import pathlib
+import shutil
+import subprocess
+import tempfile
+import unittest
+
+import readme
+import yaml
+from helm import CHART, template
+
+RELEASES = ("954beed", "510ad7c")
+EVERYTHING = (
+    "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
+    "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
+)
+
+
+def render(*values, chart=CHART):
+    return template([word for value in values for word in ("--set", value)], chart=chart)
+
+
+def values_of(release):
+    return subprocess.check_output(["git", "show", f"{release}:./values.yaml"], cwd=CHART, text=True)
+
+
+def reusing(release, *values):
+    """As `helm upgrade --reuse-values`, which puts the release's values in place of values.yaml."""
+    with tempfile.TemporaryDirectory() as work:
+        chart = shutil.copytree(CHART, pathlib.Path(work) / CHART.name)
+        (chart / "values.yaml").write_text(values_of(release))
+        return render(*values, chart=chart)
+
+
+def added(values, released):
+    """The part of `values` that `released` lacks."""
+    found = {}
+    for key, value in values.items():
+        if key not in released:
+            found[key] = value
+        elif isinstance(value, dict) and (inner := added(value, released[key])):
+            found[key] = inner
+    return found
+
+
+def pods(rendered):
+    return [rendered.pod, *(test["spec"] for test in rendered.tests)]
+
+
+def images(*values):
+    return [pod["containers"][0]["image"].rpartition(":")[0] for pod in pods(render(*values))]
+
+
+class ReusedValues(unittest.TestCase):
+    maxDiff = None
+
+    def test_every_value_since_the_first_release_has_its_default_in_the_templates(self):
+        known = yaml.safe_load((CHART / "files" / "added-values.yaml").read_text())
+        self.assertEqual(added(readme.values(), yaml.safe_load(values_of(RELEASES[0]))), known)
+
+    def test_the_values_of_each_release_give_the_same_objects_as_the_current_ones(self):
+        # These two had other defaults, which are reused too.
+        same = "cluster.capacity=0,service.client.trafficDistribution=auto"
+        for release in RELEASES:
+            for values in ([same], [same, EVERYTHING, "ports.redis=6379"], [same, "cluster.zoneLabel="]):
+                with self.subTest(release=release, values=values):
+                    now, reused = render(*values), reusing(release, *values)
+                    self.assertCountEqual(now.objects + now.tests, reused.objects + reused.tests)
+                    self.assertEqual(now.notes, reused.notes)
+
+
+class Platforms(unittest.TestCase):
+    def test_a_registry_applies_to_both_images_and_replaces_their_host(self):
+        mirror = "global.imageRegistry=mirror.example:5000/hub"
+        both = ["mirror.example:5000/hub/hypercache", "mirror.example:5000/hub/curlimages/curl"]
+        self.assertEqual(both, images(mirror))
+        self.assertEqual(both, images(mirror, f"image.repository={both[0]}"))
+        self.assertEqual(both, images(mirror, "image.repository=other.example/hypercache"))
+        self.assertEqual(["own.example/hypercache", both[1]], images(mirror, "image.registry=own.example/"))
+
+    def test_global_pull_secrets_are_added(self):
+        for given in ("global.imagePullSecrets={b,a}", "global.imagePullSecrets[0].name=b"):
+            for pod in pods(render("image.pullSecrets[0].name=a", given)):
+                self.assertEqual([{"name": "a"}, {"name": "b"}], pod["imagePullSecrets"])
+
+    def test_common_labels_are_on_everything_but_immutable_fields(self):
+        common = r"commonLabels.team=shop,commonLabels.app\.kubernetes\.io/instance=x,commonAnnotations.owner=shop"
+        plain, labelled = render(EVERYTHING), render(EVERYTHING, common)
+        for found in labelled.objects + labelled.tests:
+            about = found["metadata"]
+            self.assertEqual("shop", about["labels"]["team"], found["kind"])
+            self.assertEqual("shop", about["annotations"]["owner"], found["kind"])
+            self.assertEqual("hyc", about["labels"]["app.kubernetes.io/instance"])
+        before, after = (it.one("StatefulSet")["spec"] for it in (plain, labelled))
+        self.assertEqual("shop", after["template"]["metadata"]["labels"]["team"])
+        for field in ("selector", "volumeClaimTemplates"):
+            self.assertEqual(before[field], after[field])
+
+    def test_openshift_assigns_the_ids_that_the_user_did_not_choose(self):
+        for pod in pods(render("openshift.adaptSecurityContext=force,podSecurityContext.fsGroup=1000")):
+            context = pod["securityContext"]
+            self.assertEqual([None, None, 1000], [context.get(it) for it in ("runAsUser", "runAsGroup", "fsGroup")])
+            self.assertTrue(context["runAsNonRoot"])
+
+    def test_a_given_volume_size_does_not_follow_the_memory_limit(self):
+        for memory, is_too_small in (("2Gi", False), ("8Gi", True)):
+            rendered = render(f"snapshots.enabled=true,snapshots.size=3Gi,resources.limits.memory={memory}")
+            (claim,) = rendered.one("StatefulSet")["spec"]["volumeClaimTemplates"]
+            self.assertEqual(("v1", "PersistentVolumeClaim"), (claim["apiVersion"], claim["kind"]))
+            self.assertEqual("3Gi", claim["spec"]["resources"]["requests"]["storage"])
+            self.assertEqual(is_too_small, "raise snapshots.size" in rendered.notes)
+
+    def test_the_notes_name_the_redis_and_memcached_ports(self):
+        notes = render("ports.redis=6380,ports.memcached=11212").notes
+        self.assertIn("redis://hyc-hypercache.hyc-prod.svc.cluster.local:6380", notes)
+        self.assertIn("memcached: hyc-hypercache.hyc-prod.svc.cluster.local:11212", notes)
+        self.assertNotIn("edis", render().notes)
+
+    def test_the_notes_warn_of_each_port_that_the_network_policy_leaves_open(self):
+        def open_ports(*values):
+            notes = render("networkPolicy.enabled=true", *values).notes
+            return [port for port in ("client", "management", "peer") if f"reaches the {port} port" in notes]
+
+        clients, monitoring = (f"networkPolicy.{it}[0].podSelector.matchLabels.a=b" for it in ("clients", "monitoring"))
+        self.assertEqual(["client", "management"], open_ports())
+        self.assertEqual(["management"], open_ports(clients))
+        self.assertEqual([], open_ports(clients, monitoring))
+        self.assertIn("networkPolicy.clients", render().notes)
