@@ -249,7 +249,7 @@ def grows_and_shrinks(site):
         return load.check(PROMPT_S)
 
 
-def autoscaled(pods_at_once, metrics=()):
+def autoscaled(pods_at_once, metrics=(), cpu_percent=80):
     """Options for an autoscaler of 3 to 5 pods that decides in seconds, not minutes."""
     behavior = {
         "scaleUp": {"stabilizationWindowSeconds": 0},
@@ -259,8 +259,8 @@ def autoscaled(pods_at_once, metrics=()):
             "policies": [{"type": "Pods", "value": pods_at_once, "periodSeconds": 15}],
         },
     }
-    values = {"enabled": True, "maxReplicas": 5, "cpuPercent": 80, "behavior": behavior, "metrics": metrics}
-    # The target is 80m a pod: well above what `Load` costs three pods, and well below what `busy` costs five.
+    values = {"enabled": True, "maxReplicas": 5, "cpuPercent": cpu_percent, "behavior": behavior, "metrics": metrics}
+    # A percent is 1m. `Load` costs a pod 10 to 15m.
     return [*SCALED, *set_values(resources__requests__cpu="100m"), "--set-json", f"autoscaling={json.dumps(values)}"]
 
 
@@ -273,13 +273,16 @@ def next_size(site, count):
 def is_autoscaled_one_by_one(site):
     """The autoscaler adds pods for CPU load, and removes the next one only when owners have settled."""
     metric = {"metric": {"name": "hypercache_unsettled"}, "target": {"type": "Value", "value": "1"}}
-    options = autoscaled(1, [{"type": "External", "external": metric}])
+    # `busy` uses what CPU time is left: 900m on an idle machine, under 200m on a busy one. With a target of
+    # 20m, 90m ask for five pods. Scaling in needs a target that is well above the cost of `Load`.
+    options, relaxed = (autoscaled(1, [{"type": "External", "external": metric}], percent) for percent in (20, 80))
     site.start(3, *options)
     with site.load() as load:
         with busy(Client(*site.client_of())):
             site.await_size(5)
             site.upgrade(*options)
             expect("pods after `helm upgrade`", site.stateful_set()["spec"]["replicas"], 5)
+            site.upgrade(*relaxed)
         expect("pods after the first step", next_size(site, 5), 4)
         expect("pods after the second step", next_size(site, 4), 3)
         expect("four owners had settled before it", site.has_settled(4), True)
