@@ -8,6 +8,9 @@
 //! its buffers, learns from [`Watch::expired`] why. Cost on the request path: a
 //! few stores. Precision: one tick.
 //!
+//! A request or a response may take longer than its timeout while it moves: each time it is due, it
+//! gets another period if it has kept up [`BYTES_PER_S_MIN`] during the last one.
+//!
 //! An idle core need not sweep so often: it pauses the sweeps ([`Deadlines::pause`]) until the
 //! next deadline, and an alarm wakes it when a sooner one is set. During a pause each new
 //! deadline reads the clock, because the time of the last sweep is too old.
@@ -39,6 +42,9 @@ pub struct Timeouts {
 /// before it sees a reset.
 const LINGER: Duration = Duration::from_secs(2);
 
+/// The slowest transfer that counts as progress. It bounds how long a client can hold a buffer.
+const BYTES_PER_S_MIN: u64 = 16 << 10;
+
 /// How many connections may be closing at once to make room for others.
 pub const CUT_MAX: usize = 64;
 
@@ -68,7 +74,32 @@ struct Entry {
     /// Orders idle connections by when they became idle.
     idle_turn: u64,
     expired: Option<Wait>,
+    /// The bytes moved when the current period began. For a write that takes a system call, so it
+    /// is `None` until a sweep finds the write still pending.
+    moved: Option<u64>,
     aborter: Aborter,
+}
+
+impl Entry {
+    fn moved_now(&self) -> u64 {
+        match self.wait {
+            Wait::Write => self.aborter.received() + self.aborter.delivered(),
+            _ => self.aborter.received(),
+        }
+    }
+
+    /// Begins another period if the transfer was fast enough in the last one. Returns whether it was.
+    fn extend(&mut self, timeouts: &Timeouts, now_ms: u64) -> bool {
+        let period_ms = match self.wait {
+            Wait::Request => timeouts.read.as_millis() as u64,
+            Wait::Write => timeouts.write.as_millis() as u64,
+            _ => return false,
+        };
+        let now = self.moved_now();
+        let moved = now.saturating_sub(self.moved.replace(now).unwrap_or(now));
+        self.deadline_ms = now_ms.saturating_add(period_ms);
+        moved > period_ms.saturating_mul(BYTES_PER_S_MIN) / 1000
+    }
 }
 
 /// A longer time than usual between two sweeps.
@@ -114,6 +145,7 @@ impl Deadlines {
             wait: Wait::Nothing,
             idle_turn: 0,
             expired: None,
+            moved: None,
             aborter,
         };
         let mut entries = self.entries.borrow_mut();
@@ -186,7 +218,10 @@ impl Deadlines {
             self.pause.set(Some(Pause { began, ..pause }));
         }
         for entry in self.entries.borrow_mut().iter_mut() {
-            if entry.deadline_ms <= now_ms {
+            if entry.wait == Wait::Write && entry.moved.is_none() {
+                entry.moved = Some(entry.moved_now());
+            }
+            if entry.deadline_ms <= now_ms && !entry.extend(&self.timeouts, now_ms) {
                 entry.deadline_ms = u64::MAX;
                 entry.expired = Some(entry.wait);
                 let expired = &self.expired[entry.wait as usize];
@@ -282,6 +317,7 @@ impl Watch {
         let mut entries = self.deadlines.entries.borrow_mut();
         let entry = &mut entries[self.index];
         entry.wait = wait;
+        entry.moved = (wait == Wait::Request).then(|| entry.aborter.received());
         if wait == Wait::Idle {
             let turns = &self.deadlines.idle_turns;
             turns.set(turns.get() + 1);

@@ -72,20 +72,31 @@ fn bind(addr: SocketAddr, shared_backlog: Option<u16>) -> io::Result<std::net::T
 /// Ends the waiting of a [`Stream`] or a [`Listener`], from elsewhere on the same core. Does
 /// nothing once that is closed. The default one belongs to no socket.
 #[derive(Clone, Default)]
-pub struct Aborter(Rc<Cell<Option<RawFd>>>);
+pub struct Aborter(Rc<SharedSocket>);
+
+/// What a socket shares with its [`Aborter`]s.
+#[derive(Default)]
+struct SharedSocket {
+    fd: Cell<Option<RawFd>>,
+    received: Cell<u64>,
+    /// The bytes that the kernel has taken for sending.
+    written: Cell<u64>,
+}
 
 impl Aborter {
     fn new(fd: RawFd) -> Self {
-        Self(Rc::new(Cell::new(Some(fd))))
+        let aborter = Self::default();
+        aborter.0.fd.set(Some(fd));
+        aborter
     }
 
     /// Must be called before the socket is closed.
     fn end(&self) {
-        self.0.set(None);
+        self.0.fd.set(None);
     }
 
     pub fn is_alive(&self) -> bool {
-        self.0.get().is_some()
+        self.0.fd.get().is_some()
     }
 
     /// The pending read, and each later one, returns what is still queued and then 0. Writing goes
@@ -101,13 +112,46 @@ impl Aborter {
     }
 
     fn shutdown(&self, how: Shutdown) {
-        if let Some(fd) = self.0.get() {
-            // SAFETY: the socket's owner calls `end` before it closes the descriptor, on this
-            // same thread (`Rc`), so the descriptor is open during this call.
-            let fd = unsafe { BorrowedFd::borrow_raw(fd) };
-            // It fails only on a socket that is no longer connected: nothing waits there.
-            let _ = SockRef::from(&fd).shutdown(how);
-        }
+        // It fails only on a socket that is no longer connected: nothing waits there.
+        let _ = self.with_socket(|socket| socket.shutdown(how));
+    }
+
+    fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
+        let fd = self.0.fd.get().ok_or(io::ErrorKind::NotConnected)?;
+        // SAFETY: the socket's owner calls `end` before it closes the descriptor, on this
+        // same thread (`Rc`), so the descriptor is open during this call.
+        let fd = unsafe { BorrowedFd::borrow_raw(fd) };
+        act(&SockRef::from(&fd))
+    }
+
+    /// How many bytes the stream has received so far.
+    #[inline]
+    pub(super) fn received(&self) -> u64 {
+        self.0.received.get()
+    }
+
+    /// How many bytes the peer has acknowledged so far. Counting finished writes would not do: the
+    /// kernel buffers megabytes, and wakes a writer only when a third of them is gone.
+    pub(super) fn delivered(&self) -> u64 {
+        let mut queued: libc::c_int = 0;
+        let _ = self.with_socket(|socket| {
+            // SAFETY: the descriptor is open, and the kernel writes one `int` to `queued`.
+            Ok(unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) })
+        });
+        self.0
+            .written
+            .get()
+            .saturating_sub(queued.unsigned_abs().into())
+    }
+
+    #[inline]
+    fn count_received(&self, bytes: usize) {
+        self.0.received.set(self.0.received.get() + bytes as u64);
+    }
+
+    #[inline]
+    fn count_written(&self, bytes: usize) {
+        self.0.written.set(self.0.written.get() + bytes as u64);
     }
 }
 
@@ -319,7 +363,8 @@ impl Stream {
     /// Writes as much as the socket takes without waiting.
     pub fn write_now(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-        SockRef::from(&self.fd()).send_with_flags(bytes, flags)
+        let written = SockRef::from(&self.fd()).send_with_flags(bytes, flags);
+        written.inspect(|&count| self.aborter.count_written(count))
     }
 
     /// Discards some of what has arrived, without waiting: closing a socket with unread bytes
@@ -365,6 +410,9 @@ impl Transport for Stream {
         let pending = PendingIo::new("read");
         let done = self.raw.read(buf).await;
         pending.finish();
+        if let Ok(count) = done.0 {
+            self.aborter.count_received(count);
+        }
         done
     }
 
@@ -380,7 +428,10 @@ impl Transport for Stream {
             buf = back;
             match wrote {
                 Ok(0) => break Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => sent += count,
+                Ok(count) => {
+                    self.aborter.count_written(count);
+                    sent += count;
+                }
                 Err(error) => break Err(error),
             }
         };
@@ -405,6 +456,7 @@ impl Transport for Stream {
             match wrote {
                 Ok(0) => break Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
+                    self.aborter.count_written(count);
                     cursor.advance(&parts, count);
                     left -= count;
                 }

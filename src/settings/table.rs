@@ -200,9 +200,9 @@ settings! {
         pub connections: usize = "HYPERCACHE_CONNECTIONS", "20000", COUNT,
             "maximum concurrent client connections";
         pub read_timeout: Duration = "HYPERCACHE_READ_TIMEOUT", "5s", INTERVAL,
-            "timeout for receiving a complete request";
+            "timeout for receiving a complete request; renewed while at least 16 KiB arrive per second";
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
-            "timeout for a client to read its response";
+            "timeout for a client to read its response; renewed while it reads at least 16 KiB per second";
         pub idle_timeout: Duration = "HYPERCACHE_IDLE_TIMEOUT", "60s", INTERVAL,
             "timeout after which an idle connection is closed";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
