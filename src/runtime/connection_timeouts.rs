@@ -24,7 +24,9 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::read_ahead::ReadAhead;
 use super::{Aborter, Alarm};
+use crate::budget::CoreBudget;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timeouts {
@@ -77,6 +79,8 @@ struct Entry {
     /// The bytes moved when the current period began. For a write that takes a system call, so it
     /// is `None` until a sweep finds the write still pending.
     moved: Option<u64>,
+    /// Pays for reading ahead while a write is blocked; `None` if the client has to wait.
+    read_ahead_budget: Option<Rc<CoreBudget>>,
     aborter: Aborter,
 }
 
@@ -85,6 +89,18 @@ impl Entry {
         match self.wait {
             Wait::Write => self.aborter.received() + self.aborter.delivered(),
             _ => self.aborter.received(),
+        }
+    }
+
+    /// A sweep has found a write pending for the first time.
+    fn found_writing(&mut self) {
+        self.moved = Some(self.moved_now());
+        if let Some(budget) = &self.read_ahead_budget {
+            let ahead = self
+                .aborter
+                .read_ahead()
+                .get_or_init(|| Rc::new(ReadAhead::new(budget)));
+            ahead.begin(&self.aborter);
         }
     }
 
@@ -146,6 +162,7 @@ impl Deadlines {
             idle_turn: 0,
             expired: None,
             moved: None,
+            read_ahead_budget: None,
             aborter,
         };
         let mut entries = self.entries.borrow_mut();
@@ -219,7 +236,7 @@ impl Deadlines {
         }
         for entry in self.entries.borrow_mut().iter_mut() {
             if entry.wait == Wait::Write && entry.moved.is_none() {
-                entry.moved = Some(entry.moved_now());
+                entry.found_writing();
             }
             if entry.deadline_ms <= now_ms && !entry.extend(&self.timeouts, now_ms) {
                 entry.deadline_ms = u64::MAX;
@@ -317,6 +334,9 @@ impl Watch {
         let mut entries = self.deadlines.entries.borrow_mut();
         let entry = &mut entries[self.index];
         entry.wait = wait;
+        if let Some(ahead) = entry.aborter.read_ahead().get() {
+            ahead.end();
+        }
         entry.moved = (wait == Wait::Request).then(|| entry.aborter.received());
         if wait == Wait::Idle {
             let turns = &self.deadlines.idle_turns;
@@ -331,6 +351,11 @@ impl Watch {
         if self.deadlines.stopping.get() && matches!(wait, Wait::Handshake | Wait::Idle) {
             cut(entry);
         }
+    }
+
+    /// Keeps receiving while a write is blocked: see [`read_ahead`](super::read_ahead).
+    pub fn read_ahead_within(&self, budget: &Rc<CoreBudget>) {
+        self.deadlines.entries.borrow_mut()[self.index].read_ahead_budget = Some(Rc::clone(budget));
     }
 
     /// The wait in which this connection timed out.
@@ -350,6 +375,10 @@ impl Drop for Watch {
         let entry = &mut entries[self.index];
         entry.wait = Wait::Nothing;
         entry.deadline_ms = u64::MAX;
+        if entry.aborter.read_ahead().get().is_some() {
+            // Frees what was read ahead, which would stay until the entry is used again.
+            entry.aborter = Aborter::default();
+        }
         self.deadlines.free.borrow_mut().push(self.index);
     }
 }

@@ -30,6 +30,7 @@ mod orphans;
 mod pacing;
 mod pending;
 mod process;
+mod read_ahead;
 mod resolve;
 mod segment;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]
@@ -59,6 +60,7 @@ pub use self::pending::dropped_pending_io;
 pub use self::process::{
     ProcessUsage, Throttling, process_usage, random, thread_cpu, thread_waited, throttling,
 };
+pub use self::read_ahead::PIPELINE_TOO_LONG;
 pub use self::resolve::resolve;
 pub use self::segment::{Cursor, Segment};
 pub use self::sockets::{

@@ -11,7 +11,7 @@
 //! reads end with 0 or an error and writes with an error. When file descriptors run out,
 //! `accept` fails with the kernel's error at once: pause before accepting again.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::ops::RangeInclusive;
@@ -24,6 +24,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use super::backend;
 use super::pacing::Allowance;
 use super::pending::PendingIo;
+use super::read_ahead::ReadAhead;
 use super::segment::{Cursor, Segment};
 use super::transport::Transport;
 
@@ -81,6 +82,8 @@ struct SharedSocket {
     received: Cell<u64>,
     /// The bytes that the kernel has taken for sending.
     written: Cell<u64>,
+    /// Made when a write first blocks.
+    read_ahead: OnceCell<Rc<ReadAhead>>,
 }
 
 impl Aborter {
@@ -145,7 +148,33 @@ impl Aborter {
     }
 
     #[inline]
-    fn count_received(&self, bytes: usize) {
+    pub(super) fn read_ahead(&self) -> &OnceCell<Rc<ReadAhead>> {
+        &self.0.read_ahead
+    }
+
+    /// Appends what has arrived to `buf`, without waiting. No read may be pending.
+    pub(super) fn receive_now(&self, buf: &mut Vec<u8>) -> io::Result<usize> {
+        let spare = buf.spare_capacity_mut();
+        let count = self.with_socket(|socket| socket.recv_with_flags(spare, libc::MSG_DONTWAIT))?;
+        // SAFETY: the kernel has written `count` bytes to the start of the spare room.
+        unsafe { buf.set_len(buf.len() + count) };
+        Ok(count)
+    }
+
+    /// Whether the kernel holds bytes that have arrived.
+    pub(super) fn has_queued_input(&self) -> bool {
+        let (mut byte, flags) = (
+            [std::mem::MaybeUninit::uninit()],
+            libc::MSG_DONTWAIT | libc::MSG_PEEK,
+        );
+        matches!(
+            self.with_socket(|socket| socket.recv_with_flags(&mut byte, flags)),
+            Ok(1)
+        )
+    }
+
+    #[inline]
+    pub(super) fn count_received(&self, bytes: usize) {
         self.0.received.set(self.0.received.get() + bytes as u64);
     }
 
@@ -402,11 +431,21 @@ impl Stream {
 }
 
 impl Transport for Stream {
-    async fn read(&mut self, buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
+    async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         if buf.len() == buf.capacity() {
             return (Err(io::ErrorKind::InvalidInput.into()), buf);
         }
         self.allowance = Allowance::FULL;
+        if let Some(ahead) = self
+            .aborter
+            .read_ahead()
+            .get()
+            .filter(|ahead| ahead.has_input())
+        {
+            // Boxed, or each idle connection would reserve memory for it.
+            let read = Box::pin(ahead.read(&mut buf)).await;
+            return (read, buf);
+        }
         let pending = PendingIo::new("read");
         let done = self.raw.read(buf).await;
         pending.finish();

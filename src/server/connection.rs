@@ -15,8 +15,8 @@
 //!
 //! A connection owns its [`Input`]. It borrows a [`Pipeline`] from its listener's pool only while
 //! it has requests to answer. Responses are flushed after at most [`Limits::pipeline_depth`]
-//! requests, which applies backpressure to a client that does not read. [`Watch`] times out slow
-//! and idle clients.
+//! requests, which applies backpressure to a client that does not read, unless its [`Watch`] reads
+//! ahead. The watch also times out slow and idle clients.
 //!
 //! **Memory.** Everything beyond the few KiB of an idle connection is charged to its
 //! [`ConnectionBudget`]. [`Limits::connection_bytes_max`] limits one connection, and the node's
@@ -251,6 +251,10 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             }
             Read::End => return false,
             Read::OverBudget => Some(ApiError::over_budget()),
+            Read::PipelineTooLong => Some(ApiError::too_large(
+                "the pipeline exceeds half of HYPERCACHE_BUFFER_LIMIT; this request and those after it \
+                 did not run; send shorter pipelines, or read replies while sending",
+            )),
         };
         if error.is_none() {
             self.service.prefetch(self.input.unseen()).await;

@@ -5,7 +5,7 @@
 //! handled: thousands of connections that once sent much do not keep room for it.
 
 use crate::budget::ConnectionBudget;
-use crate::runtime::{Transport, Wait, Watch};
+use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
 
 /// What a connection starts with. Many never send more at once.
 const INPUT_BYTES_FIRST: usize = 2 << 10;
@@ -26,6 +26,8 @@ pub(super) enum Read {
     End,
     /// Memory is over budget.
     OverBudget,
+    /// The client sent more than may be buffered, and read nothing. The rest is lost.
+    PipelineTooLong,
 }
 
 /// What was received and not handled yet.
@@ -130,6 +132,7 @@ impl Input {
         self.buffer = buffer;
         match read {
             Ok(count) if count > 0 => Read::More,
+            Err(error) if error.kind() == PIPELINE_TOO_LONG => Read::PipelineTooLong,
             _ => Read::End,
         }
     }

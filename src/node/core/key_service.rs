@@ -158,6 +158,7 @@ impl Core {
         watch: Watch,
     ) -> impl Future<Output = ()> {
         let state = self.connection(session);
+        watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
         let service = KeyClients {
             core: self,

@@ -113,6 +113,7 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     node.connect().put("/v1/cache/k", &[b'v'; 10_000]);
     let neighbours = Neighbours::of(&node);
     let before = resident(&node);
+    let peak = Peak::of(&node, "buffer_taken_bytes");
     let floods: Vec<_> = (0..50)
         .map(|number| {
             let listener = |name| TcpStream::connect(node.serving[name].as_str().unwrap()).unwrap();
@@ -132,6 +133,10 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     for flood in floods {
         flood.join().unwrap();
     }
+    // Redis and memcached clients are read ahead, up to half of the default buffer limit.
+    let (buffered, _) = peak.end();
+    assert!(buffered as usize <= (128 + 32) * MIB, "{buffered}");
+    wait_for_metric(&node, "buffered_bytes", |bytes| bytes == 0);
     let grown = resident(&node).saturating_sub(before);
     show("resident, grown by", grown);
     assert!(grown < 64 * MIB, "{grown}");

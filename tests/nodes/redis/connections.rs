@@ -8,6 +8,7 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 
 use super::client::{Client, LISTENS, request};
+use crate::support::cluster::until;
 use crate::support::node::{self, GUARD, Node};
 
 /// A slow link moves this much in each [`PACE`]: 1 MB per second.
@@ -58,4 +59,53 @@ fn a_steady_download_outlasts_the_write_timeout() {
     let mut rest = Vec::new();
     stream.read_to_end(&mut rest).unwrap();
     assert!(rest.len() > 10_000_000 && rest.ends_with(b"x\r\n+OK\r\n"));
+}
+
+/// Writes 40 MB of SET and GET pairs before it reads: more than the kernel buffers both ways.
+fn write_long_pipeline(client: &mut Client) -> String {
+    let value = "x".repeat(100_000);
+    let pair = [request(["SET", "k", &value]), request(["GET", "k"])].concat();
+    client.send("INCR runs\r\n");
+    (0..PAIRS).for_each(|_| client.send(&pair));
+    value
+}
+
+const PAIRS: usize = 400;
+
+#[test]
+fn a_pipeline_that_is_written_before_any_reply_is_read_is_answered() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let value = write_long_pipeline(&mut client);
+    assert_eq!(client.reply(), "1");
+    for _ in 0..PAIRS {
+        assert_eq!(client.reply(), "OK");
+        assert!(client.reply() == value);
+    }
+    assert_eq!(client.ask("GET runs"), "1");
+}
+
+#[test]
+fn a_memcached_pipeline_that_is_written_before_any_reply_is_read_is_answered() {
+    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let mut stream = TcpStream::connect(address(&node, "memcached")).unwrap();
+    stream.set_read_timeout(Some(GUARD)).unwrap();
+    let value = "x".repeat(100_000);
+    let requests = format!("set k 0 0 100000\r\n{value}\r\nget k\r\n").repeat(PAIRS) + "quit\r\n";
+    stream.write_all(requests.as_bytes()).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert!(replies == format!("STORED\r\nVALUE k 0 100000\r\n{value}\r\nEND\r\n").repeat(PAIRS));
+}
+
+#[test]
+fn a_pipeline_beyond_the_budget_ends_with_an_error_that_names_the_limit() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_BUFFER_LIMIT", "16MiB")]);
+    let mut client = Client::of(&node);
+    write_long_pipeline(&mut client);
+    let replies: Vec<String> = std::iter::from_fn(|| client.try_reply()).collect();
+    let (last, before) = replies.split_last().unwrap();
+    assert!(last.starts_with("-ERR the pipeline exceeds half of HYPERCACHE_BUFFER_LIMIT"));
+    assert!(before.len() < 2 * PAIRS && !before.iter().any(|reply| reply.starts_with('-')));
+    until("its memory is free", || node.metric("buffered_bytes") == 0);
 }
