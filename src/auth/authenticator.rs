@@ -261,6 +261,12 @@ impl Authenticator {
         }
     }
 
+    /// Whether callers need no credentials.
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.open.get()
+    }
+
     /// Whether the last request of this caller would be granted this scope now, without a
     /// check: for responses that take long.
     pub fn still_admits(&self, caller: &Caller, scope: Option<Scope>) -> bool {

@@ -172,6 +172,14 @@ impl AccessControl {
         }
     }
 
+    /// Whether the client has logged in, has shown a certificate, or needs to do neither.
+    #[inline]
+    pub fn knows(&self, session: &Session) -> bool {
+        self.authenticator.is_open()
+            || session.caller.identity().is_some()
+            || !session.certificates.is_empty()
+    }
+
     /// Expels clients whose certificate has expired or is not trusted any more.
     #[inline]
     pub fn check_certificates(&self, session: &Session) -> Result<(), AccessDecision> {

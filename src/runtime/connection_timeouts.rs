@@ -179,6 +179,7 @@ impl Deadlines {
         Watch {
             deadlines: Rc::clone(self),
             index,
+            may_idle: false,
         }
     }
 
@@ -316,6 +317,8 @@ fn cut(entry: &Entry) {
 pub struct Watch {
     deadlines: Rc<Deadlines>,
     index: usize,
+    /// Whether the idle timeout is off.
+    pub may_idle: bool,
 }
 
 impl Watch {
@@ -325,6 +328,7 @@ impl Watch {
         let timeouts = &self.deadlines.timeouts;
         let limit = match wait {
             Wait::Nothing => None,
+            Wait::Idle if self.may_idle => None,
             Wait::Idle => Some(timeouts.idle),
             Wait::Request | Wait::Handshake => Some(timeouts.read),
             Wait::Write => Some(timeouts.write),

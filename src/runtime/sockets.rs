@@ -19,7 +19,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::rc::Rc;
 use std::time::Duration;
 
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use super::backend;
 use super::pacing::Allowance;
@@ -387,6 +387,17 @@ impl Stream {
             true => bytes,
             false => self.allowance.take_queued(bytes).await,
         }
+    }
+
+    /// Has the kernel probe the peer while the connection is idle, so that the pending read fails
+    /// two minutes after the peer has vanished. Probes also keep the connection in NAT tables.
+    pub fn keep_alive(&self) {
+        let probes = TcpKeepalive::new()
+            .with_time(Duration::from_secs(60))
+            .with_interval(Duration::from_secs(10))
+            .with_retries(6);
+        // It fails only on a connection that is gone; the first read will tell.
+        let _ = SockRef::from(&self.fd()).set_tcp_keepalive(&probes);
     }
 
     /// Writes as much as the socket takes without waiting.

@@ -72,6 +72,11 @@ pub trait Service {
 
     fn pipeline(&self) -> Pipeline<Self::Format>;
 
+    /// Whether the connection may stay idle for any time.
+    fn may_idle(&self, _state: &Self::State) -> bool {
+        false
+    }
+
     /// Sees what has arrived before it is handled, which waits until this returns. Nothing but
     /// speed may depend on it.
     fn prefetch(&self, _received: &[u8]) -> impl Future<Output = ()> {
@@ -242,6 +247,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Reads once and responds to what is complete; false when the connection is over.
     async fn read_and_respond(&mut self) -> bool {
         let parsed = self.protocol.held();
+        self.watch.may_idle = self.service.may_idle(&self.state);
         let (stream, watch) = (&mut self.stream, &self.watch);
         let read = self.input.read(stream, watch, &mut self.budget, parsed);
         let error = match read.await {

@@ -204,7 +204,7 @@ settings! {
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
             "timeout for a client to read its response; renewed while it reads at least 16 KiB per second";
         pub idle_timeout: Duration = "HYPERCACHE_IDLE_TIMEOUT", "60s", INTERVAL,
-            "timeout after which an idle connection is closed";
+            "timeout after which an idle connection is closed; for Redis and memcached clients that are logged in, only if this is set";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
             "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
         // Zero stands for `auto` until [`Settings::complete`].
@@ -461,6 +461,8 @@ settings! {
             oidc_ca: oidc_ca.named(),
             reload_interval: reload_interval.value,
         };
+        /// Whether the idle timeout also applies to Redis and memcached clients.
+        pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
         /// What the standard `OTEL_` variables ask for.
         pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)))
             .map_err(|error| SettingsError(error.to_string()))?;

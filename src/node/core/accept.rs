@@ -78,6 +78,10 @@ impl Core {
 
     /// Serves a connection that is counted to this core.
     fn open_connection(self: &Rc<Self>, protocol: ClientProtocol, stream: Stream) {
+        if protocol != ClientProtocol::Http {
+            // These connections have no idle timeout that would end a dead one.
+            stream.keep_alive();
+        }
         let watch = self.deadlines.watch(stream.aborter());
         self.serve(protocol, stream, watch, false);
     }

@@ -37,6 +37,13 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
         Pipeline::new(Fanout::within(self.core.cores, budget))
     }
 
+    /// Clients of these protocols expect a connection to stay open. One that still has to log in
+    /// must not keep its place for ever.
+    #[inline]
+    fn may_idle(&self, state: &ConnectionState) -> bool {
+        !self.core.node.settings.closes_all_idle && self.core.access.knows(&state.session)
+    }
+
     async fn prefetch(&self, received: &[u8]) {
         self.core.prefetch_with_others::<F>(received).await;
     }

@@ -109,3 +109,52 @@ fn a_pipeline_beyond_the_budget_ends_with_an_error_that_names_the_limit() {
     assert!(before.len() < 2 * PAIRS && !before.iter().any(|reply| reply.starts_with('-')));
     until("its memory is free", || node.metric("buffered_bytes") == 0);
 }
+
+#[test]
+fn an_idle_timeout_that_is_set_closes_redis_connections() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_IDLE_TIMEOUT", "1s")]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("CONFIG GET timeout"), "[timeout 1]");
+    assert_eq!(client.try_reply(), None);
+}
+
+#[test]
+fn the_kernel_probes_an_idle_redis_connection() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("CONFIG GET timeout"), "[timeout 0]");
+    let stream = client.0.get_ref();
+    let ports = [stream.peer_addr(), stream.local_addr()]
+        .map(|end| format!(":{:04X}", end.unwrap().port()));
+    until("the keepalive timer of the node's end runs", || {
+        let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        sockets.lines().any(|line| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            fields[1].ends_with(&ports[0])
+                && fields[2].ends_with(&ports[1])
+                && fields[5].starts_with("02:")
+        })
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
+    let memcached = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
+    let open = Node::start(&[LISTENS, memcached]);
+    let guarded = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_TOKEN", "a-token-for-this-test")]);
+    let mut unused = Client::of(&open);
+    let mut memcached = TcpStream::connect(address(&open, "memcached")).unwrap();
+    let mut member = Client::of(&guarded);
+    assert_eq!(member.ask("AUTH a-token-for-this-test"), "OK");
+
+    // These two connect last, so the others would be closed before them.
+    let (mut stranger, mut http) = (Client::of(&guarded), TcpStream::connect(&open.api).unwrap());
+    assert_eq!(stranger.try_reply(), None);
+    assert_eq!(http.read(&mut [0]).unwrap(), 0);
+
+    assert_eq!(unused.ask("PING"), "PONG");
+    assert_eq!(member.ask("PING"), "PONG");
+    memcached.write_all(b"mn\r\n").unwrap();
+    assert_eq!(memcached.read(&mut [0; 4]).unwrap(), 4);
+}

@@ -134,13 +134,17 @@ pub fn config(call: Call<'_, '_>) -> Called {
     let filters = filters.collect::<Result<Vec<_>, _>>()?;
     // Benchmarks and clients ask for these.
     let settings = call.context.settings;
+    let timeout_s = match settings.closes_all_idle {
+        true => settings.idle_timeout.as_secs(),
+        false => 0,
+    };
     let parameters = [
         ("appendonly", "no".to_owned()),
         ("databases", DATABASES.to_string()),
         ("maxclients", settings.connections.to_string()),
         ("maxmemory-policy", settings.eviction.to_string()),
         ("save", String::new()),
-        ("timeout", settings.idle_timeout.as_secs().to_string()),
+        ("timeout", timeout_s.to_string()),
     ];
     let is_asked = |name: &str| filters.iter().any(|filter| filter.matches(name.as_bytes()));
     let told = parameters.iter().filter(|(name, _)| is_asked(name));
