@@ -875,30 +875,6 @@ fn a_node_that_is_joining_does_not_say_that_there_are_no_keys() {
 }
 
 #[test]
-fn what_was_queued_is_not_done_on_a_node_that_is_about_to_leave() {
-    let node = node::Node::start(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
-    let mut stream = connect(&node);
-    let mut ask = |requests: &str, reply: &str| {
-        stream.write_all(requests.as_bytes()).unwrap();
-        let mut replies = vec![0; reply.len()];
-        stream.read_exact(&mut replies).unwrap();
-        assert_eq!(String::from_utf8(replies).unwrap(), reply);
-    };
-    ask(
-        "WATCH k\r\nMULTI\r\nSET k v\r\n",
-        "+OK\r\n+OK\r\n+QUEUED\r\n",
-    );
-    let peers = node.serving["peer"].as_str().unwrap();
-    let drained = node::Client::connect(peers).post("/dist/drain", "");
-    assert_eq!(drained.status, 200);
-    ask(
-        "EXEC\r\n",
-        "-READONLY node is draining; redirect to a peer\r\n",
-    );
-    assert_eq!(node.connect().get("/v1/cache/k").status, 404);
-}
-
-#[test]
 fn who_may_not_write_is_told_so_before_the_value_is_received() {
     let folder = files::Folder::new();
     let policy = "tokens: [{id: reader, token: read, scopes: [read]}]\n";

@@ -38,6 +38,11 @@ pub trait KeyProtocol<S: KeyService> {
         false
     }
 
+    /// Whether the client would lose something if a draining node closed the connection now.
+    fn must_stay_open(&self) -> bool {
+        false
+    }
+
     /// Writes an error that ends the connection.
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>);
 
@@ -105,8 +110,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
                 self.consume(input, self.bytes_to_skip);
             }
             if !input.may_be_whole() && !self.protocol.has_queued() {
-                // Close only when no request is waiting.
-                pipeline.closes |= service.closes_connections() && input.unread().is_empty();
+                let is_between_requests = input.unread().is_empty()
+                    && self.bytes_to_skip == 0
+                    && !self.protocol.must_stay_open();
+                pipeline.closes |= is_between_requests && service.closes_connections();
                 break Next::Read;
             }
             if handled == self.pipeline_depth || pipeline.is_full() {

@@ -56,7 +56,7 @@ pub trait KeyService: Service {
         handle: impl FnOnce(&mut Coordinator, &mut Pipeline<Self::Format>, &Context<'_>) -> R,
     ) -> R;
 
-    /// Whether connections should close after the next response.
+    /// Asked between requests: whether the connection is to close after the responses so far.
     fn closes_connections(&self) -> bool;
 
     /// How long the node has been running.

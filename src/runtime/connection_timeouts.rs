@@ -362,6 +362,10 @@ impl Watch {
         self.deadlines.entries.borrow_mut()[self.index].read_ahead_budget = Some(Rc::clone(budget));
     }
 
+    pub fn socket(&self) -> Aborter {
+        self.deadlines.entries.borrow()[self.index].aborter.clone()
+    }
+
     /// The wait in which this connection timed out.
     pub fn expired(&self) -> Option<Wait> {
         self.deadlines.entries.borrow()[self.index].expired

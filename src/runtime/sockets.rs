@@ -114,6 +114,23 @@ impl Aborter {
         self.shutdown(Shutdown::Both);
     }
 
+    /// Returns false if more input is waiting. Otherwise holds back the end of the next write until
+    /// the stream is shut down, so that the peer gets both in one packet: a client that checks its
+    /// connection before each request then never sends one in vain.
+    #[cold]
+    pub fn prepare_to_close(&self) -> bool {
+        if self
+            .read_ahead()
+            .get()
+            .is_some_and(|ahead| ahead.has_input())
+            || self.has_queued_input()
+        {
+            return false;
+        }
+        let _ = self.with_socket(|socket| socket.set_tcp_cork(true));
+        true
+    }
+
     fn shutdown(&self, how: Shutdown) {
         // It fails only on a socket that is no longer connected: nothing waits there.
         let _ = self.with_socket(|socket| socket.shutdown(how));

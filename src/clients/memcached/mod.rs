@@ -107,6 +107,7 @@ pub struct Connection {
     parser: Parser,
     /// The client's credentials, as an HTTP `Authorization` value.
     authorization: Option<Box<[u8]>>,
+    has_used_noreply: bool,
 }
 
 impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Connection {
@@ -172,11 +173,17 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
                 })
             }
         };
+        self.has_used_noreply |= parsed.request.wants_no_reply();
         self.parser.go_on(parsed.rest);
         match job {
             None => Handled::Done(whole),
             Some(job) => Handled::Job(whole, job),
         }
+    }
+
+    /// A client that expects no replies does not notice a close, and would write on in vain.
+    fn must_stay_open(&self) -> bool {
+        self.has_used_noreply
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {
@@ -195,6 +202,7 @@ impl Connection {
             value_bytes_max,
             parser: Parser::new(value_bytes_max as usize),
             authorization: None,
+            has_used_noreply: false,
         }
     }
 
@@ -319,7 +327,7 @@ pub fn run(
     let attributes = (request.client_flags != 0)
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
     match table::work(request, value, attributes.as_ref(), context) {
-        Work::Command(action, format) if action.reads() || !context.draining => {
+        Work::Command(action, format) => {
             let consistency = match action.reads() {
                 true => settings.read_consistency,
                 false => settings.write_consistency,
@@ -328,11 +336,8 @@ pub fn run(
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
         }
-        Work::Revise(revise) if !context.draining => {
+        Work::Revise(revise) => {
             return Some(Job::Update(Box::new(Update::new(&key, revise))));
-        }
-        Work::Command(_, format) | Work::Revise(Revise { format, .. }) => {
-            format.error(&ApiError::draining(), &mut pipeline.responses);
         }
     }
     None

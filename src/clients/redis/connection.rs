@@ -236,9 +236,6 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         if needs_cluster && session.refuses_while_loading(context, pipeline) {
             return Ok(None);
         }
-        if context.draining && command.writes() {
-            return Err(ApiError::draining().into());
-        }
         let call = Call {
             command,
             table: &table::TABLE,
@@ -358,6 +355,12 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     #[inline]
     fn has_queued(&self) -> bool {
         self.session.exec.is_some()
+    }
+
+    /// A new connection would lack the transaction.
+    #[inline]
+    fn must_stay_open(&self) -> bool {
+        self.session.queue.is_some() || self.session.watched.is_some()
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {

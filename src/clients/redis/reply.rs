@@ -144,8 +144,6 @@ impl From<ApiError> for Error {
         let code = match error.code {
             "UNAUTHORIZED" => "NOAUTH",
             "FORBIDDEN" => "NOPERM",
-            // READONLY makes clients fail over to another server.
-            "DRAINING" => "READONLY",
             _ if error.retry_after_s.is_some() => "TRYAGAIN",
             _ => "ERR",
         };

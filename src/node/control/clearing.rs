@@ -61,6 +61,8 @@ pub(super) struct Clearing {
     /// For the next round.
     asked: RefCell<Vec<Request>>,
     heard: RefCell<Vec<Heard>>,
+    /// Whether this node has said goodbye, and so can tell the others nothing more.
+    pub(super) has_left: Cell<bool>,
     /// Whether a task runs rounds.
     is_running: Cell<bool>,
     /// Of the latest round.
@@ -114,6 +116,9 @@ impl Control {
         self: &Rc<Self>,
         namespace: Option<Namespace>,
     ) -> Result<Cleared, NotCleared> {
+        if self.node.draining.load(Ordering::Relaxed) {
+            return Err(NotCleared::Draining);
+        }
         let (done, answer) = oneshot::channel();
         let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
         self.clear_soon(Clear { names, done });
@@ -270,7 +275,7 @@ impl Control {
         if !view.joined() {
             return Err(NotCleared::Joining);
         }
-        if self.node.draining.load(Ordering::Relaxed) {
+        if self.clearing.has_left.get() {
             return Err(NotCleared::Draining);
         }
         let Some(names) = &clear.names else {

@@ -221,6 +221,7 @@ impl Control {
                         // A node alone has nobody to tell, and what is in flight still
                         // needs an owner.
                         if !self.view().solo() {
+                            self.clearing.has_left.set(true);
                             self.membership.borrow_mut().leave(boot_ms());
                             self.follow_membership();
                         }

@@ -13,7 +13,7 @@ use crate::clients::service::{Answer, Job, KeyService, Keys, Step};
 use crate::cluster::Coordinator;
 use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
-use crate::runtime::{Transport, Watch};
+use crate::runtime::{Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
 use crate::server::pipeline::Format;
@@ -24,6 +24,9 @@ use crate::telemetry::work::Work;
 /// Serves connections of one protocol, with the format `F` and the jobs `J`.
 pub(super) struct KeyClients<F, J> {
     core: Rc<Core>,
+    socket: Aborter,
+    /// Whether the client connected although the node was draining.
+    came_late: bool,
     protocol: PhantomData<fn() -> (F, J)>,
 }
 
@@ -137,8 +140,13 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
         handled
     }
 
+    /// A draining node sends each client away once. One that comes back has nowhere else to go,
+    /// and may stay until the node stops.
+    #[inline]
     fn closes_connections(&self) -> bool {
         self.core.is_draining()
+            && (!self.came_late || self.core.deadlines.stopping())
+            && self.socket.prepare_to_close()
     }
 
     fn uptime(&self) -> Duration {
@@ -168,6 +176,8 @@ impl Core {
         watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
         let service = KeyClients {
+            socket: watch.socket(),
+            came_late: self.is_draining(),
             core: self,
             protocol: PhantomData,
         };

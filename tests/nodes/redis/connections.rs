@@ -8,7 +8,7 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 
 use super::client::{Client, LISTENS, request};
-use crate::support::cluster::until;
+use crate::support::cluster::{Cluster, until};
 use crate::support::node::{self, GUARD, Node};
 
 /// A slow link moves this much in each [`PACE`]: 1 MB per second.
@@ -157,4 +157,77 @@ fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
     assert_eq!(member.ask("PING"), "PONG");
     memcached.write_all(b"mn\r\n").unwrap();
     assert_eq!(memcached.read(&mut [0; 4]).unwrap(), 4);
+}
+
+fn drain(node: &Node) {
+    let peers = node.serving["peer"].as_str().unwrap();
+    assert_eq!(
+        node::Client::connect(peers).post("/dist/drain", "").status,
+        200
+    );
+}
+
+#[test]
+fn a_draining_node_applies_a_write_and_then_closes_the_connection() {
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let node = cluster.node(0);
+    let mut clients = [(); 3].map(|()| Client::of(node));
+    clients
+        .iter_mut()
+        .for_each(|client| assert_eq!(client.ask("SELECT 1"), "OK"));
+    let mut memcached = TcpStream::connect(address(node, "memcached")).unwrap();
+    memcached.write_all(b"mn\r\n").unwrap();
+    memcached.read_exact(&mut [0; 4]).unwrap();
+    drain(node);
+
+    for (client, request) in clients.iter_mut().zip(["FLUSHDB", "SET a 1", "SET b 2 NX"]) {
+        assert_eq!(client.ask(request), "OK");
+        assert_eq!(client.try_reply(), None);
+    }
+    memcached.write_all(b"add c 0 0 1\r\n3\r\n").unwrap();
+    let mut reply = String::new();
+    memcached.read_to_string(&mut reply).unwrap();
+    assert_eq!(reply, "STORED\r\n");
+    assert_eq!(cluster.connect(0).put("/v1/cache/d", b"4").status, 503);
+
+    let mut other = Client::of(cluster.node(1));
+    let replies = ["INCR c", "SELECT 1", "INCR a", "INCR b"].map(|line| other.ask(line));
+    assert_eq!(replies, ["4", "OK", "2", "3"]);
+}
+
+#[test]
+fn a_draining_node_waits_for_the_end_of_a_transaction() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("PING"), "PONG");
+    drain(&node);
+    let replies = ["WATCH k", "GET k", "MULTI", "SET k v", "EXEC"].map(|line| client.ask(line));
+    assert_eq!(replies, ["OK", "nil", "OK", "QUEUED", "[OK]"]);
+    assert_eq!(client.try_reply(), None);
+}
+
+#[test]
+fn a_client_that_connects_to_a_draining_node_is_served_beyond_its_handshake() {
+    let node = Node::start(&[LISTENS]);
+    drain(&node);
+    let mut client = Client::of(&node);
+    let replies = ["SELECT 1", "INCR n", "INCR n"].map(|line| client.ask(line));
+    assert_eq!(replies, ["OK", "1", "2"]);
+}
+
+#[test]
+fn a_draining_node_keeps_a_client_that_would_not_notice_a_close() {
+    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let mut memcached = TcpStream::connect(address(&node, "memcached")).unwrap();
+    memcached.write_all(b"mn\r\n").unwrap();
+    memcached.read_exact(&mut [0; 4]).unwrap();
+    drain(&node);
+    for key in ["a", "b"] {
+        memcached
+            .write_all(format!("set {key} 0 0 1 noreply\r\n1\r\n").as_bytes())
+            .unwrap();
+        until("it is stored", || {
+            node.connect().get(&format!("/v1/cache/{key}")).status == 200
+        });
+    }
 }

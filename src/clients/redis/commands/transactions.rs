@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::auth::Scope;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called, Job};
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
-use crate::server::ApiError;
 
 /// MULTI
 pub fn multi(call: Call<'_, '_>) -> Called {
@@ -33,9 +31,6 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     }
     if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
         return Ok(None);
-    }
-    if call.context.draining && queue.scopes.iter().any(|scope| *scope != Scope::Read) {
-        return Err(ApiError::draining().into());
     }
     let watched = match watched.map(|watched| (*watched.seen.get(), watched.key.clone())) {
         None => None,
