@@ -428,7 +428,7 @@ fn what_is_not_served_is_named() {
             "GET a b",
             "-ERR wrong number of arguments for 'get' command",
         ),
-        ("GET ''", "-ERR missing key"),
+        ("SET '' v", "-ERR missing key"),
         ("PING", "+PONG"),
     ]);
 }
@@ -471,7 +471,7 @@ fn nothing_is_read_behind_what_is_no_request() {
     for (bytes, reply) in [
         (
             &b"*1\r\n$4\r\nPING\r\n*2147483648\r\n$4\r\nPING\r\n"[..],
-            "+PONG\r\n-ERR Protocol error: invalid multibulk length, not 0 to 65536\r\n",
+            "+PONG\r\n-ERR Protocol error: invalid multibulk length, not 0 to 16777216\r\n",
         ),
         (
             b"*1\r\n*1\r\n$4\r\nPING\r\n",
@@ -815,23 +815,50 @@ fn what_is_done_to_a_key_in_one_step_is_limited() {
 }
 
 #[test]
-fn a_request_names_no_more_keys_than_a_batch() {
+fn a_request_with_more_keys_than_a_batch_runs_in_steps() {
     let node = node::Node::start(&[
         ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
         ("HYPERCACHE_BATCH_LIMIT", "2"),
     ]);
-    let refused = "-ERR the request has 3 keys, more than 2";
+    let values = "*5 $1 1 $1 2 $-1 $1 4 $1 5";
     converse_with(
         &node,
         &[
-            ("MSET a 1 b 2", "+OK"),
-            ("MSET a 1 b 2 c 3", refused),
-            ("MGET a b c", refused),
-            ("EXISTS a b c", refused),
-            ("DEL a b c", refused),
-            ("MGET a b", "*2 $1 1 $1 2"),
+            ("MSET a 0 b 2 d 4 e 5 a 1", "+OK"),
+            ("MGET a b c d e", values),
+            ("EXISTS a b c d e", ":4"),
+            ("MULTI", "+OK"),
+            ("MGET a b c d e", "+QUEUED"),
+            ("PING", "+QUEUED"),
+            ("EXEC", &format!("*2 {values} +PONG")),
+            ("DEL a b c d a", ":3"),
+            ("MGET a e", "*2 $-1 $1 5"),
         ],
     );
+}
+
+#[test]
+fn a_key_that_cannot_exist_is_a_miss_and_spares_its_neighbours() {
+    let long = "k".repeat(1025);
+    let too_long = "-ERR the key has 1025 bytes, more than 1024";
+    converse(&[
+        ("MSET a 1 b 2", "+OK"),
+        ("GET ''", "$-1"),
+        (&format!("GET {long}"), "$-1"),
+        (&format!("TTL {long}"), ":-2"),
+        (&format!("GETDEL {long}"), "$-1"),
+        (&format!("EXPIRE {long} 5"), ":0"),
+        (&format!("DEL {long}"), ":0"),
+        (&format!("MGET a {long} '' b"), "*4 $1 1 $-1 $-1 $1 2"),
+        (&format!("EXISTS {long} a ''"), ":1"),
+        (&format!("DEL {long} a ''"), ":1"),
+        (&format!("INCR {long}"), too_long),
+        (&format!("MSET c 3 {long} 4"), too_long),
+        ("MULTI", "+OK"),
+        (&format!("MGET b c {long}"), "+QUEUED"),
+        (&format!("DEL b {long}"), "+QUEUED"),
+        ("EXEC", "*2 *3 $1 2 $-1 $-1 :1"),
+    ]);
 }
 
 #[test]

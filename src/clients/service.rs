@@ -83,6 +83,11 @@ pub trait Job<F: Format>: 'static {
         0
     }
 
+    /// The bytes that the job has collected beyond its weight.
+    fn collected(&self) -> usize {
+        0
+    }
+
     /// Advances the job after the previous [`Step`] has completed. Outcomes stay in the fanout
     /// until it is reset, which a job must do before adding more commands. A job writes its
     /// response before it returns [`Step::Done`].

@@ -231,7 +231,7 @@ settings! {
             "maximum TLS handshakes in progress with clients, and as many with other nodes";
         pub batch_limit: usize = "HYPERCACHE_BATCH_LIMIT", "10000",
             accepts("a whole number from 1 to 1048576", |v| number(v, 1..=1 << 20)),
-            "maximum items in a batch request";
+            "maximum items in a batch request; a Redis command with more keys runs in steps";
         // Zero stands for `auto` until [`Settings::complete`].
         pub buffer_limit: ByteSize = "HYPERCACHE_BUFFER_LIMIT", "auto",
             accepts(

@@ -16,6 +16,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::execution::command::Run;
 use super::execution::transaction::Turn;
 use super::execution::{Call, Command, Session};
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
@@ -39,6 +40,8 @@ const LONE_BYTES_MAX: usize = 1 << 10;
 /// The protocol state of one connection.
 pub struct Connection {
     request_bytes_max: usize,
+    /// The limit for a request that runs key by key.
+    multi_key_bytes_max: usize,
     parser: Parser,
     /// Whether more input had arrived behind the last request.
     is_in_pipeline: bool,
@@ -49,11 +52,32 @@ impl Connection {
     pub fn new(limits: &Limits) -> Self {
         let request = &limits.request;
         let bytes_max = request.head_bytes_max as u64 + request.body_bytes_max;
+        let request_bytes_max = bytes_max.min(u32::MAX.into()) as usize;
         Self {
-            request_bytes_max: bytes_max.min(u32::MAX.into()) as usize,
+            request_bytes_max,
+            multi_key_bytes_max: request_bytes_max,
             parser: Parser::default(),
             is_in_pipeline: false,
             session: Session::default(),
+        }
+    }
+
+    /// Lets a multi-key request take a third of the node's `buffer_limit`: it is held twice.
+    #[must_use]
+    pub fn within(mut self, buffer_limit: u64) -> Self {
+        let bytes_max = (buffer_limit / 3).min(u32::MAX.into()) as usize;
+        self.multi_key_bytes_max = bytes_max.max(self.request_bytes_max);
+        self
+    }
+
+    /// The size limit for the request that `bytes` begin with, whose name has been parsed.
+    fn bytes_max(&self, bytes: &[u8]) -> usize {
+        match table::find(self.parser.args(bytes).get(0)) {
+            Ok(Command {
+                run: Run::OnEachKey(..),
+                ..
+            }) => self.multi_key_bytes_max,
+            _ => self.request_bytes_max,
         }
     }
 
@@ -68,9 +92,13 @@ impl Connection {
         budget: &ConnectionBudget,
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
-        let length = match self.parser.parse(bytes, self.request_bytes_max) {
+        let mut parsed = self.parser.parse(bytes, self.request_bytes_max);
+        if matches!(parsed, Ok(Parsed::TooLong)) {
+            parsed = self.parser.parse(bytes, self.bytes_max(bytes));
+        }
+        let length = match parsed {
             Ok(Parsed::Whole(length)) => length,
-            Ok(part) => return self.handle_part(part, bytes, service, state, pipeline),
+            Ok(part) => return self.handle_part(part, bytes, service, state, budget, pipeline),
             Err(malformed) => {
                 let message = format!("Protocol error: {malformed}");
                 return Handled::Not(Next::Refuse(ApiError::bad_request(message)));
@@ -112,6 +140,7 @@ impl Connection {
         received: &[u8],
         service: &S,
         state: &S::State,
+        budget: &ConnectionBudget,
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
         let needed = match parsed {
@@ -125,13 +154,19 @@ impl Connection {
             // Wait for the command name, which comes first and is short.
             return Handled::Part(received.len() + 1);
         }
-        let length = needed.unwrap_or(self.request_bytes_max);
+        let length = needed.unwrap_or_else(|| self.bytes_max(received));
         let shown = self.session.authorization.as_deref();
         // Per-key access is checked once the request is complete.
         let admitted = command_of(args.get(0), self.parser.announced(), length)
             .and_then(|command| Ok(service.admit(state, shown, command.scope, |_, _| true)?));
         let error = match (admitted, needed) {
             (Ok(Some(next)), _) => return Handled::Not(next),
+            (Ok(None), Some(needed))
+                if needed > self.request_bytes_max
+                    && !budget.may_grow(needed.saturating_sub(received.len())) =>
+            {
+                ApiError::over_budget().into()
+            }
             (Ok(None), Some(needed)) => return Handled::Part(needed),
             (Ok(None), None) => {
                 Error::new(format!("the request exceeds the limit of {length} bytes"))
@@ -258,6 +293,26 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     })
 }
 
+/// Takes the next step of a long array reply, once the replies before it are written.
+#[cold]
+fn go_on_with_array<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    session: &mut Session,
+    others: usize,
+    pipeline: &mut Pipeline<RedisFormat>,
+) -> Handled<Job> {
+    if others > 0 {
+        return Handled::Not(Next::Write);
+    }
+    session.array.take_if(|array| {
+        !service.with_cluster(state, pipeline, |cluster, pipeline, context| {
+            array.step(cluster, pipeline, context)
+        })
+    });
+    Handled::Done(0)
+}
+
 /// Takes the next step of the transaction that is running. It consumes no input.
 #[inline(never)]
 fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
@@ -346,15 +401,16 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
         budget: &ConnectionBudget,
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
-        match self.session.exec {
-            None => self.handle_next(received, others, service, state, budget, pipeline),
-            Some(_) => go_on_with_exec(service, state, &mut self.session, budget, pipeline),
+        match (&self.session.array, &self.session.exec) {
+            (None, None) => self.handle_next(received, others, service, state, budget, pipeline),
+            (Some(_), _) => go_on_with_array(service, state, &mut self.session, others, pipeline),
+            (None, Some(_)) => go_on_with_exec(service, state, &mut self.session, budget, pipeline),
         }
     }
 
     #[inline]
     fn has_queued(&self) -> bool {
-        self.session.exec.is_some()
+        self.session.exec.is_some() || self.session.array.is_some()
     }
 
     /// A new connection would lack the transaction.

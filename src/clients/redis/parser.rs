@@ -14,7 +14,7 @@
 use super::reply::Error;
 
 /// How many arguments a request may have, its name included.
-pub const ARGUMENTS_MAX: usize = 1 << 16;
+pub const ARGUMENTS_MAX: usize = 1 << 24;
 
 /// The maximum length of an inline request.
 pub const INLINE_BYTES_MAX: usize = 4 << 10;
@@ -71,6 +71,11 @@ impl<'a> Args<'a> {
     #[inline]
     pub fn size(self) -> usize {
         self.spans.last().map_or(0, |span| span.end as usize)
+    }
+
+    /// The memory that a copy takes.
+    pub fn held(self) -> usize {
+        self.size() + size_of_val(self.spans)
     }
 
     /// Drops the first `count` arguments.
@@ -261,6 +266,10 @@ impl Parser {
                 .reserve(self.missing.min(bytes.len() / ARGUMENT_BYTES_MIN));
         }
         while self.missing > 0 {
+            // The name is parsed first, so that the caller can choose another limit.
+            if self.at + self.missing * ARGUMENT_BYTES_MIN > bytes_max && !self.spans.is_empty() {
+                return Ok(Parsed::TooLong);
+            }
             let least =
                 |end: usize| Ok(Parsed::Part(end + (self.missing - 1) * ARGUMENT_BYTES_MIN));
             match bytes.get(self.at) {

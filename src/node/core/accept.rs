@@ -159,7 +159,8 @@ impl Core {
             }),
             ClientProtocol::Redis => self.spawn_connection(is_over_limit, |core| {
                 let shared = Rc::clone(&core.redis);
-                let protocol = redis::Connection::new(&shared.limits);
+                let protocol = redis::Connection::new(&shared.limits)
+                    .within(core.node.settings.buffer_limit.0);
                 core.serve_keys(protocol, shared, session, stream, watch)
             }),
             ClientProtocol::Memcached => self.spawn_connection(is_over_limit, |core| {

@@ -8,18 +8,22 @@ use std::time::Duration;
 use super::Core;
 use super::other_cores::ConnectionState;
 use crate::auth::{Identity, Scope};
+use crate::budget::ConnectionBudget;
 use crate::clients::requests::{KeyProtocol, Requests};
 use crate::clients::service::{Answer, Job, KeyService, Keys, Step};
 use crate::cluster::Coordinator;
 use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
-use crate::runtime::{Aborter, Transport, Watch};
+use crate::runtime::{self, Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::work::Work;
+
+/// After so many steps, a job lets the core's other tasks run before each further one.
+const STEPS_PER_TURN: u64 = 2;
 
 /// Serves connections of one protocol, with the format `F` and the jobs `J`.
 pub(super) struct KeyClients<F, J> {
@@ -75,11 +79,17 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
         let (started, mut now) = core.meter.now();
         let mut answer = None;
         let mut furthest = Via::Local;
-        loop {
+        let mut collected = ConnectionBudget::new(Rc::clone(&core.clients.budget));
+        for steps in 0.. {
+            if steps > STEPS_PER_TURN {
+                // Steps on this core alone never wait.
+                runtime::yield_to_io().await;
+            }
             pipeline.responses.room = core.clients.budget.response_room();
             let piece = core.meter.begin_lightly(Work::Jobs);
             let step = core.with_context(now, |context| job.step(pipeline, answer.take(), context));
             core.meter.end(piece);
+            collected.hold(job.collected());
             match step {
                 Step::Commands => {
                     core.run_job(state, &mut pipeline.fanout).await;

@@ -3,4 +3,5 @@
 mod client;
 mod connections;
 mod errors;
+mod many_keys;
 mod transactions;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{Combine, Run};
+use super::draft::Draft;
 use super::plan::{Plan, Work};
 use super::{Command, Effect, Job, Session, Table, multi_key, script};
 use crate::budget::ConnectionBudget;
@@ -117,24 +118,43 @@ impl Call<'_, '_> {
     ///
     /// # Errors
     ///
-    /// For a bad key.
+    /// For a write to a key that cannot exist.
     #[inline]
     pub fn run(self, action: Action<'_>, reply: Reply) -> Called {
-        let key = &*self.session.stored(self.command.key(self.args))?;
+        let key = match self.session.stored(self.command.key(self.args)) {
+            Ok(key) => key,
+            Err(error) => return self.miss(error),
+        };
         let consistency = match action.reads() {
             true => self.read_level(),
             false => self.write_level(),
         };
-        let command = KeyCommand::new(key, action, consistency);
+        let command = KeyCommand::new(&key, action, consistency);
         let resp = self.session.resp;
         let format = RedisFormat { reply, resp };
         execute(&command, format, self.cluster, self.pipeline, self.context);
         Ok(None)
     }
 
+    /// Answers a request on a key that cannot exist: like a miss, unless it would store a value.
+    #[cold]
+    fn miss(self, bad_key: Error) -> Called {
+        let mut draft = Draft::new(None, self.moment(), self.session.resp);
+        let mut reply = Vec::new();
+        let ran = draft.request(self.command, self.args, &mut reply);
+        if ran.is_err() || draft.finish().is_some_and(|made| made.value.is_some()) {
+            return Err(bad_key);
+        }
+        self.pipeline.responses.bytes.extend_from_slice(&reply);
+        Ok(None)
+    }
+
     /// Returns the job that runs the request atomically on its key.
     fn read_modify_write(self) -> Called {
-        let key = self.session.stored(self.command.key(self.args))?;
+        let key = match self.session.stored(self.command.key(self.args)) {
+            Ok(key) => key,
+            Err(error) => return self.miss(error),
+        };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
         Ok(Some(Job::Change(self.update(&key, work))))
     }

@@ -45,6 +45,13 @@ impl service::Job<RedisFormat> for Job {
         }
     }
 
+    fn collected(&self) -> usize {
+        match self {
+            Self::Keys(work) => work.collected(),
+            _ => 0,
+        }
+    }
+
     fn step(
         &mut self,
         pipeline: &mut Pipeline<RedisFormat>,

@@ -17,9 +17,6 @@ use crate::server::{Context, Pipeline};
 /// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
 pub const KEYS_AT_ONCE: usize = 10_000;
 
-/// The maximum size of a KEYS reply.
-const KEYS_BYTES_MAX: usize = 16 << 20;
-
 /// Estimated memory use per typical key in transit.
 const KEY_BYTES_GUESS: usize = 128;
 
@@ -89,6 +86,14 @@ pub fn start(
 }
 
 impl Work {
+    /// See [`Job::collected`](crate::clients::service::Job::collected).
+    pub fn collected(&self) -> usize {
+        match &self.wanted {
+            Wanted::All(replies, _) => replies.len(),
+            _ => 0,
+        }
+    }
+
     /// See [`Job::step`](crate::clients::service::Job::step).
     pub fn step(
         &mut self,
@@ -140,8 +145,8 @@ impl Work {
                 for key in &found.keys {
                     push_bulk(replies, key);
                 }
-                let room = 2 * replies.len();
-                if replies.len() > KEYS_BYTES_MAX || !responses.has_room_for(room) {
+                // The budget counts these bytes already, but they are copied into the response.
+                if !responses.has_room_for(replies.len()) {
                     return Err(Error::new("too many matching keys for one reply; use SCAN"));
                 }
                 if !is_last {

@@ -3,6 +3,9 @@
 //! A request that returns an array runs as a sequence of commands. One with a combined reply is
 //! [`Work`]: its keys are processed concurrently and the outcomes counted. This is not atomic, so a
 //! failed request may have changed some keys.
+//!
+//! Both go in steps, so the number of keys is limited only by the memory for the request itself.
+//! A key that cannot exist is a miss.
 
 use std::borrow::Cow;
 
@@ -13,15 +16,22 @@ use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::redis::reply::{Error, OK, push_array, push_integer};
+use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_null};
 use crate::clients::redis::time::Moment;
 use crate::clients::service::Step;
 use crate::clients::{execute, expect};
+use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, CommandId, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
-use crate::server::Pipeline;
+use crate::server::{ApiError, Context, Pipeline};
 use crate::store::PREFETCHED_MAX;
+
+/// The most keys that one step writes. More would only queue up, and use up their time to wait.
+const STEP_KEYS_MAX: usize = 2048;
+
+/// A step ends once its keys and values have this size.
+const STEP_BYTES: usize = 4 << 20;
 
 /// Translates the arguments for one key.
 #[inline]
@@ -36,58 +46,138 @@ fn action<'a>(
     }
 }
 
-/// Counts and validates the keys.
-fn check_keys(call: &Call<'_, '_>) -> Result<usize, Error> {
-    let count = call.command.key_count(call.args)?;
-    call.check_keys(count)?;
-    for key in call.command.concerns(call.args) {
-        keys::check(&call.session.database, key)?;
-    }
-    Ok(count)
-}
-
-/// Reads each key, and replies with an array.
+/// Reads each key, and replies with an array. Keys beyond the batch limit are left in the session.
 pub fn array(call: Call<'_, '_>, translate: Translate) -> Called {
-    let count = check_keys(&call)?;
+    let count = call.command.key_count(call.args)?;
+    let step = count.min(call.context.settings.batch_limit);
+    let rest_bytes = if step < count { call.args.held() } else { 0 };
+    if !call.budget.may_grow(step * ITEM_BYTES + rest_bytes) {
+        return Err(ApiError::over_budget().into());
+    }
     // A read differs only in its key, so one translation serves all.
     let first = call.command.for_key(call.args, 0);
     let (_, reply) = action(translate, first, &call.moment())?;
-    let (database, resp) = (&call.session.database, call.session.resp);
-    let consistency = call.read_level();
+    let reads = Reads {
+        database: call.session.database,
+        format: RedisFormat {
+            reply,
+            resp: call.session.resp,
+        },
+        consistency: call.read_level(),
+    };
     push_array(&mut call.pipeline.responses.bytes, count);
-    let mut keys = call.args.from(1);
-    loop {
-        let mut hashes = [KeyHash(0); PREFETCHED_MAX];
-        let mut ahead: [Cow<'_, [u8]>; PREFETCHED_MAX] = [const { Cow::Borrowed(&[]) }; _];
-        let mut count = 0;
-        for key in keys.by_ref().take(PREFETCHED_MAX) {
-            ahead[count] = database.stored(key);
-            hashes[count] = KeyHash::of(&ahead[count]);
-            count += 1;
+    let keys = call.args.without(1);
+    reads.run(keys.first(step), call.cluster, call.pipeline, call.context);
+    if step < count {
+        let keys = OwnedArgs::new(keys);
+        call.session.array = Some(Box::new(ArrayRest {
+            reads,
+            keys,
+            next: step,
+        }));
+    }
+    Ok(None)
+}
+
+/// How the keys of an array reply are read.
+#[derive(Debug)]
+struct Reads {
+    database: Namespace,
+    format: RedisFormat,
+    consistency: Consistency,
+}
+
+impl Reads {
+    #[inline]
+    fn run(
+        &self,
+        keys: Args<'_>,
+        cluster: &mut Coordinator,
+        pipeline: &mut Pipeline<RedisFormat>,
+        context: &Context<'_>,
+    ) {
+        let mut keys = keys.from(0);
+        loop {
+            let mut hashes = [KeyHash(0); PREFETCHED_MAX];
+            let mut ahead: [Cow<'_, [u8]>; PREFETCHED_MAX] = [const { Cow::Borrowed(&[]) }; _];
+            let mut count = 0;
+            for key in keys.by_ref().take(PREFETCHED_MAX) {
+                // No stored key is empty, so that marks one that cannot exist.
+                ahead[count] = keys::stored(&self.database, key).unwrap_or_default();
+                hashes[count] = KeyHash::of(&ahead[count]);
+                count += 1;
+            }
+            if count == 0 {
+                return;
+            }
+            let mut sorted = hashes;
+            expect(&mut sorted[..count], cluster, &mut pipeline.fanout);
+            for (&hash, key) in hashes[..count].iter().zip(&ahead) {
+                if key.is_empty() {
+                    push_null(&mut pipeline.responses.bytes, self.format.resp);
+                    continue;
+                }
+                let command = KeyCommand {
+                    hash,
+                    key,
+                    action: Action::Get,
+                    consistency: self.consistency,
+                };
+                execute(&command, self.format, cluster, pipeline, context);
+            }
         }
-        if count == 0 {
-            return Ok(None);
-        }
-        let mut sorted = hashes;
-        let fanout = &mut call.pipeline.fanout;
-        expect(&mut sorted[..count], call.cluster, fanout);
-        for (&hash, key) in hashes[..count].iter().zip(&ahead) {
-            let command = KeyCommand {
-                hash,
-                key,
-                action: Action::Get,
-                consistency,
-            };
-            let format = RedisFormat { reply, resp };
-            execute(&command, format, call.cluster, call.pipeline, call.context);
-        }
+    }
+}
+
+/// The keys that an array reply still lacks. The replies are written between two steps.
+#[derive(Debug)]
+pub struct ArrayRest {
+    reads: Reads,
+    keys: OwnedArgs,
+    next: usize,
+}
+
+impl ArrayRest {
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        self.keys.held()
+    }
+
+    /// Reads the next keys. Returns whether any remain.
+    pub fn step(
+        &mut self,
+        cluster: &mut Coordinator,
+        pipeline: &mut Pipeline<RedisFormat>,
+        context: &Context<'_>,
+    ) -> bool {
+        let keys = self
+            .keys
+            .get()
+            .without(self.next)
+            .first(context.settings.batch_limit);
+        self.reads.run(keys, cluster, pipeline, context);
+        self.next += keys.len();
+        self.next < self.keys.get().len()
     }
 }
 
 /// Runs the command on each key, and replies once.
 pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
+    let count = call.command.key_count(call.args)?;
+    if matches!(call.command.run, Run::OnEachKey(_, Combine::AllOk)) {
+        for key in call.command.concerns(call.args) {
+            keys::check(&call.session.database, key)?;
+        }
+    }
+    // Ask before the arguments are copied.
+    if !call.budget.may_grow(call.args.held()) {
+        return Err(ApiError::over_budget().into());
+    }
     let work = Work {
-        keys: check_keys(&call)?,
+        keys: count,
+        step_keys: call.context.settings.batch_limit.min(STEP_KEYS_MAX),
+        next: 0,
+        existing: 0,
         command: call.command,
         translate,
         args: OwnedArgs::new(call.args),
@@ -109,6 +199,11 @@ pub struct Work {
     translate: Translate,
     args: OwnedArgs,
     keys: usize,
+    step_keys: usize,
+    /// The first key of the next step.
+    next: usize,
+    /// How many keys existed so far.
+    existing: i64,
     moment: Moment,
     database: Namespace,
     consistency: Consistency,
@@ -124,44 +219,52 @@ impl Work {
         }
     }
 
-    /// Estimated memory use: the request, its copy in the fanout, and the overhead per key.
+    /// Estimated memory use: the request, and the copies and overhead of one step.
     pub fn weight(&self) -> usize {
-        2 * self.args.held() + self.keys * ITEM_BYTES
+        let request = self.args.held();
+        request + request.min(2 * STEP_BYTES) + self.keys.min(self.step_keys) * ITEM_BYTES
     }
 
     /// See [`Job::step`](crate::clients::service::Job::step).
     pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Result<Step, Error> {
-        if self.asked.is_empty() {
+        let kind = self.kind();
+        for asked in self.asked.drain(..) {
+            let Some((_, outcome)) = pipeline.fanout.outcome(asked) else {
+                continue;
+            };
+            match Error::of(&outcome, kind == Kind::Put) {
+                Some(error) if kind == Kind::Get => return Err(error),
+                Some(error) => return Err(error.of_some_keys()),
+                None => {}
+            }
+            self.existing +=
+                i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
+        }
+        if self.next < self.keys {
             pipeline.fanout.reset();
             self.ask(pipeline)?;
             return Ok(Step::Commands);
         }
-        let mut count = 0;
-        for &asked in &self.asked {
-            let Some((_, outcome)) = pipeline.fanout.outcome(asked) else {
-                continue;
-            };
-            match Error::of(&outcome, self.kind() == Kind::Put) {
-                Some(error) if self.kind() == Kind::Get => return Err(error),
-                Some(error) => return Err(error.of_some_keys()),
-                None => {}
-            }
-            count += i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
-        }
-        match self.kind() {
+        match kind {
             Kind::Put => pipeline.responses.bytes.extend_from_slice(OK),
-            Kind::Get | Kind::Delete => push_integer(&mut pipeline.responses.bytes, count),
+            Kind::Get | Kind::Delete => push_integer(&mut pipeline.responses.bytes, self.existing),
         }
         Ok(Step::Done)
     }
 
+    /// Adds the commands of the next step.
     fn ask(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Result<(), Error> {
-        for index in 0..self.keys {
-            let args = self.command.for_key(self.args.get(), index);
-            let (action, _) = action(self.translate, args, &self.moment)?;
-            let key = self.database.stored(args.get(1));
-            let command = KeyCommand::new(&key, action, self.consistency);
-            self.asked.push(pipeline.fanout.ask(command));
+        let end = self.keys.min(self.next + self.step_keys);
+        let mut bytes = 0;
+        while self.next < end && bytes < STEP_BYTES {
+            let args = self.command.for_key(self.args.get(), self.next);
+            self.next += 1;
+            bytes += args.from(1).map(<[u8]>::len).sum::<usize>();
+            if let Ok(key) = keys::stored(&self.database, args.get(1)) {
+                let (action, _) = action(self.translate, args, &self.moment)?;
+                let command = KeyCommand::new(&key, action, self.consistency);
+                self.asked.push(pipeline.fanout.ask(command));
+            }
         }
         Ok(())
     }

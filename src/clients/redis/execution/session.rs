@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::multi_key::ArrayRest;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::render::RedisFormat;
@@ -22,6 +23,8 @@ pub struct Session {
     pub database: Namespace,
     /// The requests queued since MULTI.
     pub queue: Option<Box<Queue>>,
+    /// The rest of a long array reply.
+    pub array: Option<Box<ArrayRest>>,
     /// The transaction that is running.
     pub exec: Option<Box<Exec>>,
     /// Whether a request of the current pipeline was refused because the node is joining.
@@ -67,7 +70,8 @@ impl Session {
 
     pub fn held(&self) -> usize {
         let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
-        told + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
+        told + self.array.as_ref().map_or(0, |array| array.held())
+            + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
             + self.exec.as_ref().map_or(0, |exec| exec.held())
     }
 }
