@@ -70,7 +70,7 @@ const COMMANDS: &[Command] = &[
     row(Expiry, "expiretime key", OnKey(expiry::ttl),
         "Returns when a key expires, as a Unix time in seconds.").needs(Read, One),
     row(Server, "flushall [ASYNC|SYNC]", Handler(server::flushall),
-        "Deletes the keys of all databases and namespaces.").needs(Admin, NoKeys),
+        "Deletes the keys of all databases and namespaces, but no scripts.").needs(Admin, NoKeys),
     row(Server, "flushdb [ASYNC|SYNC]", Handler(server::flushdb),
         "Deletes the keys of the database. Database 0 needs the admin scope.").needs(Write, Database),
     row(Strings, "get key", OnKey(strings::get),

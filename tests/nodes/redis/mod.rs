@@ -4,4 +4,5 @@ mod client;
 mod connections;
 mod errors;
 mod many_keys;
+mod scripts;
 mod transactions;

@@ -51,7 +51,7 @@ pub fn script(call: Call<'_, '_>) -> Called {
             flush::flush(&call, 2, Some(Namespace::SCRIPTS))
         }
         _ => Err(Error::new(
-            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH; unused scripts may be evicted",
+            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH",
         )),
     }
 }

@@ -4,7 +4,6 @@ use super::{flush, listing, multi_key, plan, script, transaction};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::service::{self, Answer, Step};
 use crate::clients::update::Update;
-use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
 use crate::telemetry::latency::Operation;
 
@@ -22,7 +21,7 @@ pub enum Job {
     /// A key listing.
     Keys(listing::Work),
     /// A flush of one database, or of all.
-    Clear(Option<Namespace>),
+    Clear(flush::Work),
 }
 
 impl service::Job<RedisFormat> for Job {
@@ -48,6 +47,7 @@ impl service::Job<RedisFormat> for Job {
     fn collected(&self) -> usize {
         match self {
             Self::Keys(work) => work.collected(),
+            Self::Clear(work) => work.collected(),
             _ => 0,
         }
     }
@@ -64,7 +64,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Several(work) => work.step(pipeline),
             Self::Transaction(commit) => Ok(commit.step(pipeline, context)),
             Self::Keys(work) => work.step(pipeline, answer, context),
-            Self::Clear(database) => flush::clear(*database, answer, pipeline),
+            Self::Clear(work) => work.step(pipeline, answer),
         };
         step.unwrap_or_else(|error| {
             error.answer(&mut pipeline.responses);

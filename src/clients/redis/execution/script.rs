@@ -3,8 +3,9 @@
 //! [`lua`](crate::clients::redis::lua) interprets a script against a [`Draft`] of its key, so its effects are
 //! atomic on any node.
 //!
-//! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. An
-//! unused script is evicted, and clients then load it again.
+//! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
+//! from SCRIPT LOAD is protected from eviction, and FLUSHALL stores them again. One from EVAL is
+//! evicted when unused, as in Redis: programs that generate scripts would fill the protected share.
 //!
 //! ```text
 //!  EVAL:    run the script and look it up in parallel ─► store it if missing
@@ -32,7 +33,7 @@ use crate::clients::update::Update;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::namespace::Namespace;
 use crate::server::{Context, Pipeline};
-use crate::store::ValueView;
+use crate::store::{Attributes, ValueIn, ValueView};
 
 /// The length of a SHA-1 in hexadecimal.
 pub const HASH_DIGITS: usize = 40;
@@ -43,7 +44,7 @@ pub fn script_key(hash: &[u8]) -> Vec<u8> {
     Namespace::SCRIPTS.stored(&hash).into_owned()
 }
 
-/// Stores a script's text, unless it is there.
+/// Stores a script's text, unless it is there: that item may be protected from eviction.
 pub fn put_if_missing(text: &[u8]) -> Action<'_> {
     Action::put_if(Condition::Absent, value_in(text), None, None)
 }
@@ -344,7 +345,11 @@ impl Work {
             Stage::Keeps { text, loads } => {
                 let Some(asked) = asked else {
                     pipeline.fanout.reset();
-                    let put = Action::put_if(Condition::Any, value_in(&text), None, None);
+                    let kept = Some(ValueIn::Bytes(Attributes::KEPT.bytes()));
+                    let put = match loads {
+                        true => Action::put_if(Condition::Any, value_in(&text), kept, None),
+                        false => put_if_missing(&text),
+                    };
                     self.ask(put, Consistency::Quorum, &mut pipeline.fanout);
                     self.stage = Stage::Keeps { text, loads };
                     return Ok(Step::Commands);
