@@ -87,6 +87,37 @@ fn talk(conversation: &str) {
 }
 
 #[test]
+fn a_cas_value_outlasts_touches_but_no_change_of_the_value() {
+    let cluster = Cluster::start(
+        3,
+        &[
+            (ADDRESS, "127.0.0.1:0"),
+            ("HYPERCACHE_READ_CONSISTENCY", "QUORUM"),
+        ],
+    );
+    let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
+    let [one, other] = &mut clients;
+    assert_eq!(one.ask("set k 5 0 1\r\n1"), "STORED");
+    let cas = one.cas("k");
+    assert_eq!(other.ask("touch k 100"), "TOUCHED");
+    assert_eq!(other.ask("mg k T200 c f"), format!("HD c{cas} f5"));
+    assert_eq!(one.cas("k"), cas);
+    assert_eq!(one.ask(&format!("cas k 0 0 1 {cas}\r\n2")), "STORED");
+    assert_eq!(one.ask(&format!("cas k 0 0 1 {cas}\r\n3")), "EXISTS");
+
+    // The value comes back, but it has changed meanwhile.
+    let cas = one.cas("k");
+    assert_eq!(other.ask("touch k 100"), "TOUCHED");
+    assert_eq!([other.ask("incr k 1"), other.ask("decr k 1")], ["3", "2"]);
+    assert_eq!(one.ask(&format!("cas k 0 0 1 {cas}\r\n4")), "EXISTS");
+
+    let cas = one.cas("k");
+    assert_eq!(other.ask("touch k 100"), "TOUCHED");
+    assert_eq!(one.ask(&format!("md k C{cas}")), "HD");
+    assert_eq!(one.ask(&format!("cas k 0 0 1 {cas}\r\n5")), "NOT_FOUND");
+}
+
+#[test]
 fn text_commands_do_what_they_do_in_memcached() {
     talk(
         "

@@ -12,6 +12,7 @@
 //! | [`table`] | maps a request to a command or a job |
 //! | [`render`], [`style`] | outcomes of commands, as responses |
 //! | [`revise`] | updates that return item data |
+//! | [`cas`] | CAS values, which a `touch` leaves unchanged |
 //! | [`stats`] | the `stats` command |
 //! | [`prefetch`] | for speed only |
 //!
@@ -22,6 +23,7 @@
 //! stays usable. If a malformed request leaves the framing ambiguous, the connection is closed, so
 //! that a value is never parsed as commands.
 
+mod cas;
 pub mod flags;
 pub mod parse;
 pub mod prefetch;

@@ -1,5 +1,6 @@
 //! Writes command outcomes as memcached text or meta responses.
 
+use super::cas;
 use super::prefetch;
 use super::request::Verb;
 use super::style::{Meta, Place, Style, push_key};
@@ -157,7 +158,7 @@ impl MemcachedFormat {
                 push_number(out, length);
                 if text.with_cas {
                     out.push(b' ');
-                    push_number(out, found.version.get());
+                    push_number(out, cas::of(found));
                 }
                 out.extend_from_slice(b"\r\n");
                 responses.push_body(value);
@@ -178,7 +179,7 @@ impl MemcachedFormat {
                 }
                 let cas = match recache {
                     Recache::Won(lease) => lease.number(),
-                    _ => found.version.get(),
+                    _ => cas::of(found),
                 };
                 meta.push_returned(out, key, |flag| match flag {
                     b'c' => Some(cas as i64),
@@ -330,7 +331,7 @@ fn debug(meta: Meta, key: &[u8], found: &Found<ValueView<'_>>, out: &mut Vec<u8>
     out.extend_from_slice(b" exp=");
     push_signed(out, seconds_left(found.expires_at, now));
     out.extend_from_slice(b" cas=");
-    push_number(out, found.version.get());
+    push_number(out, cas::of(found));
     out.extend_from_slice(b" size=");
     push_number(out, found.value.bytes().len() as u64);
     out.extend_from_slice(b"\r\n");

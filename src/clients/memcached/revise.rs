@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::cas::{self, Touch};
 use super::render::MemcachedFormat;
 use super::style::Style;
 use crate::clients::update::{self, Shared};
@@ -16,14 +17,20 @@ use crate::store::{SHARED_VALUE_BYTES, ValueIn, ValueView};
 /// An update whose reply includes item data.
 #[derive(Debug)]
 pub struct Revise {
-    condition: Condition,
-    /// The increment or decrement. `None` keeps the value.
-    addition: Option<Addition>,
+    revision: Revision,
     /// The new expiry. `None` keeps the current one.
     expires_at: Option<Option<UnixMs>>,
     /// How to reply.
     pub format: MemcachedFormat,
     decided: Shared<Option<Revised>>,
+}
+
+/// What a [`Revise`] does to its item.
+#[derive(Clone, Copy, Debug)]
+pub enum Revision {
+    Touch(Touch),
+    /// An increment or decrement.
+    Add(Condition, Addition),
 }
 
 /// The item that the most recent decision made, saved for the reply.
@@ -37,14 +44,12 @@ struct Revised {
 
 impl Revise {
     pub fn new(
-        condition: Condition,
-        addition: Option<Addition>,
+        revision: Revision,
         expires_at: Option<Option<UnixMs>>,
         format: MemcachedFormat,
     ) -> Self {
         Self {
-            condition,
-            addition,
+            revision,
             expires_at,
             format,
             decided: Shared::default(),
@@ -56,15 +61,18 @@ impl Decide for Revise {
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let mut decided = self.decided.get();
         *decided = None;
-        let mut made = match (self.addition, present) {
-            (None, None) => return Err(Unchanged::Unmet),
-            (None, Some(known)) => known.touched(known.expires_at),
-            (Some(addition), _) => {
+        let (mut made, old_expires_at) = match self.revision {
+            Revision::Touch(touch) => (
+                touch.decide(present)?,
+                present.and_then(|known| known.expires_at),
+            ),
+            Revision::Add(condition, addition) => {
                 let change = Change::<ValueIn<'_>>::Add(addition);
-                change.make(self.condition, present)?.into_owned()
+                let made = change.make(cas::resolve(condition, present), present)?;
+                let expires_at = made.expires_at;
+                (made.into_owned(), expires_at)
             }
         };
-        let old_expires_at = made.expires_at;
         made.expires_at = self.expires_at.unwrap_or(old_expires_at);
         // Without a number the outcome is `Stored`, which `reply` turns into the item.
         made.number = None;
@@ -102,7 +110,9 @@ impl update::Decide for Revise {
                 expires_at: item.expires_at,
             }),
             // Touching an absent key is an ordinary miss.
-            (_, Outcome::Unmet { .. }) if self.addition.is_none() => Outcome::Missing,
+            (_, Outcome::Unmet { .. }) if matches!(self.revision, Revision::Touch(_)) => {
+                Outcome::Missing
+            }
             (_, outcome) => outcome,
         };
         self.format.write(key, outcome, responses, context);

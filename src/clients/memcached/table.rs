@@ -1,8 +1,11 @@
 //! Maps single-key requests to commands.
 
+use std::sync::Arc;
+
+use super::cas::{self, Touch};
 use super::render::MemcachedFormat;
 use super::request::{KeyRequest, Verb};
-use super::revise::Revise;
+use super::revise::{Revise, Revision};
 use super::style::Style;
 use crate::clients::keyspace::keys::value_in;
 use crate::clock::{UnixMs, Version};
@@ -69,8 +72,14 @@ pub fn work<'a>(
             return Work::Command(Action::Delete, format);
         }
         // Even an `mg` that asks for no data needs the item, to report whether it is stale.
-        Verb::Get => return Work::Revise(Revise::new(present(), None, Some(expires_at), format)),
-        Verb::Touch => (Condition::Present, Change::Touch { expires_at }),
+        Verb::Get => {
+            let touch = Revision::Touch(Touch::new(expires_at, context.view));
+            return Work::Revise(Revise::new(touch, Some(expires_at), format));
+        }
+        Verb::Touch => {
+            let touch = Arc::new(Touch::new(expires_at, context.view));
+            (Condition::Present, Change::Decided(touch))
+        }
         Verb::Add => (Condition::Absent, put()),
         Verb::Replace if request.cas.is_none() => (Condition::Present, put()),
         Verb::Set | Verb::Replace => {
@@ -92,13 +101,17 @@ pub fn work<'a>(
             let addition = addition(request, context);
             if given.is_some() || returns(b"t") {
                 let expires_at = given.map(|_| expires_at);
-                return Work::Revise(Revise::new(condition, Some(addition), expires_at, format));
+                return Work::Revise(Revise::new(
+                    Revision::Add(condition, addition),
+                    expires_at,
+                    format,
+                ));
             }
             (condition, Change::Add(addition))
         }
     };
     format.is_conditional = true;
-    Work::Command(Action::Change(condition, change), format)
+    Work::Command(cas::action(condition, change), format)
 }
 
 /// The condition for a CAS value. One that is not a valid version matches no item.

@@ -256,7 +256,7 @@ impl Change<ValueIn<'_>> {
 /// The attributes that a new value inherits from the current one.
 fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
     let attributes = present.map_or(Attributes::NONE, |known| known.attributes);
-    Cow::Owned(attributes.bytes().to_vec())
+    Cow::Owned(attributes.for_another_value().get().bytes().to_vec())
 }
 
 impl Addition {

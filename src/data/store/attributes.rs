@@ -15,7 +15,8 @@
 use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
-use crate::clock::UnixMs;
+use crate::clock::{UnixMs, Version};
+use crate::hash::KeyHash;
 
 /// Maximum encoded size of an item's attributes. The length must fit in one byte.
 pub const ATTRIBUTES_BYTES_MAX: usize = u8::MAX as usize;
@@ -32,6 +33,7 @@ const CONTENT_ENCODING: u8 = 3;
 const KEPT: u8 = 4;
 const TAGS: u8 = 5;
 const FRESH_UNTIL: u8 = 6;
+const VALUE_VERSION: u8 = 7;
 
 /// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
@@ -129,6 +131,38 @@ impl<'a> Attributes<'a> {
         Some(UnixMs(u64::from_le_bytes(until)))
     }
 
+    /// The version that wrote `value`, if it was noted when only the expiry changed.
+    #[inline]
+    pub fn value_version(self, value: &[u8]) -> Option<Version> {
+        if self.is_empty() {
+            return None;
+        }
+        let (version, checksum) = self.find(VALUE_VERSION)?.split_first_chunk()?;
+        // A release that does not know the attribute passes it on to a changed value.
+        Version::new(u64::from_le_bytes(*version)).filter(|_| checksum == checksum_of(value))
+    }
+
+    /// A copy that notes the version that wrote `value`, unless the other attributes leave no room.
+    pub fn with_value_version(self, version: Version, value: &[u8]) -> NewAttributes {
+        let mut new = self.for_another_value();
+        let noted = [&version.get().to_le_bytes()[..], &checksum_of(value)].concat();
+        new.push(VALUE_VERSION, &noted);
+        new
+    }
+
+    /// A copy for a value that is made from this one.
+    pub fn for_another_value(self) -> NewAttributes {
+        let mut new = NewAttributes::default();
+        if self.find(VALUE_VERSION).is_none() {
+            new.bytes[..self.0.len()].copy_from_slice(self.0);
+            new.len = self.0.len();
+        } else {
+            let others = self.each().filter(|(tag, _)| *tag != VALUE_VERSION);
+            others.for_each(|(tag, value)| new.push(tag, value));
+        }
+        new
+    }
+
     /// A copy for a new expiry. Drops the freshness deadline, unless the value was made stale.
     pub fn for_another_life(self) -> NewAttributes {
         let mut new = NewAttributes::default();
@@ -145,7 +179,7 @@ impl<'a> Attributes<'a> {
     /// A copy that flags the value as stale.
     pub fn made_stale(self) -> NewAttributes {
         let mut new = NewAttributes::default().with_fresh_until(LONG_AGO);
-        new.push_all_but_freshness(self);
+        new.push_all_but_freshness(self.for_another_value().get());
         new
     }
 
@@ -168,6 +202,10 @@ impl<'a> Attributes<'a> {
             Some((tag, reader.take(usize::from(length)).ok()?))
         })
     }
+}
+
+fn checksum_of(value: &[u8]) -> [u8; 4] {
+    (KeyHash::of(value).0 as u32).to_le_bytes()
 }
 
 /// A builder for [`Attributes`]. Set each attribute at most once.
@@ -281,6 +319,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_noted_version_holds_only_for_its_value() {
+        let version = Version::ZERO.next();
+        let noted = Attributes::KEPT.with_value_version(version, b"value");
+        assert_eq!(noted.get().value_version(b"value"), Some(version));
+        assert_eq!(
+            noted
+                .get()
+                .value_version(b"value, appended by an older release"),
+            None
+        );
+        assert_eq!(noted.get().for_another_value().get(), Attributes::KEPT);
+    }
 
     #[test]
     fn attributes_come_back_as_they_were_given_however_long() {

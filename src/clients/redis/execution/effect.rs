@@ -13,6 +13,7 @@ use crate::clients::redis::time::Moment;
 use crate::clock::UnixMs;
 use crate::commands::Action;
 use crate::commands::change::{Made, Present};
+use crate::store::Attributes;
 
 /// What a request does with its key.
 pub enum Effect<'a> {
@@ -73,10 +74,10 @@ impl<'a> Lookup<'a> {
     pub fn revised(&self, value: Vec<u8>) -> Made<'a> {
         let attributes = self
             .present
-            .map_or(&[][..], |known| known.attributes.bytes());
+            .map_or(Attributes::NONE, |known| known.attributes);
         Made {
             value: Some(Cow::Owned(value)),
-            attributes: Cow::Borrowed(attributes),
+            attributes: Cow::Owned(attributes.for_another_value().get().bytes().to_vec()),
             expires_at: self.expires_at(),
             number: None,
         }
