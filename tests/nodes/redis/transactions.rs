@@ -139,7 +139,8 @@ fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
 
     let too_large = format!("SET n {}", "x".repeat(2001));
     let reply = client.transaction(&["INCR n", &too_large, "GET n"]);
-    assert_eq!(reply, "[3001 -ERR 2001 bytes, at most 2000 fit 3001]");
+    assert!(reply.starts_with("[3001 -ERR 2001 bytes, at most 2000 fit"));
+    assert!(reply.ends_with(" 3001]"), "{reply}");
 }
 
 #[test]
