@@ -24,6 +24,8 @@ mod names;
 mod network;
 #[path = "support/node.rs"]
 mod node;
+#[path = "support/skip.rs"]
+mod skip;
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::panic::catch_unwind;
@@ -82,7 +84,7 @@ fn main() -> ExitCode {
         |name: &str| filters.is_empty() || filters.iter().any(|part| name.contains(part.as_str()));
     let chosen: Vec<_> = CASES.iter().filter(|(name, _)| is_chosen(name)).collect();
     if let Err(reason) = network::isolate().and_then(|()| names::ask(CLIENTS_ADDRESS)) {
-        eprintln!("network faults: NOT RUN: {reason}");
+        skip::skip("network faults", &reason);
         return ExitCode::SUCCESS;
     }
     let mut failed = 0;

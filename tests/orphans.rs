@@ -16,6 +16,8 @@
 mod files;
 #[path = "support/node.rs"]
 mod node;
+#[path = "support/skip.rs"]
+mod skip;
 
 use std::fs;
 use std::io::{BufRead, BufReader, PipeWriter, Write, pipe};
@@ -72,7 +74,7 @@ fn main() -> ExitCode {
     let namespace = match namespace() {
         Ok(namespace) => namespace,
         Err(reason) => {
-            eprintln!("orphans: NOT RUN: {reason}");
+            skip::skip("orphans", &reason);
             return ExitCode::SUCCESS;
         }
     };

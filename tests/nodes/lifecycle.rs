@@ -317,8 +317,7 @@ fn a_core_is_let_go_when_its_cpus_turn_out_to_be_shared() {
         panic!("this test runs nowhere");
     };
     if pool.count() == 1 {
-        println!("a growing pool: NOT RUN, there is one CPU");
-        return;
+        return crate::support::skip::skip("a growing pool of CPUs", "there is one CPU");
     }
     let mut alone = CpuSet::new();
     alone.set(first);

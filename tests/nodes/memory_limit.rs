@@ -9,8 +9,10 @@ use std::process::{Command, Stdio};
 use crate::support::cluster::until;
 use crate::support::files::Folder;
 use crate::support::node::{Node, command};
+use crate::support::skip::skip;
 
 const MIB: u64 = 1 << 20;
+const NAMESPACES: [&str; 2] = ["--map-root-user", "--mount"];
 
 /// Writes the limit where version 1 and version 2 have it.
 fn set_limit(cgroups: &Folder, bytes: u64) {
@@ -28,14 +30,8 @@ fn start_in(cgroups: &Folder) -> Node {
         .filter_map(|(name, value)| Some((name, value?)));
     let mut unshare = Command::new("unshare");
     unshare
-        .args([
-            "--map-root-user",
-            "--mount",
-            "setpriv",
-            "--pdeathsig=KILL",
-            "sh",
-            "-c",
-        ])
+        .args(NAMESPACES)
+        .args(["setpriv", "--pdeathsig=KILL", "sh", "-c"])
         .arg(r#"mount --bind "$0" /sys/fs/cgroup && exec "$1""#)
         .arg(cgroups.path(""))
         .arg(node.get_program())
@@ -59,6 +55,13 @@ fn fill(node: &Node, prefix: &str) {
 #[test]
 #[ignore = "slow"]
 fn the_store_shrinks_and_grows_with_its_container() {
+    let tried = Command::new("unshare")
+        .args(NAMESPACES)
+        .arg("true")
+        .output();
+    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+        return skip("a changing cgroup limit", &format!("unshare: {tried:?}"));
+    }
     let cgroups = Folder::new();
     set_limit(&cgroups, 128 * MIB);
     let node = start_in(&cgroups);

@@ -9,4 +9,5 @@ pub mod history;
 pub mod issuer;
 pub mod node;
 pub mod opened;
+pub mod skip;
 pub mod wall_clocks;
