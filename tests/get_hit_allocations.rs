@@ -1,298 +1,148 @@
-//! A GET hit allocates nothing, from the request's bytes to the answer's.
+//! A GET hit allocates nothing, from the socket to the socket.
+//!
+//! A whole node runs in this process, under an allocator that counts the calls of its core.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::borrow::Cow;
-use std::cell::Cell;
-use std::io;
-use std::sync::Arc;
+use std::ffi::OsString;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
-use hypercache::clients::http::{Request, handle, router};
-use hypercache::clients::memcached::{self, parse::Parser};
-use hypercache::clients::redis::Connection as RedisConnection;
-use hypercache::clock::{Origin, UnixMs};
-use hypercache::cluster::coordinator::Config;
-use hypercache::cluster::hints::HintLimits;
-use hypercache::cluster::{Coordinator, LocalStore, View};
-use hypercache::commands::Fanout;
-use hypercache::hash::{CoreCount, CoreId};
-use hypercache::http::{Connection, Limits, parse_head};
-use hypercache::runtime::{Segment, Transport};
-use hypercache::server::http::Form;
-use hypercache::server::{Calendar, Context, Pipeline};
 use hypercache::settings::{Invocation, Settings};
-use hypercache::store::{EvictionPolicy, Shard, ShardConfig};
-use hypercache::telemetry::counters::ExportCounters;
-use hypercache::telemetry::trace::{Sampler, Tracing};
+use hypercache::startup;
+use hypercache_perf::servers::claim_network;
 
-#[path = "../fuzz/src/cuts.rs"]
-#[allow(dead_code, reason = "the law of the fuzz target needs it")]
-mod cuts;
-#[path = "../fuzz/src/key_service.rs"]
-#[allow(dead_code, reason = "other laws need more of it")]
-mod key_service;
-#[path = "../fuzz/src/redis.rs"]
-#[allow(dead_code, reason = "its node is what is used")]
-mod redis;
-#[path = "../fuzz/src/wire.rs"]
-#[allow(dead_code, reason = "the law of the fuzz target needs it")]
-mod wire;
+include!("support/guard.rs");
+
+const HTTP: u16 = 18080;
+const REDIS: u16 = 18082;
+const MEMCACHED: u16 = 18083;
+
+/// Requests in one series: many times the period of anything that is sampled, such as hot keys.
+const REQUESTS: usize = 256;
 
 struct Counting;
 
-thread_local! {
-    static CALLS: Cell<usize> = const { Cell::new(0) };
+static CORE_CALLS: AtomicUsize = AtomicUsize::new(0);
+
+fn count_if_on_core() {
+    // The standard library's name of a thread would allocate.
+    let mut name = [0_u8; 16];
+    // SAFETY: the kernel writes at most 16 bytes.
+    unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
+    if name.starts_with(b"core-") {
+        CORE_CALLS.fetch_add(1, Ordering::SeqCst);
+    }
 }
 
-// SAFETY: every call is passed on to the system allocator unchanged.
+// SAFETY: every call is passed on to the system allocator unchanged. The default `realloc` and
+// `alloc_zeroed` use these two.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        CALLS.set(CALLS.get() + 1);
+        count_if_on_core();
         // SAFETY: as the caller promises.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        CALLS.set(CALLS.get() + 1);
+        count_if_on_core();
         // SAFETY: as the caller promises.
         unsafe { System.dealloc(block, layout) }
-    }
-
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        CALLS.set(CALLS.get() + 1);
-        // SAFETY: as the caller promises.
-        unsafe { System.realloc(block, layout, size) }
     }
 }
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-const NOW: UnixMs = UnixMs(1_800_000_000_000);
+/// Starts a node with one core, which runs until this process ends.
+fn start_node(host: &str) {
+    let settings = [
+        ("API_ADDR", format!("{host}:{HTTP}")),
+        ("REDIS_ADDR", format!("{host}:{REDIS}")),
+        ("MEMCACHED_ADDR", format!("{host}:{MEMCACHED}")),
+        ("MGMT_ADDR", format!("{host}:0")),
+        ("DIST_ADDR", format!("{host}:0")),
+        ("CORES", "1".to_owned()),
+        ("MEMORY_LIMIT", "64MiB".to_owned()),
+    ];
+    let variables =
+        settings.map(|(name, value)| (OsString::from(format!("HYPERCACHE_{name}")), value.into()));
+    let Ok(Invocation::Run(settings)) = Settings::from([], variables, "n") else {
+        panic!("the settings are refused");
+    };
+    std::thread::spawn(move || startup::run(*settings).unwrap());
+}
 
-fn settings() -> Settings {
-    match Settings::from([], [], "n") {
-        Ok(Invocation::Run(settings)) => *settings,
-        _ => panic!("the defaults are refused"),
+fn connect(host: &str, port: u16) -> TcpStream {
+    let began = Instant::now();
+    loop {
+        match TcpStream::connect((host, port)) {
+            Ok(stream) => {
+                stream.set_read_timeout(Some(GUARD)).unwrap();
+                return stream;
+            }
+            Err(error) => assert!(began.elapsed() < GUARD, "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// The only core of a node that is alone.
-fn core(view: &Arc<View>) -> Coordinator {
-    let shard = Shard::new(ShardConfig {
-        cores: CoreCount::ONE,
-        core: CoreId::new(0),
-        items_max: 0,
-        bytes_max: 64 << 20,
-        value_bytes_max: 1 << 20,
-        tombstones_max: 10,
-        tombstone_ttl_ms: 1_000,
-        eviction: EvictionPolicy::default(),
-    });
-    let config = Config {
-        core: CoreId::new(0),
-        cores: CoreCount::ONE,
-        hints: HintLimits {
-            ttl_ms: 1,
-            per_node: 1,
-            per_node_bytes: 1,
-            total: 1,
-            total_bytes: 1,
-        },
-        hint_replay_ms: 1,
-        sync_interval_ms: 1,
-        rebalance_interval_ms: 200,
-        sync_interval_ms_max: 1_000,
-        patience_ms: 1,
-        promises_kept: 0,
-        transfer_rate: 0,
-        drop_grace_ms: 1,
-        bootstrap_timeout_ms: 1,
-        copies_bytes_max: 0,
-    };
-    let local = LocalStore::new(shard.unwrap(), Origin::of("n", 0));
-    Coordinator::new(config, local, Arc::clone(view), 1, NOW)
+/// Sends a request, and reads until the reply ends with `end`.
+fn exchange(stream: &mut TcpStream, request: &str, end: &str) {
+    stream.write_all(request.as_bytes()).unwrap();
+    let (mut reply, mut chunk) = (Vec::new(), [0; 1024]);
+    while !reply.ends_with(end.as_bytes()) {
+        let read = stream.read(&mut chunk).unwrap_or_default();
+        assert!(read > 0, "{request}: {}", String::from_utf8_lossy(&reply));
+        reply.extend(&chunk[..read]);
+    }
+}
+
+/// The core's calls to the allocator during a series of one request.
+fn calls_of_series(stream: &mut TcpStream, request: &str, end: &str) -> usize {
+    let before = CORE_CALLS.load(Ordering::SeqCst);
+    (0..REQUESTS).for_each(|_| exchange(stream, request, end));
+    CORE_CALLS.load(Ordering::SeqCst) - before
 }
 
 #[test]
-fn a_get_hit_allocates_nothing() {
-    let settings = settings();
-    let view = Arc::new(View::alone("n", 3, 64));
-    let mut cluster = core(&view);
-    let mut pipeline = Pipeline::new(Fanout::new(CoreCount::ONE));
-    let calendar = Calendar::new(NOW, NOW);
-    let context = Context {
-        settings: &settings,
-        caller: None,
-        now: NOW,
-        calendar: &calendar,
-        draining: false,
-        view: &view,
-    };
-    let limits = Limits {
-        head_bytes_max: 16 << 10,
-        target_bytes_max: 8 << 10,
-        headers_max: 64,
-        body_bytes_max: 1 << 20,
-    };
-    let counters = Arc::new(ExportCounters::default());
-    let (tracing, _spans) = Tracing::new(Sampler::ratio(true, 0.0), 8, 8, counters);
-    let (on, off) = (tracing.tracer(), Tracing::off().tracer());
-    let mut respond = |input: &[u8], body: &[u8], pipeline: &mut Pipeline<_>| {
-        let head = parse_head(input, &limits).unwrap().unwrap();
-        // Asked as a core asks: nothing of it is recorded.
-        for tracer in [&on, &off] {
-            assert!(tracer.begin_request(head.traceparent).is_none());
-        }
-        let request = Request {
-            head: &head,
-            raw_head: &input[..head.len],
-            route: router::route(head.method, head.path),
-            body: Cow::Borrowed(body),
-            form: Form {
-                connection: Connection::KeepAlive,
-                head_only: false,
-            },
-        };
-        let job = handle(request, &mut cluster, pipeline, &context);
-        assert!(job.is_none());
-    };
+fn a_get_hit_allocates_nothing_in_any_protocol() {
+    let (network, _claim) = claim_network().unwrap();
+    let host = format!("{network}.1");
+    start_node(&host);
+    let mut writer = connect(&host, MEMCACHED);
+    let set = "set k 7 0 5\r\nvalue\r\n";
+    exchange(&mut writer, set, "STORED\r\n");
+    let typed = "PUT /v1/cache/page HTTP/1.1\r\nHost: x\r\nContent-Type: text/html\r\n\
+                 Content-Length: 4\r\n\r\npage";
+    exchange(&mut connect(&host, HTTP), typed, "}");
+    let listing = "*2\r\n$4\r\nKEYS\r\n$1\r\nk\r\n";
+    let counted = calls_of_series(&mut connect(&host, REDIS), listing, "$1\r\nk\r\n");
+    assert!(counted >= REQUESTS, "the counter counts: {counted}");
 
-    let value = [b'v'; 100];
-    for put in [
-        &b"PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\n\r\n"[..],
-        b"PUT /v1/cache/page HTTP/1.1\r\nHost: x\r\nContent-Type: text/html\r\n\r\n",
+    let traced = "GET /v1/cache/k HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\n\
+                  traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00\r\n\r\n";
+    let (get, value) = ("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$5\r\nvalue\r\n");
+    let mget = "*4\r\n$4\r\nMGET\r\n$1\r\nk\r\n$1\r\nk\r\n$4\r\nnone\r\n";
+    for (port, request, end) in [
+        (HTTP, traced, "\r\n\r\nvalue"),
+        (
+            HTTP,
+            "GET /v1/cache/page HTTP/1.1\r\nHost: x\r\n\r\n",
+            "\r\n\r\npage",
+        ),
+        (REDIS, get, value),
+        (REDIS, &get.repeat(3), &value.repeat(3)),
+        (REDIS, mget, "value\r\n$-1\r\n"),
+        (MEMCACHED, "get k\r\n", "value\r\nEND\r\n"),
+        (MEMCACHED, "mg k v f t c k O123\r\n", "\r\nvalue\r\n"),
     ] {
-        respond(put, &value, &mut pipeline);
+        let mut stream = connect(&host, port);
+        // The first series lets the connection's buffers grow.
+        calls_of_series(&mut stream, request, end);
+        assert_eq!(calls_of_series(&mut stream, request, end), 0, "{request}");
     }
-    pipeline.responses.clear(0);
-    pipeline.responses.bytes.reserve(64 << 10);
-
-    let before = CALLS.get();
-    for _ in 0..16 {
-        for get in [
-            &b"GET /v1/cache/k HTTP/1.1\r\nHost: x\r\nUser-Agent: y\r\n\
-              traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00\r\n\r\n"[..],
-            b"GET /v1/cache/page HTTP/1.1\r\nHost: x\r\n\r\n",
-        ] {
-            respond(get, b"", &mut pipeline);
-        }
-    }
-    let calls = CALLS.get() - before;
-
-    assert_eq!(calls, 0, "calls to the allocator");
-    assert_eq!(
-        pipeline
-            .responses
-            .bytes
-            .windows(100)
-            .filter(|part| *part == value)
-            .count(),
-        32
-    );
-    assert!(before > 0, "the counter counts");
-}
-
-/// Sends the same request again and again, and counts calls to the allocator between two replies.
-struct Client<'a> {
-    requests: &'a [&'a [u8]],
-    next: usize,
-    replies: &'a Cell<usize>,
-    /// The calls until each reply.
-    calls: &'a [Cell<usize>],
-}
-
-impl Transport for Client<'_> {
-    async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
-        let request = self.requests.get(self.next).copied().unwrap_or_default();
-        self.next += 1;
-        buf.extend_from_slice(request);
-        (Ok(request.len()), buf)
-    }
-
-    async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
-        self.calls[self.replies.get()].set(CALLS.get());
-        self.replies.set(self.replies.get() + 1);
-        (Ok(()), buf)
-    }
-
-    async fn write_vectored_all(&mut self, parts: Vec<Segment>) -> (io::Result<()>, Vec<Segment>) {
-        (Ok(()), parts)
-    }
-
-    async fn shutdown_write(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn set_linger_zero(&self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-#[test]
-fn a_get_hit_of_a_redis_client_allocates_nothing_from_read_to_write() {
-    let get = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".as_slice();
-    let mget = b"*4\r\n$4\r\nMGET\r\n$1\r\nk\r\n$1\r\nk\r\n$4\r\nnone\r\n".as_slice();
-    let set = b"SET k value\r\n".as_slice();
-    let pipelined = [get, get, get].concat();
-    let requests = [set, mget, &pipelined, get, get, &pipelined, mget];
-    let calls: [Cell<usize>; 7] = Default::default();
-    let replies = Cell::new(0);
-    let client = Client {
-        requests: &requests,
-        next: 0,
-        replies: &replies,
-        calls: &calls,
-    };
-    key_service::serve_client(redis::core(), RedisConnection::new, redis::LIMITS, client);
-    assert_eq!(replies.get(), requests.len());
-    // By the second its buffers are as large as they have to be.
-    for (earlier, later) in calls[2..].iter().zip(&calls[3..]) {
-        assert_eq!(later.get() - earlier.get(), 0, "{calls:?}");
-    }
-    assert!(calls[0].get() > 0, "the counter counts");
-}
-
-#[test]
-fn a_get_hit_over_memcached_s_protocol_allocates_nothing() {
-    let settings = settings();
-    let view = Arc::new(View::alone("n", 3, 64));
-    let mut cluster = core(&view);
-    let mut pipeline = Pipeline::new(Fanout::new(CoreCount::ONE));
-    let calendar = Calendar::new(NOW, NOW);
-    let context = Context {
-        settings: &settings,
-        caller: None,
-        now: NOW,
-        calendar: &calendar,
-        draining: false,
-        view: &view,
-    };
-    let parser = Parser::new(1 << 20);
-    let mut respond = |line: &[u8], value: &[u8], pipeline: &mut Pipeline<_>| {
-        let parsed = parser.parse(line).unwrap();
-        let memcached::request::Request::Key(request) = parsed.request else {
-            panic!("it is about a key");
-        };
-        let job = memcached::run(&request, Some(value), &mut cluster, pipeline, &context);
-        assert!(job.is_none());
-    };
-
-    let value = [b'v'; 100];
-    respond(b"ms k 100 F7\r\n", &value, &mut pipeline);
-    pipeline.responses.clear(0);
-    pipeline.responses.bytes.reserve(64 << 10);
-
-    let before = CALLS.get();
-    for _ in 0..16 {
-        for get in [&b"mg k v f t c k O123\r\n"[..], b"get k\r\n"] {
-            respond(get, b"", &mut pipeline);
-        }
-    }
-    let calls = CALLS.get() - before;
-
-    assert_eq!(calls, 0, "calls to the allocator");
-    let sent = pipeline.responses.bytes.windows(100);
-    assert_eq!(sent.filter(|part| *part == value).count(), 32);
 }
