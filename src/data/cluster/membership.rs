@@ -363,7 +363,7 @@ pub struct Counters {
     pub messages_dropped: u64,
     /// Clears and marks refused for an implausible version, or at the mark limit.
     pub clears_refused: u64,
-    /// Clients' invalidations refused for lack of [room](crate::store::Room).
+    /// Clients' invalidations refused for lack of [room](crate::commands::Room).
     pub marks_refused: u64,
 }
 

@@ -26,7 +26,7 @@
 //! **Marks expire.** Membership retires a mark after [`Mark::until`]. By then the shards have
 //! removed the items it covers or, for a soft mark, flagged them as stale.
 //!
-//! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and [`Room`](super::Room) bounds their
+//! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and `commands::Room` bounds their
 //! number.
 
 use std::borrow::{Borrow, Cow};
@@ -164,7 +164,7 @@ impl Name {
     }
 
     /// The namespace whose room this name takes; `None` if it names a whole namespace.
-    pub(super) fn counted_in(&self) -> Option<NamespaceId> {
+    pub(crate) fn counted_in(&self) -> Option<NamespaceId> {
         let hard = self.bytes.strip_prefix(&SOFT).unwrap_or(&self.bytes);
         if hard.starts_with(&TAG) {
             return Some(self.tag_namespace);

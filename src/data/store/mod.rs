@@ -40,7 +40,6 @@ mod origins;
 mod partition;
 mod permit;
 mod pool;
-mod room;
 mod shard;
 mod shared;
 mod slab;
@@ -63,6 +62,5 @@ pub use marks::{
 };
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
-pub use room::Room;
 pub use shard::{PREFETCHED_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

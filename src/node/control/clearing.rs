@@ -23,12 +23,12 @@ use std::time::{Duration, Instant};
 use super::{Control, encoded};
 use crate::clock::Version;
 use crate::cluster::membership::{Confirmation, Message as Gossip, knows_mark};
-use crate::commands::NotCleared;
+use crate::commands::{NotCleared, Room};
 use crate::namespace::Namespace;
 use crate::node::messages::CoreMessage;
 use crate::runtime::oneshot::{self, Receiver, Sender};
 use crate::runtime::{self, Alarm, boot_ms};
-use crate::store::{Name, Room};
+use crate::store::Name;
 
 #[derive(Debug)]
 pub struct Clear {

@@ -1,4 +1,4 @@
-//! Decides whether the table of [marks](super::marks) has room for a client's request.
+//! Decides whether the table of [marks](Marks) has room for a client's request.
 //!
 //! Each namespace may have `HYPERCACHE_MARKS` tags and prefixes. Clients create namespaces at will,
 //! so the table has bounds too. They are staggered, so that busy namespaces cannot shut out quiet
@@ -15,9 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::marks::{MARKS_MAX, Marks, Name, NamespaceId};
-use crate::commands::NotCleared;
+use super::NotCleared;
 use crate::namespace::Namespace;
+use crate::store::{MARKS_MAX, Marks, Name, NamespaceId};
 
 /// How many namespaces can be at their limit at once.
 const FULL_NAMESPACES: usize = 16;
