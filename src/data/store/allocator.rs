@@ -19,6 +19,10 @@
 //! * **Only the caches hold unused memory**, and each has a [bound](Allocator::cache_on_this_thread). They save page
 //!   faults and the lock on vacant slots. Any thread may free any block.
 //! * The layout alone decides where a block belongs, so blocks have no header.
+//!
+//! Pages here are 4 KiB. Where the system's are larger, slots share them instead ([`packed`]).
+
+mod packed;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -113,7 +117,12 @@ fn allocate(class: Class, zeros: usize) -> *mut u8 {
         block.zero(zeros);
         return block.start.as_ptr();
     }
-    FreeBlock::vacant(class).map_or(ptr::null_mut(), |block| block.start.as_ptr())
+    let block = match has_packed_slots() {
+        // Its neighbours may have kept its pages, and what was in them.
+        true => packed::take(class).inspect(|block| block.zero(zeros)),
+        false => FreeBlock::vacant(class),
+    };
+    block.map_or(ptr::null_mut(), |block| block.start.as_ptr())
 }
 
 #[inline(never)]
@@ -143,6 +152,10 @@ pub(super) fn page_bytes() -> usize {
     }
 }
 
+fn has_packed_slots() -> bool {
+    page_bytes() > PAGE_BYTES_MIN
+}
+
 /// A size of large blocks. Up to 32 pages, its number is the number of pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Class(usize);
@@ -159,7 +172,7 @@ impl Class {
 
     #[cold]
     fn of_large(size: usize, align: usize) -> Option<Self> {
-        let pages = size.div_ceil(page_bytes());
+        let pages = size.div_ceil(PAGE_BYTES_MIN);
         let fits = pages > SMALL_PAGES_MAX && pages <= LARGE_PAGES_MAX && align <= PAGE_BYTES_MIN;
         fits.then(|| Self::of_pages(pages))
     }
@@ -175,7 +188,7 @@ impl Class {
     }
 
     fn bytes(self) -> usize {
-        self.pages() * page_bytes()
+        self.pages() * PAGE_BYTES_MIN
     }
 
     fn slot_pages(self) -> usize {
@@ -199,7 +212,7 @@ struct Slots {
 
 impl Slots {
     fn map(class: Class) -> Option<Self> {
-        let bytes = LARGE_PAGES_MAX * page_bytes();
+        let bytes = LARGE_PAGES_MAX * PAGE_BYTES_MIN;
         let start = map(bytes)?.as_ptr();
         Some(Self {
             address: start.expose_provenance(),
@@ -219,7 +232,7 @@ impl FreeBlock {
         let mut vacant = class.vacant_slots();
         let mut slots = vacant.pop_front().or_else(|| Slots::map(class))?;
         slots.count -= 1;
-        let address = slots.address + slots.count * class.slot_pages() * page_bytes();
+        let address = slots.address + slots.count * class.slot_pages() * PAGE_BYTES_MIN;
         if slots.count > 0 {
             vacant.push_front(slots);
         }
@@ -228,6 +241,9 @@ impl FreeBlock {
     }
 
     fn vacate(self) {
+        if has_packed_slots() {
+            return packed::give(self);
+        }
         let (start, bytes) = (self.start.as_ptr(), self.class.bytes());
         // SAFETY: these whole pages belong to this block alone.
         if unsafe { madvise(start.cast(), bytes, Advice::LinuxDontNeed) }.is_err() {
@@ -317,7 +333,7 @@ mod tests {
 
     #[test]
     fn small_huge_and_overaligned_blocks_are_left_to_malloc() {
-        let [small, large] = [SMALL_PAGES_MAX, LARGE_PAGES_MAX].map(|pages| pages * page_bytes());
+        let [small, large] = [SMALL_PAGES_MAX, LARGE_PAGES_MAX].map(|pages| pages * PAGE_BYTES_MIN);
         let is_ours = [small, small + 1, large, large + 1].map(|size| Class::of(size, 8).is_some());
         assert_eq!(is_ours, [false, true, true, false]);
         assert_eq!(Class::of(large, 2 * PAGE_BYTES_MIN), None);
