@@ -3,6 +3,7 @@
 //! Constant parts are constant bytes; numbers are written by hand. Nothing is
 //! allocated beyond the buffer.
 
+use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
 use super::request::Head;
@@ -119,8 +120,9 @@ impl HttpDate {
     pub fn at(unix_seconds: u64) -> Self {
         let at = UNIX_EPOCH + Duration::from_secs(unix_seconds.min(CALENDAR_END_S));
         let mut field = *DATE_FIELD;
-        let text = httpdate::fmt_http_date(at);
-        field[DATE_AT..DATE_AT + DATE_BYTES].copy_from_slice(text.as_bytes());
+        let mut date = &mut field[DATE_AT..DATE_AT + DATE_BYTES];
+        // Cannot fail: every date has this length.
+        let _ = write!(date, "{}", httpdate::HttpDate::from(at));
         Self(field)
     }
 

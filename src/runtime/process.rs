@@ -1,5 +1,7 @@
 //! The resource usage of this process, from `/proc`. Values that a sandbox hides are reported as 0.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -70,8 +72,12 @@ pub fn thread_cpu() -> Duration {
 
 /// How long the calling thread was ready to run and waited for a CPU.
 pub fn thread_waited() -> Duration {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-    Duration::from_nanos(waited_ns(&schedstat).unwrap_or(0))
+    // Three numbers, on the stack: a core reads them at every tick, and allocates nothing for a GET.
+    let mut bytes = [0; 64];
+    let file = File::open("/proc/thread-self/schedstat");
+    let length = file.and_then(|mut file| file.read(&mut bytes)).unwrap_or(0);
+    let schedstat = std::str::from_utf8(&bytes[..length]).unwrap_or_default();
+    Duration::from_nanos(waited_ns(schedstat).unwrap_or(0))
 }
 
 fn waited_ns(schedstat: &str) -> Option<u64> {
