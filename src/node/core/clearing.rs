@@ -23,7 +23,9 @@ impl Core {
     /// have: their clients no longer see it.
     pub async fn clear(&self, namespace: Option<Namespace>) -> Result<Version, NotCleared> {
         let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
-        let cleared = self.forget(names).await;
+        // A client that said `noreply` would never learn of it.
+        let log = |why: &NotCleared| tracing::warn!(%why, "a flush was refused");
+        let cleared = self.forget(names).await.inspect_err(log);
         cleared.map(|cleared| cleared.version)
     }
 
