@@ -40,15 +40,15 @@ fn start_in(cgroups: &Folder) -> Node {
     Node::spawn(unshare)
 }
 
-/// Writes 80 MB, and waits until the node has counted them.
+/// Writes 78 MB, and waits until the node has counted them.
 fn fill(node: &Node, prefix: &str) {
     let (mut client, sets) = (node.connect(), node.metric("sets_total"));
-    for key in 0..10_000 {
-        let put = client.put(&format!("/v1/cache/{prefix}{key}"), &[1; 8_000]);
+    for key in 0..1_300 {
+        let put = client.put(&format!("/v1/cache/{prefix}{key}"), &[1; 60_000]);
         assert_eq!(put.status, 200);
     }
     until("they are counted", || {
-        node.metric("sets_total") == sets + 10_000
+        node.metric("sets_total") == sets + 1_300
     });
 }
 
