@@ -138,11 +138,26 @@ fn scope_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>
 
 /// Also reads the booleans of YAML 1.1, which Helm and Ansible users write, and quoted ones.
 fn boolean<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    match &*String::deserialize(deserializer)?.to_ascii_lowercase() {
-        "true" | "yes" | "on" => Ok(true),
-        "false" | "no" | "off" => Ok(false),
-        _ => Err(de::Error::custom("expected true or false")),
+    struct Word;
+
+    impl Visitor<'_> for Word {
+        type Value = bool;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("true or false")
+        }
+
+        // An error from a visitor gets the key and the line.
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<bool, E> {
+            match &*text.to_ascii_lowercase() {
+                "true" | "yes" | "on" => Ok(true),
+                "false" | "no" | "off" => Ok(false),
+                _ => Err(E::custom("expected true or false")),
+            }
+        }
     }
+
+    deserializer.deserialize_str(Word)
 }
 
 impl Policy {
@@ -189,7 +204,10 @@ impl Policy {
     ///
     /// The first thing that is wrong.
     pub fn parse(text: &str, mac_key: &MacKey) -> Result<Self, PolicyError> {
-        let file: File = serde_norway::from_str(text).map_err(|error| yaml_error(&error))?;
+        let file: File = serde_norway::from_str(text).map_err(|error| {
+            let PolicyError(what) = yaml_error(&error);
+            PolicyError(format!("{what}{}", invisible_cause(text)))
+        })?;
         let mut policy = Self::closed(mac_key);
         for (index, entry) in file.tokens.iter().enumerate() {
             let place = format!("tokens[{index}]");
@@ -404,6 +422,20 @@ fn identity(
     }))
 }
 
+/// Names a character that breaks YAML and looks like a space, if the text has one.
+fn invisible_cause(text: &str) -> &'static str {
+    if text
+        .lines()
+        .any(|line| line.trim_start_matches(' ').starts_with('\t'))
+    {
+        "; the file is indented with tabs: indent with spaces"
+    } else if text.contains('\u{a0}') {
+        "; the file has a non-breaking space: replace it with a plain one"
+    } else {
+        ""
+    }
+}
+
 /// Says what is wrong with the YAML, and where. A message that repeats a value, or an odd key, may repeat a
 /// secret: then only the place is named.
 fn yaml_error(error: &serde_norway::Error) -> PolicyError {
@@ -551,7 +583,12 @@ mod tests {
                 "oidc_identities: [{subject: 'a:*:b', scopes: [read]}]",
                 "only at the end",
             ),
-            ("allow_anonymous: maybe", "expected true or false"),
+            (
+                "allow_anonymous: maybe",
+                "allow_anonymous: expected true or false at line 1",
+            ),
+            ("tokens:\n\t- id: a", "indent with spaces"),
+            ("tokens:\n- id:\u{a0}a", "non-breaking space"),
             (
                 "tokens:\n- id: a\n  token: ${CACHE_TOKEN}\n  scopes: read",
                 "tokens[0] is ignored: the token is a placeholder",

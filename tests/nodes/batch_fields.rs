@@ -59,7 +59,7 @@ fn a_value_with_one_meaning_is_honoured() {
         (r#""value":"hi?>","value_encoding":"utf-8""#, ""),
         (
             r#""value":"hi?>","id":7,"version":3,"meta":{"ttl":[1]},"namespace":"0""#,
-            r#","request_id":"a","data":{"a":1}"#,
+            r#","request_id":"a","tags":{"env":"test"},"data":{"a":1}"#,
         ),
     ] {
         put(&mut client, fields, beside);
@@ -82,7 +82,8 @@ fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
         (r#""val":5"#, "the value"),
         (r#""cas":5"#, "a condition"),
         (r#""overwrite":false"#, "a condition"),
-        (r#""Tags":["a"]"#, "tags"),
+        (r#""tags":"a, b""#, "tags"),
+        (r#""tags":[1]"#, "tags"),
         (r#""namespace":"shop""#, "a namespace"),
     ] {
         let results = put(&mut client, fields, "");
@@ -137,4 +138,27 @@ fn a_body_may_start_with_a_byte_order_mark() {
     let mut client = node.connect();
     client.post("/v1/cache/batch/put", body);
     assert_eq!(client.get("/v1/cache/k").text(), "1");
+}
+
+#[test]
+fn a_malformed_body_is_refused_with_the_cause() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for (body, cause) in [
+        (
+            r#"{"items":[{"key":"k","value":{"a":1}}]}"#,
+            "value must be a string",
+        ),
+        (
+            r#"{"items":[{"key":"k","ttl_ms":"1"}]}"#,
+            "ttl_ms must be a whole number",
+        ),
+        (r#"{"items":[{"key":"k",}]}"#, "trailing commas"),
+        (r#"{"items":{"k":"v"}}"#, "expected a list"),
+        ("", "it is empty"),
+    ] {
+        let refused = client.post("/v1/cache/batch/put", body);
+        refused.expect_error(400, "BAD_REQUEST");
+        assert!(refused.text().contains(cause), "{body}: {}", refused.text());
+    }
 }

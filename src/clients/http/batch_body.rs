@@ -140,7 +140,7 @@ impl<'a> Fields<'a> {
         let has_ttl = |fields: &Self| fields.ttl_ms.is_some_and(|Whole(ms)| ms != 0);
         let mut ttls = unread
             .iter()
-            .filter_map(|(name, value)| ttl(&folded(name), *value));
+            .filter_map(|(name, value)| ttl(&folded(name), value));
         if !has_ttl(&self)
             && let Some(first) = ttls.next()
         {
@@ -151,7 +151,7 @@ impl<'a> Fields<'a> {
             }
             self.ttl_ms = Some(first);
         }
-        unread.retain(|(name, value)| !self.adopt(&folded(name), *value));
+        unread.retain(|(name, value)| !self.adopt(&folded(name), value));
 
         for (name, value) in unread {
             let plain = folded(name);
@@ -163,7 +163,7 @@ impl<'a> Fields<'a> {
                 "a condition; use if_version or if_absent"
             } else if Meaning::Tags.is_in(&plain) && self.tags.is_none() {
                 "tags; use tags, with a list of strings"
-            } else if is_other_namespace(&plain, value, namespace) {
+            } else if is_other_namespace(&plain, &value, namespace) {
                 NAMESPACE_ADVICE
             } else {
                 continue;
@@ -174,7 +174,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a field for the documented one that it spells, if that is missing.
-    fn adopt(&mut self, name: &str, value: Loose<'a>) -> bool {
+    fn adopt(&mut self, name: &str, value: &Loose<'a>) -> bool {
         match (name, value) {
             ("value" | "val", Loose::Text(text)) => _ = self.value.get_or_insert(Text(text)),
             ("valueencoding" | "encoding", Loose::Text(name)) if is_base64(name) => {
@@ -185,11 +185,21 @@ impl<'a> Fields<'a> {
             }
             // Versions have 53 bits, so they are exact as floats.
             ("ifversion", Loose::Number(version)) if version.fract() == 0.0 => {
-                self.if_version.get_or_insert(Whole(version as i64));
+                self.if_version.get_or_insert(Whole(*version as i64));
             }
-            ("keep", Loose::Bool(true)) => _ = self.keep.get_or_insert(true),
+            ("keep", Loose::Bool(true) | Loose::Number(1.0) | Loose::Text("true")) => {
+                _ = self.keep.get_or_insert(true)
+            }
             ("tag", Loose::Text(tag)) => _ = self.tags.get_or_insert(vec![Text(tag)]),
-            ("overwrite", Loose::Bool(true)) => {}
+            ("tags", Loose::Text(tag)) if !tag.contains(',') => {
+                self.tags.get_or_insert(vec![Text(tag)]);
+            }
+            ("tags", Loose::List(list)) => match list.iter().map(Loose::text).collect() {
+                Some(tags) => _ = self.tags.get_or_insert(tags),
+                None => return false,
+            },
+            // An object under this name holds a program's own labels.
+            ("tags", Loose::Object { .. }) | ("overwrite", Loose::Bool(true)) => {}
             _ => return false,
         }
         true
@@ -203,7 +213,7 @@ impl<'a> Fields<'a> {
     pub(super) fn check_for_keys(&self, kind: Kind, namespace: &Namespace) -> Result<(), ApiError> {
         for (name, value) in &self.others {
             let plain = folded(name);
-            if is_other_namespace(&plain, *value, namespace) {
+            if is_other_namespace(&plain, value, namespace) {
                 return Err(unsafe_to_ignore(name, NAMESPACE_ADVICE));
             }
             if kind == Kind::Delete && Meaning::Condition.is_in(&plain) {
@@ -217,14 +227,24 @@ impl<'a> Fields<'a> {
     /// Reads the value of the field `name` of an item.
     fn read<A: MapAccess<'a>>(&mut self, name: &'a str, from: &mut A) -> Result<(), A::Error> {
         match name {
-            "key" => read_once(&mut self.key, "key", from),
-            "value" => read_once(&mut self.value, "value", from),
-            "value_encoding" => read_once(&mut self.value_encoding, "value_encoding", from),
-            "ttl_ms" => read_once(&mut self.ttl_ms, "ttl_ms", from),
-            "if_version" => read_once(&mut self.if_version, "if_version", from),
-            "if_absent" => read_once(&mut self.if_absent, "if_absent", from),
-            "tags" => read_once(&mut self.tags, "tags", from),
-            "keep" => read_once(&mut self.keep, "keep", from),
+            "key" => read_once(&mut self.key, ("key", "a string"), from),
+            "value" => read_once(&mut self.value, ("value", "a string"), from),
+            "value_encoding" => read_once(
+                &mut self.value_encoding,
+                ("value_encoding", "a string"),
+                from,
+            ),
+            "ttl_ms" => read_once(&mut self.ttl_ms, ("ttl_ms", "a whole number"), from),
+            "if_version" => read_once(&mut self.if_version, ("if_version", "a whole number"), from),
+            "if_absent" => read_once(&mut self.if_absent, ("if_absent", "true or false"), from),
+            "tags" => {
+                // Fast path for the documented form.
+                let value = from.next_value()?;
+                if !matches!(value, Loose::List(_)) || !self.adopt(name, &value) {
+                    self.note(name, value);
+                }
+                Ok(())
+            }
             _ => self.read_other(name, from),
         }
     }
@@ -234,12 +254,15 @@ impl<'a> Fields<'a> {
         name: &'a str,
         from: &mut A,
     ) -> Result<(), A::Error> {
-        let value: Loose<'a> = from.next_value()?;
+        self.note(name, from.next_value()?);
+        Ok(())
+    }
+
+    fn note(&mut self, name: &'a str, value: Loose<'a>) {
         // Of all conditions, only this one is given by `false`.
-        if !value.is_zero() || (name, value) == ("overwrite", Loose::Bool(false)) {
+        if !value.is_zero() || (name, &value) == ("overwrite", &Loose::Bool(false)) {
             self.others.push((name, value));
         }
-        Ok(())
     }
 }
 
@@ -254,7 +277,7 @@ fn unsafe_to_ignore(name: &str, lost: &str) -> ApiError {
 }
 
 /// The TTL in milliseconds, if the name or the value of a field has a unit.
-fn ttl(name: &str, value: Loose<'_>) -> Option<Whole> {
+fn ttl(name: &str, value: &Loose<'_>) -> Option<Whole> {
     let unit = [
         "ttl",
         "expiresin",
@@ -281,7 +304,7 @@ fn ttl(name: &str, value: Loose<'_>) -> Option<Whole> {
         _ => return None,
     };
     let amount = match value {
-        Loose::Number(amount) => amount,
+        Loose::Number(amount) => *amount,
         Loose::Text(text) => text.parse().ok().filter(|it: &f64| it.is_finite())?,
         _ => return None,
     };
@@ -292,8 +315,8 @@ fn is_value(name: &str) -> bool {
     ["v", "val", "data", "body", "content", "payload"].contains(&name) || is_typo(name, "value")
 }
 
-fn is_other_namespace(name: &str, value: Loose<'_>, namespace: &Namespace) -> bool {
-    Meaning::Namespace.is_in(name) && value != Loose::Text(namespace.name())
+fn is_other_namespace(name: &str, value: &Loose<'_>, namespace: &Namespace) -> bool {
+    Meaning::Namespace.is_in(name) && *value != Loose::Text(namespace.name())
 }
 
 fn is_base64(encoding: &str) -> bool {
@@ -317,10 +340,11 @@ fn base64(text: &str) -> Result<Vec<u8>, ApiError> {
 
 fn read_once<'de, A: MapAccess<'de>, T: Deserialize<'de>>(
     field: &mut Option<T>,
-    name: &'static str,
+    (name, kind): (&'static str, &str),
     from: &mut A,
 ) -> Result<(), A::Error> {
-    match std::mem::replace(field, from.next_value()?) {
+    let wrong_type = |_| de::Error::custom(format_args!("{name} must be {kind}"));
+    match std::mem::replace(field, from.next_value().map_err(wrong_type)?) {
         Some(_) => Err(de::Error::duplicate_field(name)),
         None => Ok(()),
     }
@@ -371,17 +395,14 @@ impl<'de, T: Listed + Deserialize<'de>> Visitor<'de> for BodyVisitor<T> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
         let (mut list, mut rest) = (None, Fields::default());
-        let is_put = T::LIST == Fields::LIST;
         while let Some(Text(name)) = members.next_key()? {
-            match name {
-                _ if name == T::LIST => {
-                    let read: Option<Vec<T>> = members.next_value()?;
-                    if list.replace(read.unwrap_or_default()).is_some() {
-                        return Err(de::Error::duplicate_field(T::LIST));
-                    }
-                }
-                "ttl_ms" | "tags" if is_put => rest.read(name, &mut members)?,
-                _ => rest.read_other(name, &mut members)?,
+            if name != T::LIST {
+                rest.read_other(name, &mut members)?;
+                continue;
+            }
+            let read: Option<Vec<T>> = members.next_value()?;
+            if list.replace(read.unwrap_or_default()).is_some() {
+                return Err(de::Error::duplicate_field(T::LIST));
             }
         }
         let list = list.ok_or_else(|| de::Error::missing_field(T::LIST))?;

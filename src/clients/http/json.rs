@@ -7,9 +7,10 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use serde::de::value::MapAccessDeserializer;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use simd_json::ErrorType;
 
 use crate::server::ApiError;
 
@@ -116,29 +117,35 @@ impl Visitor<'_> for WholeVisitor {
 }
 
 /// Any JSON value, for a field whose meaning is not known yet.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Loose<'a> {
     Null,
     Bool(bool),
     Number(f64),
     Text(&'a str),
-    /// A list or an object, whose contents are skipped.
-    Nested {
+    List(Vec<Loose<'a>>),
+    /// Its members are skipped.
+    Object {
         is_empty: bool,
     },
 }
 
-impl Loose<'_> {
+impl<'a> Loose<'a> {
     /// Whether this is what typed clients write for a field that they do not use.
-    pub(super) fn is_zero(self) -> bool {
-        matches!(
-            self,
-            Self::Null
-                | Self::Bool(false)
-                | Self::Number(0.0)
-                | Self::Text("")
-                | Self::Nested { is_empty: true }
-        )
+    pub(super) fn is_zero(&self) -> bool {
+        match self {
+            Self::Null | Self::Bool(false) | Self::Number(0.0) | Self::Text("") => true,
+            Self::List(list) => list.is_empty(),
+            Self::Object { is_empty } => *is_empty,
+            _ => false,
+        }
+    }
+
+    pub(super) fn text(&self) -> Option<Text<'a>> {
+        match self {
+            Self::Text(text) => Some(Text(text)),
+            _ => None,
+        }
     }
 }
 
@@ -181,12 +188,8 @@ impl<'de> Visitor<'de> for LooseVisitor {
         Ok(Loose::Text(text))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Loose<'de>, A::Error> {
-        let mut is_empty = true;
-        while list.next_element::<IgnoredAny>()?.is_some() {
-            is_empty = false;
-        }
-        Ok(Loose::Nested { is_empty })
+    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Loose<'de>, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(list)).map(Loose::List)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Loose<'de>, A::Error> {
@@ -194,7 +197,7 @@ impl<'de> Visitor<'de> for LooseVisitor {
         while members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
             is_empty = false;
         }
-        Ok(Loose::Nested { is_empty })
+        Ok(Loose::Object { is_empty })
     }
 }
 
@@ -234,8 +237,26 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(
     match simd_json::serde::from_slice(body) {
         Ok(Object(body)) => Ok(body),
         Err(error) => Err(ApiError::bad_request(format!(
-            "the body is not JSON of the form {expected}: {error}"
+            "the body is not JSON of the form {expected}: {}",
+            cause(&error)
         ))),
+    }
+}
+
+/// simd-json displays its errors as the names of its own variants.
+fn cause(error: &simd_json::Error) -> String {
+    match error.error() {
+        ErrorType::Serde(message) => message.clone(),
+        ErrorType::InvalidUtf8 => "it is not UTF-8".to_owned(),
+        ErrorType::Eof => "it is empty, or ends too early".to_owned(),
+        ErrorType::ExpectedMap => "expected an object".to_owned(),
+        ErrorType::ExpectedArray => "expected a list".to_owned(),
+        ErrorType::ExpectedBoolean => "expected true or false".to_owned(),
+        ErrorType::ExpectedString => "expected a string".to_owned(),
+        _ => format!(
+            "a syntax error near byte {}; JSON has no comments, trailing commas, single quotes or NaN",
+            error.index()
+        ),
     }
 }
 

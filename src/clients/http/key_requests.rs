@@ -92,9 +92,9 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
     // Fast path: most queries are just a `ttl`, which contains neither byte.
     let query = query.filter(|query| memchr::memchr2(b'k', b'%', query).is_some());
     match Query::first(query, b"keep").as_deref() {
-        // Python writes its booleans with a capital.
-        None | Some(b"false" | b"False") => Ok(false),
-        Some(b"true" | b"True") => Ok(true),
+        // As Python and PHP write their booleans, too.
+        None | Some(b"false" | b"False" | b"0") => Ok(false),
+        Some(b"true" | b"True" | b"1") => Ok(true),
         Some(other) => Err(ApiError::bad_request(format!(
             "keep {:?} is neither true nor false",
             as_text(other)
