@@ -4,4 +4,5 @@
 
 mod image;
 mod layers;
+mod reference;
 mod unsafe_list;
