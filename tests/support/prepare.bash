@@ -46,17 +46,27 @@ alone() {
 # Python, and sets `python` to its interpreter.
 make_environment() {
     local wanted
-    python3 -c 'import venv, ensurepip' 2>/dev/null ||
-        fail "python3 has no venv module: install it (on Debian and Ubuntu the package python3-venv)"
     wanted=$({ python3 -VV; cat "$@"; } | sha256sum | cut -c1-16)
     python=$kept/$wanted/bin/python
     if [[ ! -e $kept/$wanted/complete ]]; then
         rm -rf "${kept:?}/$wanted"
-        python3 -m venv "$kept/$wanted"
+        make_venv "$kept/$wanted"
         "$python" -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes \
             --only-binary :all: "${@/#/--requirement=}" || fail "its packages cannot be installed"
         touch "$kept/$wanted/complete"
     fi
+}
+
+# Debian's python3 comes without pip.
+make_venv() {
+    if python3 -c 'import ensurepip' 2>/dev/null; then
+        python3 -m venv "$1"
+        return
+    fi
+    kept=$target alone unpack_debian python3-pip-whl
+    python3 -m venv --without-pip "$1"
+    local wheels=("$target"/debian/root/usr/share/python-wheels/pip-*.whl)
+    "$1/bin/python" "${wheels[0]}/pip" install --quiet --no-index "${wheels[0]}"
 }
 
 # Unpacks the source of a Python package in the version that a file of requirements pins: only it has the tests. A function
@@ -71,6 +81,39 @@ fetch_source() {
     tar -xzf "$kept/$1"/*.tar.gz -C "$kept/$1" --strip-components 1
     ! declare -F "adapt_${1/-/_}" >/dev/null || "adapt_${1/-/_}" "$kept/$1/tests"
     touch "$kept/$pinned"
+}
+
+# Puts programs on the PATH, each given as PROGRAM=PACKAGE. Those that the machine lacks come from Debian's
+# packages, which are unpacked under the target directory: that needs no root.
+need_programs() {
+    local wanted missing=()
+    PATH=$PATH:$target/debian/bin
+    for wanted; do
+        command -v "${wanted%=*}" >/dev/null || missing+=("$wanted")
+    done
+    ((${#missing[@]} == 0)) || kept=$target alone fetch_programs "${missing[@]}"
+}
+fetch_programs() {
+    local root=$target/debian/root program found libraries
+    unpack_debian "${@#*=}"
+    libraries=$(printf '%s:' "$root"/{usr/,}lib/*-linux-gnu)
+    for program in "${@%=*}"; do
+        found=$(PATH=$root/usr/bin:$root/bin:$root/usr/sbin:$root/sbin type -P "$program") || fail "no package has $program"
+        printf '#!/usr/bin/env bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "${libraries%:}" "$found" >"$target/debian/bin/$program"
+        chmod +x "$target/debian/bin/$program"
+    done
+}
+unpack_debian() {
+    local place=$target/debian file
+    local apt=(apt-get -qq -o "Dir::State::lists=$place/lists" -o "Dir::Cache=$place/cache" -o Debug::NoLocking=1)
+    command -v apt-get >/dev/null || fail "install $* (Debian's names), which only apt-get can fetch"
+    mkdir -p "$place"/{bin,root,lists/partial,cache/archives/partial}
+    { "${apt[@]}" update && "${apt[@]}" install --yes --download-only --reinstall --no-install-recommends "$@"; } >"$place/apt.log" 2>&1 ||
+        fail "$* cannot be fetched: see $place/apt.log"
+    for file in "$place"/cache/archives/*.deb; do
+        dpkg-deb --extract "$file" "$place/root"
+        rm "$file"
+    done
 }
 
 # Installs packages of Debian that are missing.
