@@ -41,4 +41,5 @@ mod seccomp;
 mod settings;
 mod snapshot;
 mod tls;
+mod transfer;
 mod twins;

@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use hypercache::auth::Scope;
 use hypercache::clients::http::OPENAPI_YAML;
 use hypercache::clients::http::router::ENDPOINTS;
+use hypercache::clients::keyspace::record::{self, Record};
+use hypercache::clock::UnixMs;
+use hypercache::namespace::Namespace;
 use serde_json::{Value, json};
 
 use crate::support::files::Folder;
@@ -149,10 +152,13 @@ fn functions_of_generated_clients_keep_their_arguments() {
         "addToCacheItem",
         "addToNamespaceItem",
         "canPerform",
+        "exportItems",
+        "importItems",
         "listCacheKeys",
         "listNamespaceKeys",
         "putCacheItem",
         "putNamespaceItem",
+        "scanKeys",
         "touchCacheItem",
         "touchNamespaceItem",
     ];
@@ -402,6 +408,38 @@ fn check_invalidation(client: &mut Client, checker: &mut Checker) {
     ask(&tags(128..130), 409);
 }
 
+fn check_transfers(client: &mut Client, checker: &mut Checker) {
+    let records = |count| {
+        let record = Record::of_key(Namespace::DEFAULT, b"plain");
+        record::encode_body(UnixMs(0), vec![record; count])
+    };
+    for (id, path) in [("exportItems", "/v1/export"), ("importItems", "/v1/import")] {
+        for count in [1, 6] {
+            checker.check(id, &client.request("POST", path, "", &records(count)));
+        }
+    }
+    let conditional = client.request("POST", "/v1/import", "If-Match: *\r\n", &records(1));
+    checker.check("importItems", &conditional);
+    checker.check("scanKeys", &client.get("/v1/scan?partitions=4096"));
+
+    // Long keys reach the limit of a scan soonest.
+    let crowded = Node::start(&[("HYPERCACHE_CORES", "1")]);
+    let mut client = crowded.connect();
+    let keys = Vec::from_iter((0..18_000).map(|number| format!("{number:01000}")));
+    for keys in keys.chunks(3000) {
+        let records = keys
+            .iter()
+            .map(|key| Record::of_key(Namespace::DEFAULT, key.as_bytes()));
+        client.request(
+            "POST",
+            "/v1/import",
+            "",
+            &record::encode_body(UnixMs(0), records),
+        );
+    }
+    checker.check("scanKeys", &client.get("/v1/scan?partitions=4096"));
+}
+
 #[test]
 fn real_answers_are_as_documented() {
     let node = Node::start(&[
@@ -419,6 +457,7 @@ fn real_answers_are_as_documented() {
     checker.check("putCacheItem", &client.put("/v1/cache/plain", b"v"));
     checker.check("putCacheItem", &client.put("/v1/cache/k?ttl=x", b"v"));
     checker.check("putCacheItem", &client.put("/v1/cache/k", &[0; 1001]));
+    check_transfers(&mut client, &mut checker);
     checker.check("getCacheItem", &client.get("/v1/cache/k"));
     for key in ["k", "plain"] {
         let accept = "Accept: application/json\r\n";

@@ -13,6 +13,7 @@
 //! | [`invalidate`], [`tags`] | invalidation by tag, prefix and namespace |
 //! | [`leases`] | stampede protection |
 //! | [`list`] | key listings |
+//! | [`scan`], [`transfer`] | all keys, and whole items, for `hypercache copy` |
 //! | [`owners`], [`identity`] | key owners, cluster members, the caller's identity |
 //! | [`prefetch`] | for speed only |
 
@@ -29,7 +30,9 @@ pub mod owners;
 pub mod prefetch;
 pub mod render;
 pub mod router;
+pub mod scan;
 mod tags;
+pub mod transfer;
 
 pub use render::HttpFormat;
 pub use router::Route;
@@ -75,6 +78,10 @@ pub enum Job {
     Batch(Box<batch::Request>),
     /// A listing of keys.
     List(Box<list::Request>),
+    /// The keys of some partitions.
+    Scan(Box<scan::Request>),
+    /// An export or an import.
+    Transfer(Box<transfer::Request>),
     /// A cluster-wide invalidation of these tags, prefixes or namespaces.
     Invalidate(Vec<Name>),
     /// A read that waits for a value.
@@ -87,6 +94,8 @@ impl Job {
         match self {
             Self::Batch(request) => request.weight(batch_items_max),
             Self::List(request) => request.scan.weight(),
+            Self::Scan(request) => request.scan.weight(),
+            Self::Transfer(request) => request.weight(batch_items_max),
             Self::Invalidate(names) => names.len() * NAME_BYTES_MAX,
             Self::Lease(request) => request.key.len(),
         }
@@ -247,6 +256,20 @@ fn respond_otherwise(
         Operation::BatchGet => return batch(Kind::Get, request.body),
         Operation::BatchPut => return batch(Kind::Put, request.body),
         Operation::BatchDelete => return batch(Kind::Delete, request.body),
+        Operation::Scan => {
+            let request = scan::Request::parse(head.query, caller, context.view)?;
+            return Ok(Some(Job::Scan(Box::new(request))));
+        }
+        Operation::Export | Operation::Import => {
+            let consistency = key_requests::consistency(head, operation.writes(), context)?;
+            let request = match operation {
+                Operation::Export => {
+                    transfer::Request::export(request.body.into_owned(), consistency, caller)
+                }
+                _ => transfer::Request::import(head.query, &request.body, consistency, caller)?,
+            };
+            return Ok(Some(Job::Transfer(Box::new(request))));
+        }
         Operation::Invalidate => {
             let names = invalidate::names(request.body.into_owned(), caller)?;
             return Ok(Some(Job::Invalidate(names)));

@@ -21,6 +21,7 @@ tags:
   - { name: cache, description: One key. }
   - { name: batch, description: Many keys at once. }
   - { name: namespace, description: "The same operations within a namespace, an isolated set of keys." }
+  - { name: transfer, description: "All keys and whole items, for backups and migrations." }
   - { name: cluster, description: "Key listing and ownership." }
   - { name: meta, description: "The node, the caller and this document." }
 # Callers that were generated from this document compile against its names: operations, tags, schemas,
@@ -375,6 +376,104 @@ paths:
         "409":
           description: The cluster cannot track any more names in this namespace; nothing was invalidated.
           content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
+        "413": { $ref: "#/components/responses/TooLarge" }
+        "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "501": { $ref: "#/components/responses/Conditional" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+  /v1/scan:
+    get:
+      operationId: scanKeys
+      tags: [ transfer ]
+      x-scope: read
+      summary: The keys of some of the 4096 partitions. A scan to the end returns every key that exists throughout it.
+      parameters:
+        - { name: cursor, in: query, description: The first partition., schema: { type: integer, minimum: 0, default: 0 } }
+        - { name: partitions, in: query, description: How many partitions to scan., schema: { type: integer, minimum: 1, default: 16 } }
+        - { name: match, in: query, description: A pattern as in Redis., schema: { type: string, maxLength: 256, default: "*" } }
+        - { name: namespace, in: query, description: All namespaces if absent., schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" } }
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [ keys, next_cursor ]
+                properties:
+                  keys:
+                    type: array
+                    items:
+                      type: object
+                      required: [ namespace ]
+                      properties:
+                        namespace: { type: string }
+                        key: { type: string }
+                        key_base64: { type: string, description: In place of a key that is not UTF-8. }
+                  next_cursor: { type: [ integer, "null" ], description: Null after the last partition. }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "413": { $ref: "#/components/responses/TooLarge" }
+  /v1/export:
+    post:
+      operationId: exportItems
+      tags: [ transfer ]
+      x-scope: read
+      summary: Reads whole items. Missing keys are left out; any other failure fails the request.
+      parameters: [ { $ref: "#/components/parameters/Consistency" } ]
+      requestBody: &records
+        required: true
+        description: The sender's time and records, as docs/backup-format.md defines them.
+        content: { application/octet-stream: { schema: { type: string, format: binary } } }
+      responses:
+        "200":
+          description: The node's time and the records of the keys that exist.
+          content: { application/octet-stream: { schema: { type: string, format: binary } } }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "408": { $ref: "#/components/responses/TooSlow" }
+        "413": { $ref: "#/components/responses/TooLarge" }
+        "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+  /v1/import:
+    post:
+      operationId: importItems
+      tags: [ transfer ]
+      x-scope: write
+      summary: Stores whole items. A record that fails does not fail the others.
+      parameters:
+        - { $ref: "#/components/parameters/Consistency" }
+        - { name: overwrite, in: query, description: Whether to replace keys that exist., schema: { type: boolean, default: false } }
+        - { name: head, in: query, description: "The first bytes of the body in unpadded base64url, so that one value can fill the body limit.", schema: { type: string } }
+      requestBody: *records
+      responses:
+        "200":
+          description: OK
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [ stored, existing, failed ]
+                properties:
+                  stored: { type: integer }
+                  existing: { type: array, items: { type: integer }, description: The indexes of the records whose keys exist. }
+                  failed:
+                    type: array
+                    items:
+                      type: object
+                      required: [ index, status, error, code ]
+                      properties:
+                        index: { type: integer }
+                        status: { type: integer, description: What a PUT would answer. Retry on 503. }
+                        error: { type: string }
+                        code: { type: string }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "408": { $ref: "#/components/responses/TooSlow" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
         "501": { $ref: "#/components/responses/Conditional" }

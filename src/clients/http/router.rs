@@ -40,6 +40,12 @@ pub enum Operation {
     BatchDelete,
     /// `POST /v1/invalidate`
     Invalidate,
+    /// `GET /v1/scan`
+    Scan,
+    /// `POST /v1/export`
+    Export,
+    /// `POST /v1/import`
+    Import,
     /// `GET /v1/owners/{key}`
     Owners,
     /// `GET /v1/me`
@@ -60,7 +66,7 @@ impl Operation {
     pub fn writes(self) -> bool {
         use Operation::*;
         self.is_on_key() && !matches!(self, GetKey | HeadKey)
-            || matches!(self, BatchPut | BatchDelete | Invalidate)
+            || matches!(self, BatchPut | BatchDelete | Invalidate | Import)
     }
 
     /// Whether the handler checks access per key. Other operations need their scope for all keys.
@@ -70,7 +76,7 @@ impl Operation {
         self.is_on_key()
             || matches!(
                 self,
-                ListKeys | BatchGet | BatchPut | BatchDelete | Invalidate
+                ListKeys | BatchGet | BatchPut | BatchDelete | Invalidate | Scan | Export | Import
             )
     }
 
@@ -104,7 +110,7 @@ const DELETES: &[Meaning] = &[Condition, Namespace];
 const SELECTS: &[Meaning] = &[Filter, Namespace, Tags];
 
 /// All client endpoints. The two busiest must come first: the router refers to them by index.
-pub static ENDPOINTS: [Endpoint<Operation>; 19] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 22] = {
     use Method::{Delete, Get, Head, Patch, Post, Put};
     use Operation::*;
     [
@@ -131,6 +137,13 @@ pub static ENDPOINTS: [Endpoint<Operation>; 19] = {
         Endpoint::new(Post, "/v1/cache/batch/put", BatchPut, WRITE).guarding(STORES),
         Endpoint::new(Post, "/v1/cache/batch/delete", BatchDelete, WRITE).guarding(DELETES),
         Endpoint::new(Post, "/v1/invalidate", Invalidate, WRITE).guarding(SELECTS),
+        Endpoint::new(Get, "/v1/scan", Scan, READ)
+            .guarding(SELECTS)
+            .taking(&["cursor", "partitions", "match", "namespace"]),
+        Endpoint::new(Post, "/v1/export", Export, READ).guarding(READS),
+        Endpoint::new(Post, "/v1/import", Import, WRITE)
+            .guarding(STORES)
+            .taking(&["overwrite", "head"]),
         Endpoint::new(Get, OWNERS_PATH, Owners, READ).guarding(READS),
         Endpoint::new(Get, "/v1/me", Me, READ),
         Endpoint::new(Get, "/v1/me/can", MeCan, READ).taking(&["capability"]),

@@ -6,8 +6,10 @@
 //! | [`glob`] | patterns that select keys |
 //! | [`scan`] | finds the matching keys of a core, and merges those of cores and nodes |
 //! | [`batch`] | the kinds and limits of requests with many keys |
+//! | [`record`] | whole items as bytes, for backups and transfers |
 
 pub mod batch;
 pub mod glob;
 pub mod keys;
+pub mod record;
 pub mod scan;

@@ -19,11 +19,14 @@ use super::keys;
 use crate::clock::{UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
 use crate::http::Query;
-use crate::namespace::Namespace;
+use crate::namespace::{self, Namespace};
 use crate::peers::keys::{Entry, Format};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::{Resident, Shard};
+
+/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which a node scans all namespaces at once.
+pub const KNOWS_ALL_NAMESPACES: u8 = 8;
 
 const MATCHES_DEFAULT: usize = 10_000;
 const MATCHES_MAX: usize = 50_000;
@@ -54,7 +57,8 @@ const COMPARISONS_PER_ITEM: usize = 256;
 /// A request for a key listing.
 #[derive(Clone, Debug)]
 pub struct Request {
-    namespace: Namespace,
+    /// `None` for all. Keys are then found in their stored form.
+    namespace: Option<Namespace>,
     filter: Arc<KeyFilter>,
     /// The filter's source text, for forwarding to peers.
     pattern: Arc<[u8]>,
@@ -99,7 +103,7 @@ pub fn check_pattern(pattern: &[u8]) -> Result<&[u8], ApiError> {
 /// One core's part of a listing, carried out in steps.
 #[derive(Debug)]
 pub struct KeyScan {
-    namespace: Namespace,
+    namespace: Option<Namespace>,
     filter: Arc<KeyFilter>,
     pattern_len: usize,
     matches_max: usize,
@@ -126,9 +130,7 @@ impl KeyScan {
                 looked_at += 1 + shard.stored_len(partition);
                 shard.scan_stored(partition, |item| {
                     looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
-                    if let Some(key) = self.namespace.key(item.key())
-                        && self.filter.matches(key)
-                    {
+                    if let Some(key) = self.select(item.key()) {
                         self.add(key, item.resident(), now);
                     }
                 });
@@ -137,10 +139,23 @@ impl KeyScan {
         !self.partitions.is_empty()
     }
 
+    /// The form in which a stored key is reported, if it is wanted.
+    fn select<'k>(&self, stored: &'k [u8]) -> Option<&'k [u8]> {
+        match &self.namespace {
+            Some(namespace) => namespace.key(stored).filter(|key| self.filter.matches(key)),
+            None => self
+                .filter
+                .matches(namespace::split(stored).1)
+                .then_some(stored),
+        }
+    }
+
     /// Drops the keys that `shard` knows to be cleared. The node that found them may not know yet.
     pub fn drop_cleared(&mut self, shard: &Shard) {
-        self.found
-            .retain(|entry| shard.keeps(&self.namespace.stored(&entry.key), entry.version));
+        self.found.retain(|entry| match &self.namespace {
+            Some(namespace) => shard.keeps(&namespace.stored(&entry.key), entry.version),
+            None => shard.keeps(&entry.key, entry.version),
+        });
     }
 
     fn add(&mut self, key: &[u8], write: Resident, now: UnixMs) {
@@ -192,7 +207,7 @@ impl Request {
     /// 400 for a malformed or oversized pattern, or an invalid number or namespace.
     pub fn parse(query: Option<&[u8]>) -> Result<Self, ApiError> {
         let mut request = Self {
-            namespace: Namespace::DEFAULT,
+            namespace: Some(Namespace::DEFAULT),
             filter: Arc::new(KeyFilter::Prefix(Vec::new())),
             pattern: Arc::from(&b""[..]),
             matches_max: MATCHES_DEFAULT,
@@ -209,7 +224,8 @@ impl Request {
                     request.filter = Arc::new(filter);
                     request.pattern = Arc::from(&*value);
                 }
-                b"namespace" => request.namespace = keys::namespace(&value)?,
+                b"namespace" if *value == *b"*" => request.namespace = None,
+                b"namespace" => request.namespace = Some(keys::namespace(&value)?),
                 b"max" => request.matches_max = number("max", &value, 1)?.min(MATCHES_MAX),
                 // Only peers send the remaining parameters.
                 b"match" => {
@@ -228,7 +244,7 @@ impl Request {
     /// Lists the keys in `partitions` that match a Redis pattern.
     pub fn of_partitions(partitions: Range<usize>, pattern: &[u8]) -> Self {
         Self {
-            namespace: Namespace::DEFAULT,
+            namespace: Some(Namespace::DEFAULT),
             filter: Arc::new(KeyFilter::Redis(pattern.to_vec())),
             pattern: Arc::from(pattern),
             matches_max: MATCHES_MAX,
@@ -240,6 +256,14 @@ impl Request {
     /// Sets the namespace to list.
     #[must_use]
     pub fn within(self, namespace: Namespace) -> Self {
+        let namespace = Some(namespace);
+        Self { namespace, ..self }
+    }
+
+    /// Lists all namespaces, and finds keys in their stored form. Needs [`KNOWS_ALL_NAMESPACES`].
+    #[must_use]
+    pub fn in_all_namespaces(self) -> Self {
+        let namespace = None;
         Self { namespace, ..self }
     }
 
@@ -278,8 +302,9 @@ impl Request {
         }
         match self.namespace {
             // Releases without namespaces reject the parameter.
-            Namespace::DEFAULT => query,
-            namespace => format!("{query}&namespace={}", namespace.name()),
+            Some(Namespace::DEFAULT) => query,
+            Some(namespace) => format!("{query}&namespace={}", namespace.name()),
+            None => format!("{query}&namespace=*"),
         }
     }
 

@@ -19,7 +19,7 @@
 mod commands;
 mod connection;
 mod decimal;
-mod entry;
+pub mod entry;
 mod execution;
 mod login;
 mod lua;

@@ -79,6 +79,43 @@ impl<'a> Attributes<'a> {
         }
     }
 
+    /// Accepts bytes from a client, if they are attributes that this release could have made.
+    pub fn checked(bytes: &'a [u8]) -> Option<Self> {
+        let attributes = Self(bytes);
+        // Both texts are sent to readers as header values.
+        let is_text = |text: &[u8]| {
+            !text
+                .iter()
+                .any(|&byte| byte.is_ascii_control() && byte != b'\t')
+        };
+        let (mut seen, mut length) = (0_u8, 0);
+        for (tag, value) in attributes.each() {
+            let is_valid = match tag {
+                CLIENT_FLAGS => value.len() == size_of::<u32>(),
+                CONTENT_TYPE => value.len() <= CONTENT_TYPE_BYTES_MAX && is_text(value),
+                CONTENT_ENCODING => value.len() <= CONTENT_ENCODING_BYTES_MAX && is_text(value),
+                KEPT => value.is_empty(),
+                TAGS => value.len() % Tag::BYTES == 0 && value.len() <= TAGS_MAX * Tag::BYTES,
+                FRESH_UNTIL => value.len() == size_of::<u64>(),
+                _ => false,
+            };
+            if !is_valid || seen & 1 << tag != 0 {
+                return None;
+            }
+            seen |= 1 << tag;
+            length += HEAD_BYTES + value.len();
+        }
+        (length == bytes.len()).then_some(attributes)
+    }
+
+    /// A copy for another clock; `None` if there is no time to move.
+    pub fn retimed(self, moved: impl FnOnce(UnixMs) -> UnixMs) -> Option<NewAttributes> {
+        let until = self.fresh_until().filter(|&until| until != LONG_AGO)?;
+        let mut new = NewAttributes::default().with_fresh_until(moved(until));
+        new.push_all_but_freshness(self);
+        Some(new)
+    }
+
     /// The encoded form.
     #[inline]
     pub fn bytes(self) -> &'a [u8] {

@@ -38,7 +38,7 @@ use crate::telemetry::latency::Operation;
 use crate::telemetry::work::Work;
 
 /// What the meter records of a job: what it was, how far it went, and when it started.
-type Done = (Operation, Via, Instant);
+pub(super) type Done = (Operation, Via, Instant);
 
 impl Service for Core {
     type State = ConnectionState;
@@ -68,8 +68,8 @@ impl Service for Core {
 
     fn weight(&self, (job, _): &Self::Job) -> usize {
         let places = match job {
-            Job::Batch(_) | Job::Lease(_) | Job::Invalidate(_) => 1,
-            Job::List(_) => self.cores.get() + self.view().nodes().count() - 1,
+            Job::Batch(_) | Job::Transfer(_) | Job::Lease(_) | Job::Invalidate(_) => 1,
+            Job::List(_) | Job::Scan(_) => self.cores.get() + self.view().nodes().count() - 1,
         };
         let weight = job.weight(self.node.settings.batch_limit);
         weight.saturating_mul(places)
@@ -86,6 +86,8 @@ impl Service for Core {
         pipeline.fanout.context = recording.map(|recorded| recorded.begun.context);
         let done = match job {
             Job::List(request) => Some(self.list(state, &request, form, pipeline).await),
+            Job::Scan(request) => Some(self.scan_page(state, &request, form, pipeline).await),
+            Job::Transfer(request) => self.transfer(state, *request, form, pipeline).await,
             Job::Batch(request) => self.batch(state, *request, form, pipeline).await,
             Job::Invalidate(names) => Some(self.invalidate(names, form, pipeline).await),
             Job::Lease(request) => Some(self.lease(state, &request, form, pipeline).await),
@@ -198,7 +200,12 @@ impl Core {
         job.map(|job| (job, form))
     }
 
-    fn respond_error(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<HttpFormat>) {
+    pub(super) fn respond_error(
+        &self,
+        error: &ApiError,
+        form: Form,
+        pipeline: &mut Pipeline<HttpFormat>,
+    ) {
         self.with_context(self.now(), |context| {
             ResponseWriter::new(&mut pipeline.responses, context, form).error(error);
         });
@@ -330,12 +337,16 @@ impl Core {
             request.respond(scans, silent, &mut writer);
         });
         self.meter.end(piece);
-        let via = match (self.view().solo(), self.cores) {
+        (Operation::List, self.listing_via(), started)
+    }
+
+    /// How far a listing goes.
+    pub(super) fn listing_via(&self) -> Via {
+        match (self.view().solo(), self.cores) {
             (false, _) => Via::Forwarded,
             (true, CoreCount::ONE) => Via::Local,
             (true, _) => Via::Remote,
-        };
-        (Operation::List, via, started)
+        }
     }
 
     /// The keys of all nodes, and the ids of those that did not answer.

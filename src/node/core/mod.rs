@@ -36,13 +36,14 @@ mod key_service;
 pub mod memory_limit;
 mod meter;
 mod other_cores;
-mod peer_links;
+pub mod peer_links;
 pub mod peer_service;
 mod prefetch;
 mod slices;
 mod spans;
 mod stalls;
 mod ticks;
+mod transfer;
 
 pub use accept::OVER_LIMIT_MAX;
 pub use other_cores::{SCANS_MAX, mailbox_capacity};

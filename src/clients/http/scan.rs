@@ -1,0 +1,135 @@
+//! `GET /v1/scan`: the keys of a range of partitions, in one namespace or in all.
+//!
+//! Unlike a [listing](super::list), a scan has no limit, keeps keys that are not UTF-8 intact, and
+//! returns every key that exists throughout it, because keys never change partition.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+
+use crate::auth::{Identity, Scope};
+use crate::clients::keyspace::keys;
+use crate::clients::keyspace::scan::{self, KeyScan, number};
+use crate::cluster::View;
+use crate::commands::Consistency;
+use crate::hash::{PARTITION_COUNT, PartitionId};
+use crate::http::{Query, Status};
+use crate::namespace::{self, Namespace};
+use crate::server::{ApiError, ResponseWriter};
+
+const PARTITIONS_DEFAULT: usize = 16;
+
+#[derive(Debug)]
+pub struct Request {
+    pub scan: scan::Request,
+    /// `None` for all.
+    namespace: Option<Namespace>,
+    next_cursor: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct ScanResponse<'a> {
+    keys: Vec<Listed<'a>>,
+    next_cursor: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    namespace: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+}
+
+impl Request {
+    /// # Errors
+    ///
+    /// 400 for an invalid parameter, or for all namespaces while a node is too old to scan them.
+    /// 403 unless the caller may read all keys that are scanned. 503 before this node has joined.
+    pub fn parse(
+        query: Option<&[u8]>,
+        caller: Option<&Identity>,
+        view: &View,
+    ) -> Result<Self, ApiError> {
+        let given = |name: &str| Query::first(query, name.as_bytes());
+        let number = |name, least| {
+            given(name)
+                .map(|value| number(name, &value, least))
+                .transpose()
+        };
+        let start = number("cursor", 0)?.unwrap_or(0).min(PARTITION_COUNT);
+        let partitions = number("partitions", 1)?.unwrap_or(PARTITIONS_DEFAULT);
+        let end = start.saturating_add(partitions).min(PARTITION_COUNT);
+        let pattern = given("match").unwrap_or(Cow::Borrowed(b"*"));
+        let scan = scan::Request::of_partitions(start..end, scan::check_pattern(&pattern)?);
+        let namespace = given("namespace")
+            .map(|name| keys::namespace(&name))
+            .transpose()?;
+        let scan = match namespace {
+            Some(namespace) => {
+                keys::check_right(caller, Scope::Read, &namespace, b"")?;
+                scan.within(namespace)
+            }
+            None if caller.is_some_and(|caller| !caller.scopes.contains(Scope::Read)) => {
+                let message = "this identity may not read all namespaces; name a namespace";
+                return Err(ApiError::new(Status::Forbidden, "FORBIDDEN", message));
+            }
+            None if view.joined() && view.protocol() < scan::KNOWS_ALL_NAMESPACES => {
+                let message =
+                    "a node runs an earlier release; name a namespace, or finish the upgrade";
+                return Err(ApiError::bad_request(message));
+            }
+            None => scan.in_all_namespaces(),
+        };
+        if !view.joined() {
+            return Err(ApiError::joining());
+        }
+        Ok(Self {
+            scan,
+            namespace,
+            next_cursor: (end < PARTITION_COUNT).then_some(end),
+        })
+    }
+
+    /// Merges the finished scans and writes the page; `silent` names the nodes that did not answer.
+    pub fn respond(&self, scans: Vec<KeyScan>, silent: &[String], writer: &mut ResponseWriter<'_>) {
+        // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
+        let owners = writer.context.view.owners(PartitionId::FIRST).len();
+        if silent.len() >= Consistency::Quorum.needed(owners) {
+            let message = format!("cannot list all keys: {} did not answer", silent.join(", "));
+            return writer.error(&ApiError::unavailable(message));
+        }
+        let (keys, truncated) = self.scan.merge(scans);
+        if truncated {
+            return writer.error(&ApiError::too_large(
+                "these partitions have too many keys; ask for fewer",
+            ));
+        }
+        let body = ScanResponse {
+            keys: keys.iter().filter_map(|key| self.listed(key)).collect(),
+            next_cursor: self.next_cursor,
+        };
+        writer.json(Status::Ok, &body);
+    }
+
+    /// `None` for a key that clients cannot address, such as a script's.
+    fn listed<'a>(&'a self, found: &'a [u8]) -> Option<Listed<'a>> {
+        let (namespace, key) = match (&self.namespace, namespace::split(found)) {
+            (Some(namespace), _) => (namespace.name().into(), found),
+            (None, ([], key)) => (Namespace::DEFAULT.name().into(), key),
+            (None, (name, key)) => (
+                Namespace::parse(name).map(|_| String::from_utf8_lossy(name))?,
+                key,
+            ),
+        };
+        let text = std::str::from_utf8(key).ok();
+        Some(Listed {
+            namespace,
+            key: text,
+            key_base64: text.is_none().then(|| STANDARD.encode(key)),
+        })
+    }
+}
