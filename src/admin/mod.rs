@@ -12,6 +12,7 @@ mod recovery;
 mod requests;
 pub mod routes;
 mod stats;
+pub mod status;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -34,6 +35,7 @@ use crate::namespace::Namespace;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
+use crate::node::figures::Figures;
 use crate::node::{LocalNode, limits};
 use crate::runtime::{self, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time};
 use crate::server::connection::{self, Service, Shared};
@@ -74,6 +76,7 @@ struct Admin {
     control: Rc<Control>,
     sources: Arc<Sources>,
     cores: Cores,
+    members: status::Collector,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
     handshakes: Rc<Handshakes>,
@@ -90,6 +93,7 @@ pub async fn run(
     let buffers = CoreBudget::new(Budget::new(BUFFER_BYTES_MAX));
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
+        members: status::Collector::default(),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
         handshakes: Handshakes::new(CONNECTIONS_MAX),
@@ -243,6 +247,7 @@ impl Admin {
             Operation::Clear => {
                 return Ok(Some(Job::Clear(requests::cleared_namespace(head.query)?)));
             }
+            Operation::Status => return Ok(Some(Job::Status)),
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
             Operation::Keys => return Ok(Some(Job::Keys(requests::cursor(head.query)?))),
             Operation::Digests => return Ok(Some(Job::Digests(requests::cursor(head.query)?))),
@@ -312,6 +317,15 @@ impl Admin {
         Ok(())
     }
 
+    async fn status(&self) -> Result<Value, ApiError> {
+        let (view, own) = (
+            self.control.view(),
+            Figures::of(&self.node, self.is_draining()),
+        );
+        let status = self.members.status(&view, own, self.control.dialing());
+        Ok(json!(status.await?))
+    }
+
     /// Clears everything, or one namespace.
     async fn clear(&self, namespace: Option<Namespace>) -> Result<Value, ApiError> {
         let cleared = self.control.clear(namespace).await;
@@ -325,6 +339,7 @@ pub enum Job {
     /// Clear everything, or one namespace.
     Clear(Option<Namespace>),
     HotKeys,
+    Status,
     /// List the keys of partitions from this one on.
     Keys(PartitionId),
     Digests(PartitionId),
@@ -363,6 +378,7 @@ impl Service for Admin {
     ) {
         let body = match job {
             Job::Clear(namespace) => self.clear(namespace).await,
+            Job::Status => self.status().await,
             Job::HotKeys => self.cores.hot_keys().await,
             Job::Keys(from) => self.cores.keys(from).await,
             Job::Digests(from) => self.cores.digests(from).await,

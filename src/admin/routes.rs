@@ -13,6 +13,7 @@ pub enum Operation {
     Liveness,
     Metrics,
     Members,
+    Status,
     Ring,
     Heartbeat,
     Events,
@@ -41,7 +42,7 @@ const OPEN: Option<Scope> = None;
 
 const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
 
-pub static ENDPOINTS: [Endpoint<Operation>; 23] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 24] = {
     use Method::{Get, Post};
     use Operation::*;
     [
@@ -51,6 +52,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 23] = {
         Endpoint::new(Get, "/healthz", Liveness, OPEN),
         Endpoint::new(Get, "/metrics", Metrics, READ),
         Endpoint::new(Get, "/cluster/members", Members, READ),
+        Endpoint::new(Get, "/cluster/status", Status, READ),
         Endpoint::new(Get, "/cluster/ring", Ring, READ),
         Endpoint::new(Get, "/cluster/heartbeat", Heartbeat, READ),
         Endpoint::new(Get, "/cluster/events", Events, READ),

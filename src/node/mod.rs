@@ -15,6 +15,7 @@
 pub mod access;
 pub mod control;
 pub mod core;
+pub mod figures;
 pub mod limits;
 pub mod messages;
 mod newest;

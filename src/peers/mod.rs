@@ -13,6 +13,7 @@
 //! | `POST /peer/v1/operations/{core}/{cores}?to&from` | a frame | the answers to it |
 //! | `POST /peer/v1/membership` | a message | the reply, or nothing |
 //! | `GET /peer/v1/keys?q&max&receiver` | | keys of this node |
+//! | `GET /peer/v1/figures` | | its load, memory and latency, in JSON |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
 //!
@@ -46,6 +47,7 @@ pub const KEYS_PARAMETERS: &[&str] = &[
 /// The same as [`RECEIVER`] for a listing, where `to` is a partition. Nodes before protocol 8 reject it.
 pub const KEYS_RECEIVER: &str = "receiver=";
 
+pub const FIGURES_PATH: &str = "/peer/v1/figures";
 pub const DRAIN_PATH: &str = "/dist/drain";
 
 /// The largest body of a request between peers, not counting the largest value.

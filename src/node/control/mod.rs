@@ -157,6 +157,10 @@ impl Control {
         self.membership.borrow().wall_offset_ms()
     }
 
+    pub fn dialing(&self) -> &Dialing {
+        &self.dialing
+    }
+
     pub fn access(&self) -> &AccessControl {
         &self.access
     }

@@ -95,7 +95,7 @@ impl PeerLinks {
     }
 }
 
-pub(super) fn address_of(node: &Node) -> PeerAddress {
+pub fn address_of(node: &Node) -> PeerAddress {
     PeerAddress {
         advertised: Arc::clone(&node.peer_address),
         observed: node.peer_ip,

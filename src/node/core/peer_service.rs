@@ -21,6 +21,7 @@ use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Head, Method, Status};
 use crate::node::access::{ListenerKind, Session};
+use crate::node::figures::Figures;
 use crate::node::messages::ControlMessage;
 use crate::peers::{
     DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH, OPERATIONS_PATH,
@@ -82,6 +83,7 @@ pub enum PeerRoute {
     Frame(Option<(CoreId, CoreCount)>),
     Membership,
     Keys,
+    Figures,
     Drain,
     Unknown,
 }
@@ -234,6 +236,13 @@ impl PeerService {
                 let core = &self.core;
                 let unready = core.node.readiness.unready(core.is_draining());
                 self.respond(pipeline, request.form, |writer| writer.health(unready));
+                return Ok(None);
+            }
+            PeerRoute::Figures => {
+                let figures = Figures::of(&self.core.node, self.core.is_draining());
+                self.respond(pipeline, request.form, |writer| {
+                    writer.json(Status::Ok, &figures)
+                });
                 return Ok(None);
             }
             PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
@@ -432,6 +441,7 @@ impl HttpService for PeerService {
             (Method::Post, _) if path == MEMBERSHIP_PATH.as_bytes() => PeerRoute::Membership,
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
             (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
+            (Method::Get, _) if path == crate::peers::FIGURES_PATH.as_bytes() => PeerRoute::Figures,
             _ => PeerRoute::Unknown,
         }
     }

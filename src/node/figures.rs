@@ -1,0 +1,61 @@
+//! The figures of one node that any member can show: its load, memory and latency.
+
+use serde::{Deserialize, Serialize};
+
+use super::LocalNode;
+use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::histogram::Counts;
+use crate::telemetry::latency::{Operation, Via};
+
+/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes tell their figures.
+pub const KNOWS_FIGURES: u8 = 8;
+
+/// Nodes exchange this as JSON, so fields can be added. Counts are since the node's start.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Figures {
+    pub node: String,
+    pub version: String,
+    /// What `/health` says, unless it says `ok`.
+    pub unready: Option<String>,
+    /// When the counts were read. Only differences have a meaning.
+    pub at_ms: u64,
+    pub memory_bytes: u64,
+    pub memory_limit_bytes: u64,
+    /// Replicas on this node.
+    pub items: u64,
+    pub requests: u64,
+    pub gets: u64,
+    pub hits: u64,
+    /// Of single-key requests; `None` before the first.
+    pub latency_p50_ns: Option<u64>,
+    pub latency_p99_ns: Option<u64>,
+}
+
+impl Figures {
+    /// Takes no lock, so a data core may call it.
+    pub fn of(node: &LocalNode, is_draining: bool) -> Self {
+        let sum =
+            |read: fn(&CoreCounters) -> u64| node.counters.iter().map(|core| read(core)).sum();
+        let histograms = node.counters.iter().flat_map(|core| {
+            let operations = [Operation::Get, Operation::Put, Operation::Delete];
+            operations.map(|operation| Via::ALL.map(|via| core.latencies.of(operation, via)))
+        });
+        let latencies = Counts::of(histograms.flatten());
+        let quantile = |share| (latencies.count() > 0).then(|| latencies.quantile_ns(share));
+        Self {
+            node: node.settings.node_id.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            unready: node.readiness.unready(is_draining).map(str::to_owned),
+            at_ms: node.clock.now().0,
+            memory_bytes: sum(|core| core.bytes.get()),
+            memory_limit_bytes: node.memory.items.get(),
+            items: sum(|core| core.items.get()),
+            requests: sum(|core| core.requests.get()),
+            gets: sum(|core| core.gets.get()),
+            hits: sum(|core| core.hits.get()),
+            latency_p50_ns: quantile(0.5),
+            latency_p99_ns: quantile(0.99),
+        }
+    }
+}
