@@ -5,12 +5,13 @@
 //! them. A module imports only what stands below it:
 //!
 //! ```text
-//! startup ► admin ► node ► clients ► server ► peers ► settings ► auth ► telemetry
+//! cli ► startup ► admin ► node ► clients ► server ► peers ► settings ► auth ► telemetry
 //!         ► cluster ► commands ► store ► tls ► http ► runtime ► budget, clock, hash, …
 //! ```
 
 pub mod admin;
 pub mod auth;
+pub mod cli;
 pub mod clients;
 pub mod http;
 pub mod node;

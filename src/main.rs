@@ -3,15 +3,21 @@
 use std::process::ExitCode;
 
 use hypercache::settings::{Invocation, Settings};
-use hypercache::startup;
 use hypercache::store::Allocator;
 use hypercache::telemetry::logs;
+use hypercache::{cli, startup};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     resolve_without_nss_modules();
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|first| cli::is_command(&first))
+    {
+        return cli::run();
+    }
     let hostname = rustix::system::uname()
         .nodename()
         .to_string_lossy()

@@ -264,8 +264,8 @@ fn unknown_argument(argument: &str, after_secret: bool) -> SettingsError {
             argument
         };
         format!(
-            "{shown}: there are no commands, only flags such as --api-addr (--help lists them all); \
-             keys are read and written over HTTP: curl localhost:8080/v1/cache/KEY"
+            "{shown}: a node takes only flags such as --api-addr, and a command must come first; \
+             --help lists both"
         )
     })
 }

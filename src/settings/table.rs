@@ -477,7 +477,17 @@ settings! {
 pub(super) fn help() -> String {
     let mut text = String::from(
         "hypercache: a distributed in-memory cache node\n\n\
-         Usage: hypercache [--flag value | --flag=value]...\n\n  \
+         Usage: hypercache [--flag value | --flag=value]...\n       \
+         hypercache COMMAND [ARGUMENT]...\n\n\
+         Without a command it runs a node. Each command has its own --help.\n\n  \
+         copy                import, back up, restore or migrate keys\n  \
+         status              show the health and load of the cluster\n  \
+         health              check whether a node is ready\n  \
+         get                 print the value of a key\n  \
+         set                 store a value\n  \
+         del                 delete keys\n  \
+         keys                list keys\n  \
+         completions         print a completion script for a shell\n\n  \
          -h, --help          print this\n  \
          -V, --version       print the version and the commit\n  \
          --check-config      check the settings and exit\n\n\

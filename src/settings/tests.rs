@@ -127,9 +127,9 @@ fn what_does_not_exist_is_refused_with_the_nearest_name() {
 
 #[test]
 fn an_argument_that_is_no_flag_is_named_with_what_there_is() {
-    let error = refusal(&["get", "a"], &[]);
-    assert!(error.starts_with("get: there are no commands"), "{error}");
-    assert!(error.contains("--help") && error.contains("/v1/cache/KEY"));
+    let error = refusal(&["--cores", "1", "get", "a"], &[]);
+    assert!(error.starts_with("get: a node takes only flags"), "{error}");
+    assert!(error.contains("--help") && error.contains("a command must come first"));
     assert!(refusal(&["-p", "80"], &[]).starts_with("-p: "));
 }
 

@@ -1,5 +1,6 @@
 //! Startup log messages and metric sources.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use super::sockets::Addresses;
@@ -11,6 +12,7 @@ use crate::node::{LocalNode, limits};
 use crate::runtime::{CorePlan, DriverReport, Sender};
 use crate::settings::Settings;
 use crate::telemetry::counters::ExportCounters;
+use crate::telemetry::logs;
 use crate::telemetry::snapshot::{NodeState, ProcessFacts, Sources};
 
 /// Where exporters read everything that is counted.
@@ -77,6 +79,44 @@ pub(super) fn log_start(
     warn_of_open_access(settings, security);
     let (items, process) = (sources.memory.items.get(), sources.memory.process.get());
     warn_of_too_little_memory(settings, items, process);
+    logs::tell_person(&welcome(addresses, security));
+}
+
+/// What a person who has just started a node needs next.
+fn welcome(addresses: Addresses, security: &Security) -> String {
+    let local = |address: SocketAddr| match address.ip().is_unspecified() {
+        true => format!("localhost:{}", address.port()),
+        false => address.to_string(),
+    };
+    let url = |kind, address| match security.tls(kind) {
+        Some(_) => format!("https://{}", local(address)),
+        None => format!("http://{}", local(address)),
+    };
+    let clients = url(ListenerKind::Client, addresses.clients);
+    let program = std::env::args_os().next().unwrap_or_default();
+    let mut command = format!("{} set greeting hello --url {clients}", program.display());
+    if !security.policy.is_open() {
+        command.push_str(" --token TOKEN");
+    }
+    if security.tls(ListenerKind::Client).is_some() {
+        command.push_str(" --cacert FILE");
+    }
+    let lines = [
+        ("HTTP", Some(clients)),
+        ("Redis", addresses.redis.map(local)),
+        ("memcached", addresses.memcached.map(local)),
+        ("Peers", Some(local(addresses.peers))),
+        (
+            "Dashboard",
+            Some(url(ListenerKind::Management, addresses.management) + "/"),
+        ),
+        ("Try", Some(command)),
+    ];
+    let line = |(name, text): (&str, Option<String>)| Some(format!("  {name:<10} {}\n", text?));
+    format!(
+        "\n{}\n",
+        String::from_iter(lines.into_iter().filter_map(line))
+    )
 }
 
 /// Warns of what strangers may do, and of credentials that have no effect.

@@ -1,4 +1,4 @@
-//! Logs: JSON lines on standard error.
+//! Logs on standard error: JSON lines, or plain lines if that is a terminal.
 //!
 //! One object per event: `timestamp` (RFC 3339, UTC), `level`, `message`, and the
 //! event's own fields beside them. Data cores log rarely (accept failures, slow requests,
@@ -11,14 +11,16 @@
 //! `tracing-appender` is not used because it can hang at exit: if its queue is full it prints to
 //! stdout, which blocks when both streams have the same slow reader.
 
-use std::io::{self, Write};
+use std::fmt;
+use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use tracing::Level;
+use tracing_subscriber::fmt::format::Writer;
 
 const LINES_WAITING_MAX: usize = 1024;
 
@@ -61,14 +63,30 @@ pub fn init(level: Level) -> io::Result<()> {
         .spawn(move || write_lines(&receiver))?;
     // Started once: a second queue would be dropped, and its thread would end.
     let _ = QUEUE.set(sender);
-    tracing_subscriber::fmt()
-        .json()
-        .flatten_event(true)
+    let logs = tracing_subscriber::fmt()
         .with_target(false)
         .with_max_level(level)
-        .with_writer(|| Queue)
-        .init();
+        .with_writer(|| Queue);
+    match io::stderr().is_terminal() {
+        true => logs
+            .with_timer(time_of_day as fn(&mut Writer<'_>) -> fmt::Result)
+            .init(),
+        false => logs.json().flatten_event(true).init(),
+    }
     Ok(())
+}
+
+/// Writes a time such as `14:03:59Z`.
+fn time_of_day(writer: &mut Writer<'_>) -> fmt::Result {
+    let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    writer.write_str(now.split_once('T').map_or(&now, |(_, time)| time))
+}
+
+/// Writes text between the log lines, but only to a terminal.
+pub fn tell_person(text: &str) {
+    if io::stderr().is_terminal() {
+        let _ = Queue.write_all(text.as_bytes());
+    }
 }
 
 fn write_lines(entries: &Receiver<Entry>) {

@@ -274,7 +274,10 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, ConfigError> {
 }
 
 /// A chain with its private key, and when the first of its certificates expires.
-fn certified_key(cert_pem: &[u8], key_pem: &[u8]) -> Result<(CertifiedKey, i64), ConfigError> {
+pub(super) fn certified_key(
+    cert_pem: &[u8],
+    key_pem: &[u8],
+) -> Result<(CertifiedKey, i64), ConfigError> {
     let chain = certificates(cert_pem)?;
     let expires_unix_s = expires_unix_s(&chain)?;
     let key = provider()

@@ -13,6 +13,7 @@ mod checks;
 mod clocks;
 mod cluster;
 mod cluster_history;
+mod commands;
 mod conditional;
 mod hop;
 mod hostile;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 /// From the top to the bottom. docs/architecture.md says what each is.
 const LAYERS: &[&str] = &[
     "main",
+    "cli",
     "startup",
     "admin",
     "node",

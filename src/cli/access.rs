@@ -1,0 +1,78 @@
+//! Credentials and TLS material, read from the files that the command line names.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use super::arguments::{Connection, SourceConnection};
+use super::failure::Failure;
+use crate::auth::token_file;
+
+#[derive(Clone)]
+pub struct Access {
+    /// A bearer token, or a Redis password.
+    pub token: Option<String>,
+    pub ca_pem: Option<Vec<u8>>,
+    pub cert_and_key_pem: Option<(Vec<u8>, Vec<u8>)>,
+    pub verifies_server: bool,
+    pub timeout: Duration,
+}
+
+impl Access {
+    pub fn of(options: &Connection) -> Result<Self, Failure> {
+        let ca = options.cacert.as_deref();
+        let pair = options.cert.as_deref().zip(options.key_file.as_deref());
+        Ok(Self {
+            token: token(
+                "--token-file",
+                options.token_file.as_deref(),
+                &options.token,
+            )?,
+            ca_pem: ca.map(|path| read("--cacert", path)).transpose()?,
+            cert_and_key_pem: match pair {
+                Some((cert, key)) => Some((read("--cert", cert)?, read("--key", key)?)),
+                None => None,
+            },
+            verifies_server: !options.insecure,
+            timeout: options.timeout,
+        })
+    }
+
+    /// Replaces what is given separately for the source of a copy.
+    pub fn for_source(mut self, options: &SourceConnection) -> Result<Self, Failure> {
+        let file = options.source_token_file.as_deref();
+        self.token = token("--source-token-file", file, &options.source_token)?.or(self.token);
+        if let Some(path) = &options.source_cacert {
+            self.ca_pem = Some(read("--source-cacert", path)?);
+        }
+        if let (Some(cert), Some(key)) = (&options.source_cert, &options.source_key) {
+            let pair = (read("--source-cert", cert)?, read("--source-key", key)?);
+            self.cert_and_key_pem = Some(pair);
+        }
+        Ok(self)
+    }
+}
+
+fn token(
+    flag: &str,
+    file: Option<&Path>,
+    given: &Option<String>,
+) -> Result<Option<String>, Failure> {
+    match file {
+        Some(path) => token_in(flag, path).map(Some),
+        None => Ok(given.clone().filter(|token| !token.is_empty())),
+    }
+}
+
+/// The first token of a file in the format of `HYPERCACHE_AUTH_TOKEN_FILE`.
+pub fn token_in(flag: &str, path: &Path) -> Result<String, Failure> {
+    let bytes = read(flag, path)?;
+    let tokens = token_file::parse(&String::from_utf8_lossy(&bytes), &mut Vec::new());
+    let tokens = tokens.map_err(|error| Failure::Usage(format!("{flag}: {error}")))?;
+    Ok(tokens.into_iter().next().unwrap_or_default())
+}
+
+/// The error leaves the path out: it may be the secret itself, given in place of its path.
+pub fn read(flag: &str, path: &Path) -> Result<Vec<u8>, Failure> {
+    fs::read(path).map_err(|error| Failure::Usage(format!("{flag}: cannot read the file: {error}")))
+}

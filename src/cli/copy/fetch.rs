@@ -1,0 +1,299 @@
+//! Reads the items of listed keys from an HTTP server.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Item;
+use super::feed::{BATCH_BYTES_MAX, BATCH_KEYS_MAX};
+use super::report::{Reason, Report};
+use crate::cli::failure::Failure;
+use crate::cli::listing::Key;
+use crate::cli::retry::retrying;
+use crate::cli::server::{Generation, Response, Server, cache_path, key_path};
+use crate::clients::keyspace::record::{self, Record};
+use crate::clock::UnixMs;
+use crate::runtime::wall_time;
+use crate::store::NewAttributes;
+
+/// Few, because the size of the values is not known yet.
+const FIRST_KEYS: usize = 8;
+
+#[derive(Clone)]
+pub struct Fetcher<'a> {
+    server: &'a Server,
+    generation: Generation,
+    consistency: &'a str,
+    report: &'a Report,
+    /// How many keys the next request asks for. It adapts to the size of the values.
+    keys_at_once: usize,
+}
+
+/// The server will not answer for so many keys at once, and says why.
+struct TooLarge(String);
+
+#[derive(Deserialize)]
+struct BatchResponse {
+    results: Vec<Envelope>,
+}
+
+/// An item in JSON.
+#[derive(Deserialize)]
+struct Envelope {
+    found: Option<bool>,
+    #[serde(default)]
+    value: String,
+    ttl_ms: Option<u64>,
+    expires_at: Option<String>,
+    version: Option<u64>,
+    error: Option<String>,
+}
+
+impl<'a> Fetcher<'a> {
+    pub fn new(
+        server: &'a Server,
+        generation: Generation,
+        consistency: &'a str,
+        report: &'a Report,
+    ) -> Self {
+        if generation == Generation::Namespaces {
+            report.warn(
+                "this release of the source does not give out tags, memcached flags, keep=true and \
+                 stale periods; upgrade it in place first if its values have any",
+            );
+        }
+        Self {
+            server,
+            generation,
+            consistency,
+            report,
+            keys_at_once: FIRST_KEYS,
+        }
+    }
+
+    /// Hands the items to `write`, some at a time, and reports the keys that have none.
+    pub fn fetch(
+        &mut self,
+        mut keys: &[Key],
+        write: &dyn Fn(Vec<Item>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        while !keys.is_empty() {
+            let (some, rest) = keys.split_at(self.keys_at_once.min(keys.len()));
+            let fetched = match self.generation {
+                Generation::Transfer => self.export(some)?,
+                Generation::Plain | Generation::Namespaces => self.get_batches(some)?,
+            };
+            match (fetched, some) {
+                (Ok(items), _) => {
+                    self.adapt(some.len(), items.iter().map(Item::encoded_len).sum());
+                    self.report_missing(some, &items)?;
+                    write(items)?;
+                }
+                (Err(TooLarge(why)), [key]) => {
+                    self.report
+                        .skip(&key.namespace, &key.bytes, Reason::Unreadable, &why)?;
+                }
+                (Err(_), _) => {
+                    self.keys_at_once = some.len() / 2;
+                    continue;
+                }
+            }
+            keys = rest;
+        }
+        Ok(())
+    }
+
+    fn adapt(&mut self, keys: usize, bytes: usize) {
+        let fitting = keys * BATCH_BYTES_MAX / bytes.max(1);
+        self.keys_at_once = fitting.clamp(1, BATCH_KEYS_MAX.min(2 * self.keys_at_once));
+    }
+
+    fn report_missing(&self, keys: &[Key], items: &[Item]) -> Result<(), Failure> {
+        if keys.len() == items.len() {
+            return Ok(());
+        }
+        let found = BTreeSet::from_iter(items.iter().map(|item| (&item.namespace, &*item.key)));
+        let mut missing = keys
+            .iter()
+            .filter(|key| !found.contains(&(&key.namespace, &key.bytes)));
+        missing.try_for_each(|key| {
+            self.report
+                .skip(&key.namespace, &key.bytes, Reason::Expired, "")
+        })
+    }
+
+    fn send(
+        &self,
+        method: &str,
+        target: &str,
+        media_type: &str,
+        body: &[u8],
+    ) -> Result<Response, Failure> {
+        let describes = if body.is_empty() {
+            "Accept"
+        } else {
+            "Content-Type"
+        };
+        let headers = [
+            ("X-Cache-Consistency", self.consistency.as_bytes()),
+            (describes, media_type.as_bytes()),
+        ];
+        self.server.send_retrying(method, target, &headers, body)
+    }
+
+    fn export(&self, keys: &[Key]) -> Result<Result<Vec<Item>, TooLarge>, Failure> {
+        let records = keys
+            .iter()
+            .map(|key| Record::of_key(key.namespace, &key.bytes));
+        let body = record::encode_body(wall_time(), records);
+        let response = self.send("POST", "/v1/export", record::MEDIA_TYPE, &body)?;
+        if response.status == 413 {
+            return Ok(Err(TooLarge(response.message())));
+        }
+        let response = response.ok()?;
+        let records = record::decode_body(&response.body, wall_time(), usize::MAX);
+        let records = records.map_err(|_| response.malformed())?;
+        Ok(Ok(records.into_iter().map(Record::into_owned).collect()))
+    }
+
+    /// Reads from a server that has no `/v1/export`.
+    fn get_batches(&self, keys: &[Key]) -> Result<Result<Vec<Item>, TooLarge>, Failure> {
+        let mut items = Vec::with_capacity(keys.len());
+        let is_text = |key: &Key| std::str::from_utf8(&key.bytes).is_ok();
+        // A batch is JSON, and has one namespace.
+        for group in keys
+            .chunk_by(|one, next| one.namespace == next.namespace && is_text(one) && is_text(next))
+        {
+            let envelopes = match group {
+                [key] => vec![self.get(key)?],
+                _ => match retrying(|| self.get_batch(group))? {
+                    Ok(envelopes) => envelopes,
+                    Err(too_large) => return Ok(Err(too_large)),
+                },
+            };
+            let received = wall_time();
+            for (key, envelope) in group.iter().zip(envelopes) {
+                items.extend(self.complete(key, envelope, received)?);
+            }
+        }
+        Ok(Ok(items))
+    }
+
+    fn get_batch(&self, keys: &[Key]) -> Result<Result<Vec<Option<Envelope>>, TooLarge>, Failure> {
+        let texts = Vec::from_iter(keys.iter().map(|key| String::from_utf8_lossy(&key.bytes)));
+        let target = format!("{}/batch/get", cache_path(&keys[0].namespace));
+        let body = json!({"keys": texts}).to_string();
+        let response = self.send("POST", &target, "application/json", body.as_bytes())?;
+        if response.status == 413 {
+            return Ok(Err(TooLarge(response.message())));
+        }
+        let malformed = response.malformed();
+        let BatchResponse { results } = response.json()?;
+        if results.len() != keys.len() {
+            return Err(malformed);
+        }
+        if let Some(error) = results.iter().find_map(|result| result.error.as_ref()) {
+            return Err(Failure::Unavailable(format!(
+                "{}: {error}",
+                self.server.url()
+            )));
+        }
+        let if_found = |result: Envelope| (result.found == Some(true)).then_some(result);
+        Ok(Ok(results.into_iter().map(if_found).collect()))
+    }
+
+    fn get(&self, key: &Key) -> Result<Option<Envelope>, Failure> {
+        match self.send(
+            "GET",
+            &key_path(&key.namespace, &key.bytes),
+            "application/json",
+            &[],
+        )? {
+            response if response.status == 404 => Ok(None),
+            response => response.json().map(Some),
+        }
+    }
+
+    /// Makes an item of an envelope, with what only a HEAD tells.
+    fn complete(
+        &self,
+        key: &Key,
+        mut envelope: Option<Envelope>,
+        mut received: UnixMs,
+    ) -> Result<Option<Item>, Failure> {
+        /// A key that changes faster than it can be read twice keeps its latest content type.
+        const REREADS_MAX: usize = 3;
+        let mut attributes = NewAttributes::default();
+        for _ in 0..REREADS_MAX {
+            let Some(known) = envelope
+                .as_ref()
+                .filter(|_| self.generation == Generation::Namespaces)
+            else {
+                break;
+            };
+            let head = self.send("HEAD", &key_path(&key.namespace, &key.bytes), "*/*", &[])?;
+            if head.status == 404 {
+                return Ok(None);
+            }
+            let head = head.ok()?;
+            attributes = described(&head);
+            if head.header("X-Cache-Version")
+                == known
+                    .version
+                    .map(|version| version.to_string())
+                    .as_deref()
+                    .map(str::as_bytes)
+            {
+                break;
+            }
+            (envelope, received) = (self.get(key)?, wall_time());
+        }
+        let Some(envelope) = envelope else {
+            return Ok(None);
+        };
+        let not_base64 = |_| {
+            Failure::Failed(format!(
+                "{} sent a value that is not base64",
+                self.server.url()
+            ))
+        };
+        // A server may leave out a TTL of 0, of an item in its last millisecond.
+        let ttl_ms = envelope
+            .ttl_ms
+            .filter(|&ttl_ms| ttl_ms > 0)
+            .or(envelope.expires_at.map(|_| 0));
+        Ok(Some(Item {
+            value: STANDARD.decode(envelope.value).map_err(not_base64)?.into(),
+            attributes: Cow::Owned(attributes.get().bytes().to_vec()),
+            expires_at: ttl_ms.map(|ttl_ms| UnixMs(received.0.saturating_add(ttl_ms))),
+            ..Record::of_key(key.namespace, &key.bytes).into_owned()
+        }))
+    }
+}
+
+/// The attributes that the response to a HEAD shows.
+fn described(head: &Response) -> NewAttributes {
+    let mut attributes = NewAttributes::default();
+    // The limits are those of the release that stored the attributes, so they fit.
+    if let Some(media_type) = head
+        .header("Content-Type")
+        .filter(|&given| given != b"application/octet-stream")
+    {
+        attributes = attributes
+            .with_content_type(media_type)
+            .unwrap_or(attributes);
+    }
+    if let Some(encoding) = head.header("Content-Encoding") {
+        attributes = attributes
+            .with_content_encoding(encoding)
+            .unwrap_or(attributes);
+    }
+    match head.header("X-Cache-Stale") {
+        Some(_) => attributes.get().made_stale(),
+        None => attributes,
+    }
+}

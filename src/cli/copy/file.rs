@@ -1,0 +1,404 @@
+//! Backup files. docs/backup-format.md defines the format.
+//!
+//! ```text
+//!  magic, version │ block │ block │ … │ empty block
+//!  block: length, its complement, records, checksum
+//! ```
+//!
+//! Each checksum is the seed of the next, so a lost or misplaced block is noticed too.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, ErrorKind, IsTerminal, Read, Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Item;
+use super::feed::{BATCH_BYTES_MAX, Feed};
+use crate::cli::failure::Failure;
+use crate::cli::listing::Filter;
+use crate::cli::retry::check_interrupt;
+use crate::clients::keyspace::record;
+
+const MAGIC: &[u8; 8] = b"HCBACKUP";
+const VERSION: u32 = 1;
+
+/// Why a file is refused.
+#[derive(Debug, thiserror::Error)]
+enum Flaw {
+    #[error("is not a hypercache backup")]
+    Foreign,
+    #[error("is a Redis dump; load it into a Redis server, and copy from there")]
+    RedisDump,
+    #[error(
+        "has format version {0}, and this release reads version {VERSION}; use a later release"
+    )]
+    Newer(u32),
+    #[error("is torn: it ends before its last block")]
+    Torn,
+    #[error("is damaged: the block at byte {0} fails its check")]
+    Damaged(u64),
+    #[error("is damaged: more data follows its last block")]
+    Overlong,
+    #[error("cannot be read: {0}")]
+    Unreadable(io::Error),
+}
+
+impl From<io::Error> for Flaw {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::UnexpectedEof => Self::Torn,
+            _ => Self::Unreadable(error),
+        }
+    }
+}
+
+/// Reads and verifies the blocks of a backup.
+struct Blocks<R> {
+    input: R,
+    /// How many bytes have been verified.
+    offset: u64,
+    checksum: u64,
+    payload: Vec<u8>,
+}
+
+impl<R: Read> Blocks<R> {
+    fn start(mut input: R) -> Result<Self, Flaw> {
+        let mut magic = Vec::new();
+        input
+            .by_ref()
+            .take(MAGIC.len() as u64)
+            .read_to_end(&mut magic)?;
+        if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
+            return Err(Flaw::RedisDump);
+        } else if !MAGIC.starts_with(&magic) {
+            return Err(Flaw::Foreign);
+        }
+        match u32::from_le_bytes(array(&mut input)?) {
+            VERSION => Ok(Self {
+                input,
+                offset: (MAGIC.len() + size_of::<u32>()) as u64,
+                checksum: VERSION.into(),
+                payload: Vec::new(),
+            }),
+            version => Err(Flaw::Newer(version)),
+        }
+    }
+
+    /// The records of the next block; `None` after the last.
+    fn next(&mut self) -> Result<Option<Vec<record::Record<'_>>>, Flaw> {
+        let damaged = Flaw::Damaged(self.offset);
+        let length = u32::from_le_bytes(array(&mut self.input)?);
+        // Checked first, so that a damaged length does not have gigabytes read into memory.
+        if u32::from_le_bytes(array(&mut self.input)?) != !length {
+            return Err(damaged);
+        }
+        self.payload.clear();
+        self.input
+            .by_ref()
+            .take(length.into())
+            .read_to_end(&mut self.payload)?;
+        self.checksum = xxh3_64_with_seed(&self.payload, self.checksum);
+        if u64::from_le_bytes(array(&mut self.input)?) != self.checksum {
+            return Err(damaged);
+        }
+        self.offset += u64::from(length) + 16;
+        match length {
+            0 if self.input.read(&mut [0])? > 0 => Err(Flaw::Overlong),
+            0 => Ok(None),
+            _ => record::decode(&self.payload)
+                .collect::<Result<_, _>>()
+                .map(Some)
+                .map_err(|_| damaged),
+        }
+    }
+}
+
+fn array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    input.read_exact(&mut bytes).map(|()| bytes)
+}
+
+pub struct Reader {
+    name: String,
+    blocks: Blocks<BufReader<File>>,
+    /// `None` for a stream.
+    bytes: Option<u64>,
+}
+
+impl Reader {
+    /// Verifies the whole file, so that nothing of a damaged one is restored.
+    pub fn open(path: &Path) -> Result<Self, Failure> {
+        Self::new(path.display().to_string(), File::open(path))
+    }
+
+    /// A pipe can only be verified block by block, while it is restored.
+    pub fn of_standard_input() -> Result<Self, Failure> {
+        if io::stdin().is_terminal() {
+            return Err(Failure::Usage(
+                "standard input is a terminal; redirect a backup to it".into(),
+            ));
+        }
+        let input = io::stdin().as_fd().try_clone_to_owned().map(File::from);
+        Self::new("standard input".into(), input)
+    }
+
+    fn new(name: String, file: io::Result<File>) -> Result<Self, Failure> {
+        let start = || {
+            let mut file = file?;
+            let mut bytes = None;
+            if file.metadata()?.is_file() {
+                let start = file.stream_position()?;
+                let mut blocks = Blocks::start(BufReader::new(&file))?;
+                while blocks.next()?.is_some() {}
+                bytes = Some(blocks.offset);
+                file.seek(io::SeekFrom::Start(start))?;
+            }
+            Ok((Blocks::start(BufReader::new(file))?, bytes))
+        };
+        match start() {
+            Ok((blocks, bytes)) => Ok(Self {
+                name,
+                blocks,
+                bytes,
+            }),
+            Err(flaw) => Err(refused(&name, &flaw)),
+        }
+    }
+
+    pub fn read(&mut self, filter: &Filter, feed: &mut Feed<'_>) -> Result<(), Failure> {
+        while let Some(records) = self
+            .blocks
+            .next()
+            .map_err(|flaw| refused(&self.name, &flaw))?
+        {
+            check_interrupt()?;
+            for record in records {
+                if filter.matches(&record.namespace, &record.key) {
+                    feed.item(record.into_owned())?;
+                }
+            }
+            if let Some(bytes) = self.bytes {
+                feed.report
+                    .progress(self.blocks.offset as f64 / bytes as f64);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn refused(name: &str, flaw: &Flaw) -> Failure {
+    Failure::Failed(format!("{name} {flaw}"))
+}
+
+pub struct Writer {
+    name: String,
+    output: File,
+    /// `None` for a stream.
+    draft: Option<Draft>,
+    checksum: u64,
+    payload: Vec<u8>,
+}
+
+/// A file that gets its name only once it is whole. It is removed if it is dropped before that.
+struct Draft {
+    path: PathBuf,
+    final_path: PathBuf,
+    overwrites: bool,
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+impl Draft {
+    fn publish(&self, file: &File) -> io::Result<()> {
+        file.sync_all()?;
+        if !self.overwrites && self.final_path.exists() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        fs::rename(&self.path, &self.final_path)?;
+        // Makes the name durable. Some file systems cannot, and a folder may be unreadable.
+        if let Some(folder) = std::path::absolute(&self.final_path)?.parent() {
+            let _ = File::open(folder).and_then(|folder| folder.sync_all());
+        }
+        Ok(())
+    }
+}
+
+impl Writer {
+    pub fn create(path: &Path, overwrites: bool) -> Result<Self, Failure> {
+        let name = path.display().to_string();
+        let final_path = match fs::metadata(path) {
+            // A device or a pipe is written to, not replaced.
+            Ok(found) if !found.is_file() => {
+                return Self::new(name, File::options().write(true).open(path), None);
+            }
+            Ok(_) if !overwrites => {
+                return Err(Failure::Usage(format!(
+                    "{name} exists; --overwrite replaces it"
+                )));
+            }
+            // A symbolic link stays one.
+            _ => path.canonicalize().unwrap_or_else(|_| path.to_owned()),
+        };
+        let mut path = final_path.clone().into_os_string();
+        path.push(format!(".{:08x}.partial", crate::runtime::random() as u32));
+        // Values may be secrets.
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        let draft = file.is_ok().then(|| Draft {
+            path: path.into(),
+            final_path,
+            overwrites,
+        });
+        Self::new(name, file, draft)
+    }
+
+    pub fn to_standard_output() -> Result<Self, Failure> {
+        if io::stdout().is_terminal() {
+            return Err(Failure::Usage(
+                "standard output is a terminal; redirect it to a file".into(),
+            ));
+        }
+        let output = io::stdout().as_fd().try_clone_to_owned().map(File::from);
+        Self::new("standard output".into(), output, None)
+    }
+
+    fn new(name: String, output: io::Result<File>, draft: Option<Draft>) -> Result<Self, Failure> {
+        let head = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
+        let output = output.and_then(|mut output| output.write_all(&head).map(|()| output));
+        Ok(Self {
+            output: output.map_err(|error| unwritable(&name, &error))?,
+            name,
+            draft,
+            checksum: VERSION.into(),
+            payload: Vec::new(),
+        })
+    }
+
+    pub fn write(&mut self, items: &[Item]) -> Result<(), Failure> {
+        for item in items {
+            item.encode(&mut self.payload);
+            if self.payload.len() >= BATCH_BYTES_MAX {
+                self.write_block()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_block(&mut self) -> Result<(), Failure> {
+        let mut write = || {
+            let length = u32::try_from(self.payload.len()).map_err(io::Error::other)?;
+            self.checksum = xxh3_64_with_seed(&self.payload, self.checksum);
+            self.payload.extend(self.checksum.to_le_bytes());
+            self.output
+                .write_all([length, !length].map(u32::to_le_bytes).as_flattened())?;
+            self.output.write_all(&self.payload)
+        };
+        let written = write();
+        self.payload.clear();
+        written.map_err(|error| unwritable(&self.name, &error))
+    }
+
+    /// Ends the backup. Without this, readers refuse what was written.
+    pub fn finish(mut self) -> Result<(), Failure> {
+        if !self.payload.is_empty() {
+            self.write_block()?;
+        }
+        self.write_block()?;
+        let published = self
+            .draft
+            .as_ref()
+            .map_or(Ok(()), |draft| draft.publish(&self.output));
+        published.map_err(|error| unwritable(&self.name, &error))
+    }
+}
+
+fn unwritable(name: &str, error: &io::Error) -> Failure {
+    Failure::Failed(format!("cannot write {name}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clients::keyspace::record::Record;
+    use crate::clock::UnixMs;
+    use crate::namespace::Namespace;
+
+    /// The example of docs/backup-format.md. Files of version 1 must stay readable.
+    const EXAMPLE: &[u8] = b"HCBACKUP\x01\0\0\0\
+        \x24\0\0\0\xdb\xff\xff\xff\
+        \0\x04\x06\0\x01\0\0\0\x05\0\0\0\0\xd8\xc3\x2c\xbb\x03\0\0shopk\x01\x04\x07\0\0\0hello\
+        \xf7\xa8\x70\xd5\x7d\x2c\xbb\x40\
+        \0\0\0\0\xff\xff\xff\xff\xdf\x44\xbc\x3c\x73\x53\x5e\x57";
+
+    fn item() -> Item {
+        Record {
+            value: b"hello".into(),
+            attributes: b"\x01\x04\x07\0\0\0".into(),
+            expires_at: Some(UnixMs(4_102_444_800_000)),
+            ..Record::of_key(Namespace::parse(b"shop").unwrap(), b"k")
+        }
+    }
+
+    fn items_of(file: &[u8]) -> Result<Vec<Item>, Flaw> {
+        let (mut blocks, mut items) = (Blocks::start(file)?, Vec::new());
+        while let Some(records) = blocks.next()? {
+            items.extend(records.into_iter().map(Record::into_owned));
+        }
+        Ok(items)
+    }
+
+    #[test]
+    fn version_1_is_written_and_read_as_documented() {
+        let (mut pipe, output) = io::pipe().unwrap();
+        let output = File::from(std::os::fd::OwnedFd::from(output));
+        let mut writer = Writer::new("pipe".into(), Ok(output), None).unwrap();
+        writer.write(&[item()]).unwrap();
+        writer.finish().unwrap();
+        let mut written = Vec::new();
+        pipe.read_to_end(&mut written).unwrap();
+        assert_eq!(written, EXAMPLE);
+        assert_eq!(items_of(EXAMPLE).unwrap(), [item()]);
+    }
+
+    #[test]
+    fn a_file_cut_anywhere_is_torn() {
+        for length in 0..EXAMPLE.len() {
+            assert!(
+                matches!(items_of(&EXAMPLE[..length]), Err(Flaw::Torn)),
+                "{length}"
+            );
+        }
+    }
+
+    #[test]
+    fn any_changed_bit_and_any_added_byte_is_noticed() {
+        for bit in 0..EXAMPLE.len() * 8 {
+            let mut file = EXAMPLE.to_vec();
+            file[bit / 8] ^= 1 << (bit % 8);
+            assert!(items_of(&file).is_err(), "{bit}");
+        }
+        assert!(matches!(
+            items_of(&[EXAMPLE, b"x"].concat()),
+            Err(Flaw::Overlong)
+        ));
+    }
+
+    #[test]
+    fn a_lost_block_is_noticed() {
+        let (head, end) = (&EXAMPLE[..12], &EXAMPLE[EXAMPLE.len() - 16..]);
+        assert!(matches!(
+            items_of(&[head, end].concat()),
+            Err(Flaw::Damaged(12))
+        ));
+    }
+}

@@ -1,0 +1,252 @@
+//! `hypercache copy`: import, backup, restore and migration.
+//!
+//! ```text
+//!  the main thread                      a few workers
+//!  lists a server ── keys ───┐          ┌─ fetch the items of keys ─┐
+//!  reads Redis ───── items ──┼─ queue ──┤                           ├─► a server, or a file
+//!  reads a file ──── items ──┘          └───────────────────────────┘
+//! ```
+//!
+//! The queue is short and batches are bounded, so memory does not grow with the number of keys.
+//!
+//! | file | |
+//! |---|---|
+//! | [`place`] | what the arguments name |
+//! | [`feed`] | cuts what is read into batches, at the allowed rate |
+//! | [`fetch`], [`store`] | read and write the items of an HTTP server |
+//! | [`redis`], [`file`] | Redis as a source; backup files |
+//! | [`report`] | progress, skipped keys and the summary |
+
+mod feed;
+mod fetch;
+mod file;
+mod place;
+mod redis;
+mod report;
+mod store;
+
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::thread;
+
+use crossbeam_channel::{Receiver, bounded};
+use serde_json::json;
+
+use super::access::Access;
+use super::arguments::Copy;
+use super::failure::{Answer, Failure};
+use super::listing::{self, Filter};
+use super::local::{self, Listener};
+use super::server::{Generation, Server};
+use super::{output, retry};
+use crate::clients::keyspace::record::Record;
+use crate::clock::UnixMs;
+use crate::runtime::wall_time;
+use feed::{Batch, Feed};
+use fetch::Fetcher;
+use place::Place;
+use report::{Reason, Report};
+
+/// Enough to hide the round trips, and few enough to leave a live cluster room for its clients.
+const WORKERS: usize = 4;
+
+/// Its times are those of this machine's clock.
+type Item = Record<'static>;
+
+enum Source {
+    Server {
+        server: Server,
+        generation: Generation,
+        management: Vec<Server>,
+    },
+    Redis(redis::Source),
+    File(file::Reader),
+}
+
+enum Destination {
+    Server(store::Destination),
+    File(Mutex<file::Writer>),
+}
+
+pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
+    // Standard output may carry the backup.
+    let print = |text: &str| match options.destination == "-" {
+        true => output::to_standard_error(text),
+        false => drop(output::line(text)),
+    };
+    let refuse = |failure: &Failure| {
+        if json {
+            print(&json!({"complete": false, "error": failure.to_string()}).to_string());
+        }
+    };
+    let (source, destination, report) = open(options).inspect_err(refuse)?;
+    let copied = copy(options, source, destination, &report);
+    let summary = report.finish(copied.as_ref().err());
+    print(&if json {
+        summary.json().to_string()
+    } else {
+        summary.text()
+    });
+    copied?;
+    Ok(Answer::of(summary.is_complete()))
+}
+
+/// Checks both ends before anything is written.
+fn open(options: &Copy) -> Result<(Source, Destination, Report), Failure> {
+    let (from, to) = (
+        Place::of(&options.source)?,
+        Place::of(&options.destination)?,
+    );
+    let access = Access::of(&options.connection)?;
+    let source = open_source(from, options, access.clone())?;
+    retry::catch_signals()
+        .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
+    let destination = match to {
+        Place::Server(url) => {
+            let server = local::server(url.as_deref(), Listener::Clients, &access)?;
+            Destination::Server(store::Destination::open(server, options.overwrite)?)
+        }
+        Place::File(path) => {
+            Destination::File(file::Writer::create(&path, options.overwrite)?.into())
+        }
+        Place::Standard => Destination::File(file::Writer::to_standard_output()?.into()),
+        Place::Redis(_) => {
+            return Err(Failure::Usage(
+                "Redis can only be the source of a copy".into(),
+            ));
+        }
+    };
+    Ok((
+        source,
+        destination,
+        Report::start(options.report.as_deref(), options.quiet)?,
+    ))
+}
+
+fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, Failure> {
+    let own = &options.source_connection;
+    Ok(match place {
+        Place::Server(url) => {
+            let access = access.for_source(own)?;
+            let server = local::server(url.as_deref(), Listener::Clients, &access)?;
+            let management = own
+                .source_management
+                .iter()
+                .map(|url| Server::new(url, &access));
+            Source::Server {
+                management: management.collect::<Result<_, _>>()?,
+                generation: server.generation()?,
+                server,
+            }
+        }
+        Place::Redis(url) => {
+            // A token of hypercache is not for Redis to see.
+            let access = Access {
+                token: None,
+                ..access
+            };
+            Source::Redis(redis::Source::open(&url, &access.for_source(own)?)?)
+        }
+        Place::File(path) => Source::File(file::Reader::open(&path)?),
+        Place::Standard => Source::File(file::Reader::of_standard_input()?),
+    })
+}
+
+fn copy(
+    options: &Copy,
+    source: Source,
+    destination: Destination,
+    report: &Report,
+) -> Result<(), Failure> {
+    let filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
+    let first_failure = OnceLock::new();
+    let run = |fetcher: Option<Fetcher<'_>>,
+               read: &mut dyn FnMut(&mut Feed<'_>) -> Result<(), Failure>| {
+        let (queue, batches) = bounded(WORKERS);
+        thread::scope(|scope| {
+            for _ in 0..WORKERS {
+                let (batches, fetcher) = (batches.clone(), fetcher.clone());
+                let (destination, first_failure) = (&destination, &first_failure);
+                scope.spawn(move || {
+                    if let Err(failure) =
+                        work(&batches, fetcher, destination, report, first_failure)
+                    {
+                        let _ = first_failure.set(failure);
+                    }
+                });
+            }
+            drop(batches);
+            let mut feed = Feed::new(queue, options.rate, report);
+            if let Err(failure) = read(&mut feed).and_then(|()| feed.flush()) {
+                let _ = first_failure.set(failure);
+            }
+        });
+    };
+    match source {
+        Source::Server {
+            server,
+            generation,
+            management,
+        } => {
+            let consistency = options
+                .source_connection
+                .source_consistency
+                .to_ascii_uppercase();
+            let fetcher = Fetcher::new(&server, generation, &consistency, report);
+            run(Some(fetcher), &mut |feed| {
+                listing::list(&server, generation, &management, &filter, feed)
+            });
+        }
+        Source::Redis(redis) => run(None, &mut |feed| redis.read(&filter, feed)),
+        Source::File(mut file) => run(None, &mut |feed| file.read(&filter, feed)),
+    }
+    match (first_failure.into_inner(), destination) {
+        (Some(failure), _) => Err(failure),
+        (None, Destination::Server(server)) => server.check_sample(report),
+        (None, Destination::File(file)) => file
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner)
+            .finish(),
+    }
+}
+
+/// Moves batches until there are no more, or another thread has failed.
+fn work(
+    batches: &Receiver<Batch>,
+    mut fetcher: Option<Fetcher<'_>>,
+    destination: &Destination,
+    report: &Report,
+    first_failure: &OnceLock<Failure>,
+) -> Result<(), Failure> {
+    let write = |items| write(items, destination, report);
+    for batch in batches.iter().take_while(|_| first_failure.get().is_none()) {
+        retry::check_interrupt()?;
+        match (batch, &mut fetcher) {
+            (Batch::Items(items), _) => write(items)?,
+            (Batch::Keys(keys), Some(fetcher)) => fetcher.fetch(&keys, &write)?,
+            (Batch::Keys(_), None) => unreachable!("only a server is listed"),
+        }
+    }
+    Ok(())
+}
+
+fn write(items: Vec<Item>, destination: &Destination, report: &Report) -> Result<(), Failure> {
+    let items = unexpired(items, wall_time(), report)?;
+    match destination {
+        Destination::Server(server) => server.store(items, report),
+        Destination::File(file) => {
+            file.lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .write(&items)?;
+            report.copied(&items);
+            Ok(())
+        }
+    }
+}
+
+fn unexpired(mut items: Vec<Item>, now: UnixMs, report: &Report) -> Result<Vec<Item>, Failure> {
+    for item in items.extract_if(.., |item| item.expires_at.is_some_and(|at| at <= now)) {
+        report.skip(&item.namespace, &item.key, Reason::Expired, "")?;
+    }
+    Ok(items)
+}

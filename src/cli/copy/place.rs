@@ -1,0 +1,82 @@
+//! What the source or the destination of a copy is.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use crate::cli::failure::Failure;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Place {
+    /// `None` for the node on this machine.
+    Server(Option<String>),
+    Redis(String),
+    File(PathBuf),
+    /// Standard input or output.
+    Standard,
+}
+
+impl Place {
+    pub fn of(argument: &OsStr) -> Result<Self, Failure> {
+        let text = argument.to_string_lossy();
+        if let Some((scheme, rest)) = text.split_once("://") {
+            return match scheme.to_ascii_lowercase().as_str() {
+                "http" | "https" => Ok(Self::Server(Some(text.into()))),
+                "redis" | "valkey" => Ok(Self::Redis(format!("redis://{rest}"))),
+                "rediss" | "valkeys" => Ok(Self::Redis(format!("rediss://{rest}"))),
+                "file" => Ok(Self::File(rest.into())),
+                _ => Err(Failure::Usage(format!(
+                    "{scheme}://: expected http(s)://, redis(s):// or the path of a file"
+                ))),
+            };
+        }
+        match &*text {
+            "local" => Ok(Self::Server(None)),
+            "-" => Ok(Self::Standard),
+            "" => Err(Failure::Usage(
+                "the source or the destination is empty".into(),
+            )),
+            // A forgotten scheme must not turn a migration into a file with an odd name.
+            _ if looks_like_address(&text) => {
+                let address = text.rsplit('@').next().unwrap_or_default();
+                Err(Failure::Usage(format!(
+                    "{address}: write http:// or redis:// before an address, or ./ before a file"
+                )))
+            }
+            _ => Ok(Self::File(argument.into())),
+        }
+    }
+}
+
+fn looks_like_address(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    first
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port >= 80))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_without_a_scheme_is_not_taken_for_a_file() {
+        let place = |text: &str| Place::of(OsStr::new(text)).ok();
+        for address in [
+            "localhost:8080",
+            "10.0.0.1:6379/2",
+            "[::1]:8080",
+            "ftp://host",
+        ] {
+            assert_eq!(place(address), None, "{address}");
+        }
+        for file in [
+            "backup",
+            "./localhost:8080",
+            "/tmp/a:8080",
+            "backup-12:30",
+            "./local",
+        ] {
+            assert_eq!(place(file), Some(Place::File(file.into())));
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Writes items to an HTTP server.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::Deserialize;
+
+use super::feed::BATCH_BYTES_MAX;
+use super::report::{Reason, Report};
+use super::{Item, unexpired};
+use crate::cli::failure::Failure;
+use crate::cli::retry::retrying;
+use crate::cli::server::{Generation, Server, is_transient, key_path};
+use crate::clients::keyspace::record::{self, STRING};
+use crate::clock::UnixMs;
+use crate::hash::KeyHash;
+use crate::namespace::Namespace;
+use crate::runtime::wall_time;
+use crate::store::{Attributes, KEY_BYTES_MAX};
+
+/// How many of the copied keys are looked up at the end, to notice a destination that is too small.
+const SAMPLE_KEYS: usize = 200;
+
+/// The longest that this may take.
+const SAMPLE_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub struct Destination {
+    server: Server,
+    generation: Generation,
+    overwrites: bool,
+    /// The copied keys with the smallest hashes, and when they expire.
+    sample: Mutex<BTreeSet<(u64, String, Option<UnixMs>)>>,
+}
+
+#[derive(Deserialize)]
+struct Imported {
+    existing: Vec<usize>,
+    failed: Vec<Failed>,
+}
+
+#[derive(Deserialize)]
+struct Failed {
+    index: usize,
+    status: u16,
+    error: String,
+}
+
+/// What became of one item.
+#[derive(Clone)]
+enum Outcome {
+    Stored,
+    Skipped(Reason, String),
+    /// Try again.
+    Unavailable(String),
+}
+
+impl Destination {
+    pub fn open(server: Server, overwrites: bool) -> Result<Self, Failure> {
+        Ok(Self {
+            generation: server.generation()?,
+            server,
+            overwrites,
+            sample: Mutex::default(),
+        })
+    }
+
+    /// Stores the items, or reports why not.
+    pub fn store(&self, mut items: Vec<Item>, report: &Report) -> Result<(), Failure> {
+        for item in items.extract_if(.., |item| {
+            item.kind != STRING || item.key.len() > KEY_BYTES_MAX
+        }) {
+            let (reason, detail) = match item.kind {
+                STRING => (
+                    Reason::Refused,
+                    format!("the key is longer than {KEY_BYTES_MAX} bytes"),
+                ),
+                kind => (Reason::Type(record::kind_name(kind)), String::new()),
+            };
+            report.skip(&item.namespace, &item.key, reason, &detail)?;
+        }
+        retrying(|| {
+            let now = wall_time();
+            items = unexpired(std::mem::take(&mut items), now, report)?;
+            let outcomes = match self.generation {
+                Generation::Transfer => self.import(&items, now)?,
+                _ => items
+                    .iter()
+                    .map(|item| self.put(item))
+                    .collect::<Result<_, _>>()?,
+            };
+            let (mut stored, mut failure) = (Vec::new(), None);
+            for (item, outcome) in std::mem::take(&mut items).into_iter().zip(outcomes) {
+                match outcome {
+                    Outcome::Stored => stored.push(item),
+                    Outcome::Skipped(reason, detail) => {
+                        report.skip(&item.namespace, &item.key, reason, &detail)?
+                    }
+                    Outcome::Unavailable(why) => {
+                        failure = Some(Failure::Unavailable(format!(
+                            "{}: {why}",
+                            self.server.url()
+                        )));
+                        items.push(item);
+                    }
+                }
+            }
+            report.copied(&stored);
+            self.add_to_sample(&stored);
+            failure.map_or(Ok(()), Err)
+        })
+    }
+
+    /// The outcomes of the items, in their order.
+    fn import(&self, items: &[Item], now: UnixMs) -> Result<Vec<Outcome>, Failure> {
+        let bytes: usize = items.iter().map(Item::encoded_len).sum();
+        match items {
+            [] => Ok(Vec::new()),
+            [_, _, ..] if bytes > BATCH_BYTES_MAX => self.import_halves(items, now),
+            _ => match self.import_at_once(items, now) {
+                Err(Failure::Unavailable(why)) => Ok(vec![Outcome::Unavailable(why); items.len()]),
+                result => result,
+            },
+        }
+    }
+
+    fn import_halves(&self, items: &[Item], now: UnixMs) -> Result<Vec<Outcome>, Failure> {
+        let (first, second) = items.split_at(items.len() / 2);
+        Ok([self.import(first, now)?, self.import(second, now)?].concat())
+    }
+
+    fn import_at_once(&self, items: &[Item], now: UnixMs) -> Result<Vec<Outcome>, Failure> {
+        let body = record::encode_body(now, items);
+        let mut target = format!("/v1/import?overwrite={}", self.overwrites);
+        let mut body = &body[..];
+        // One value may be as large as a body may be, so what precedes it goes in the URL.
+        if let [item] = items {
+            let head;
+            (head, body) = body.split_at(body.len() - item.value.len());
+            target = format!("{target}&head={}", URL_SAFE_NO_PAD.encode(head));
+        }
+        let media_type = [("Content-Type", record::MEDIA_TYPE.as_bytes())];
+        let response = self.server.send("POST", &target, &media_type, body)?;
+        match (response.status, items) {
+            (413 | 414 | 431, [_]) => {
+                return Ok(vec![Outcome::Skipped(Reason::Refused, response.message())]);
+            }
+            (413, _) => return self.import_halves(items, now),
+            _ => {}
+        }
+        let malformed =
+            || Failure::Failed(format!("{} sent a malformed response", self.server.url()));
+        let Imported { existing, failed } = response.json()?;
+        let mut outcomes = vec![Outcome::Stored; items.len()];
+        for index in existing {
+            *outcomes.get_mut(index).ok_or_else(malformed)? =
+                Outcome::Skipped(Reason::Exists, String::new());
+        }
+        for Failed {
+            index,
+            status,
+            error,
+        } in failed
+        {
+            *outcomes.get_mut(index).ok_or_else(malformed)? = match is_transient(status) {
+                true => Outcome::Unavailable(error),
+                false => Outcome::Skipped(Reason::Refused, error),
+            };
+        }
+        Ok(outcomes)
+    }
+
+    /// Writes to a server that has no `/v1/import`.
+    fn put(&self, item: &Item) -> Result<Outcome, Failure> {
+        let attributes = Attributes::of(&item.attributes);
+        let is_plain = self.generation == Generation::Plain;
+        let has_rare = attributes.client_flags() != 0
+            || attributes.tags().next().is_some()
+            || attributes.fresh_until().is_some();
+        let lacks = match is_plain {
+            true if item.namespace != Namespace::DEFAULT => Some("namespaces"),
+            true => (!item.attributes.is_empty())
+                .then_some("attributes such as content types, flags and tags"),
+            false => has_rare.then_some("flags, tags and stale periods from a copy"),
+        };
+        if let Some(lacks) = lacks {
+            let why = format!("this release of the destination cannot store {lacks}");
+            return Ok(Outcome::Skipped(Reason::Refused, why));
+        }
+        let path = key_path(&item.namespace, &item.key);
+        // Without conditional writes, a write between these two requests is overwritten.
+        if is_plain && !self.overwrites && self.has(&path)? {
+            return Ok(Outcome::Skipped(Reason::Exists, String::new()));
+        }
+        let ttl_ms = item
+            .expires_at
+            .map_or(0, |at| at.0.saturating_sub(wall_time().0).max(1));
+        let keep = if attributes.is_kept() {
+            "&keep=true"
+        } else {
+            ""
+        };
+        let headers = [
+            ("Content-Type", attributes.content_type()),
+            ("Content-Encoding", attributes.content_encoding()),
+            (
+                "If-None-Match",
+                (!is_plain && !self.overwrites).then_some(&b"*"[..]),
+            ),
+        ];
+        let headers = Vec::from_iter(
+            headers
+                .iter()
+                .filter_map(|&(name, value)| Some((name, value?))),
+        );
+        let target = format!("{path}?ttl={ttl_ms}ms{keep}");
+        let response = self
+            .server
+            .send_retrying("PUT", &target, &headers, &item.value)?;
+        match response.status {
+            200 => Ok(Outcome::Stored),
+            412 => Ok(Outcome::Skipped(Reason::Exists, String::new())),
+            400 | 413 | 414 => Ok(Outcome::Skipped(Reason::Refused, response.message())),
+            _ => Err(response.failure()),
+        }
+    }
+
+    fn has(&self, path: &str) -> Result<bool, Failure> {
+        let quorum = [("X-Cache-Consistency", &b"QUORUM"[..])];
+        match self.server.send_retrying("HEAD", path, &quorum, &[])? {
+            response if response.status == 404 => Ok(false),
+            response => response.ok().map(|_| true),
+        }
+    }
+
+    fn add_to_sample(&self, items: &[Item]) {
+        let mut sample = self.sample.lock().unwrap_or_else(PoisonError::into_inner);
+        for item in items {
+            // The low bits, because the high ones select the partition.
+            let rank = KeyHash::of(&item.key).0.reverse_bits();
+            if sample.len() < SAMPLE_KEYS || sample.last().is_some_and(|(last, ..)| rank < *last) {
+                sample.insert((rank, key_path(&item.namespace, &item.key), item.expires_at));
+            }
+            if sample.len() > SAMPLE_KEYS {
+                sample.pop_last();
+            }
+        }
+    }
+
+    /// A full cache accepts every write and evicts other keys. Only a read can tell.
+    pub fn check_sample(&self, report: &Report) -> Result<(), Failure> {
+        /// Of a live destination, its clients may have deleted a few.
+        const MISSING_PERCENT_MAX: usize = 2;
+        let sample =
+            std::mem::take(&mut *self.sample.lock().unwrap_or_else(PoisonError::into_inner));
+        let (started, mut checked, mut missing) = (Instant::now(), 0, 0);
+        for (_, path, expires_at) in sample
+            .into_iter()
+            .take_while(|_| started.elapsed() < SAMPLE_TIME_MAX)
+        {
+            let is_there = match self.has(&path) {
+                // The caller may write only.
+                Err(Failure::Denied(_)) => return Ok(()),
+                result => result?,
+            };
+            if expires_at.is_none_or(|at| at > wall_time()) {
+                checked += 1;
+                missing += usize::from(!is_there);
+            }
+        }
+        if missing * 100 > checked * MISSING_PERCENT_MAX {
+            report.doubt(&format!(
+                "{missing} of {checked} sampled keys are already gone from the destination; \
+                 it may have too little memory"
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! What the listings of earlier releases share: `GET /v1/cache/keys`, and keys as lossy text.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+
+use super::{Filter, Key, Observer};
+use crate::cli::failure::Failure;
+use crate::cli::retry::retrying;
+use crate::cli::server::{Server, cache_path, encoded};
+use crate::namespace::Namespace;
+
+/// The limits of the route's parameters `limit` and `max`.
+pub const PAGE_KEYS_MAX: usize = 500;
+pub const MATCHES_MAX: usize = 50_000;
+
+/// How many distinct lossy texts are remembered for [`binary_keys`](super::binary_keys).
+const LOSSY_TEXTS_MAX: usize = 100_000;
+
+#[derive(Deserialize)]
+pub struct Page {
+    /// Go encodes an empty list as `null`.
+    keys: Option<Vec<String>>,
+    #[serde(default)]
+    pub next_cursor: String,
+    #[serde(default)]
+    pub total_matched: usize,
+    #[serde(default)]
+    pub truncated: bool,
+    partial_nodes: Option<Vec<String>>,
+}
+
+impl Page {
+    pub fn keys(&self) -> &[String] {
+        self.keys.as_deref().unwrap_or_default()
+    }
+}
+
+#[derive(Deserialize)]
+struct Members {
+    replication: usize,
+    members: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+pub struct Member {
+    #[serde(rename = "ID")]
+    pub id: String,
+    #[serde(rename = "Address")]
+    pub peer_address: String,
+    #[serde(rename = "State")]
+    pub state: String,
+}
+
+pub struct Lister<'a> {
+    pub server: &'a Server,
+    pub filter: &'a Filter,
+    pub observer: &'a mut dyn Observer,
+    pub members: Vec<Member>,
+    /// How many replicas have each acknowledged write.
+    quorum: usize,
+    /// Listed keys that have U+FFFD, which may stand for bytes that are not UTF-8.
+    pub lossy: BTreeSet<(Namespace, String)>,
+}
+
+pub fn is_lossy(text: &str) -> bool {
+    text.contains(char::REPLACEMENT_CHARACTER)
+}
+
+/// Escapes the special characters of Go's `path.Match`.
+pub fn escaped(literal: &[u8]) -> Vec<u8> {
+    let escape = |byte: &u8| b"*?[\\".contains(byte).then_some(b'\\');
+    let bytes = literal.iter().map(|byte| [escape(byte), Some(*byte)]);
+    bytes.flatten().flatten().collect()
+}
+
+impl<'a> Lister<'a> {
+    pub fn new(
+        server: &'a Server,
+        filter: &'a Filter,
+        observer: &'a mut dyn Observer,
+    ) -> Result<Self, Failure> {
+        let cluster: Members = server
+            .send_retrying("GET", "/cluster/members", &[], &[])?
+            .json()?;
+        Ok(Self {
+            server,
+            filter,
+            observer,
+            quorum: cluster.replication.min(cluster.members.len()) / 2 + 1,
+            members: cluster.members,
+            lossy: BTreeSet::new(),
+        })
+    }
+
+    /// Fails if some keys may be only on these nodes.
+    pub fn check_silent(&self, silent: &[String]) -> Result<(), Failure> {
+        match silent.len() < self.quorum {
+            true => Ok(()),
+            false => Err(Failure::Unavailable(format!(
+                "cannot list all keys: {} did not answer",
+                silent.join(", ")
+            ))),
+        }
+    }
+
+    /// A page of the keys that match `query`. `None` if the server cannot take this query.
+    pub fn page(
+        &self,
+        namespace: &Namespace,
+        query: &[u8],
+        cursor: usize,
+        matches_max: usize,
+    ) -> Result<Option<Page>, Failure> {
+        let (path, query) = (cache_path(namespace), encoded(query));
+        let target = format!(
+            "{path}/keys?q={query}&cursor={cursor}&limit={PAGE_KEYS_MAX}&max={matches_max}"
+        );
+        retrying(|| {
+            let response = self.server.get(&target)?;
+            if matches!(response.status, 400 | 414 | 431) {
+                return Ok(None);
+            }
+            let page: Page = response.json()?;
+            self.check_silent(page.partial_nodes.as_deref().unwrap_or_default())?;
+            Ok(Some(page))
+        })
+    }
+
+    /// Passes on the keys that the filter takes.
+    pub fn found(&mut self, keys: impl IntoIterator<Item = Key>) -> Result<(), Failure> {
+        let is_wanted = |key: &Key| self.filter.matches(&key.namespace, &key.bytes);
+        let keys = keys.into_iter().filter(is_wanted).collect();
+        self.observer.keys(keys)
+    }
+
+    /// Remembers a lossy text, whose keys are recovered after the listing.
+    pub fn found_lossy(&mut self, namespace: Namespace, text: &str) -> Result<(), Failure> {
+        let known = text
+            .split(char::REPLACEMENT_CHARACTER)
+            .next()
+            .unwrap_or_default();
+        let (known, prefix) = (known.as_bytes(), self.filter.prefix());
+        let may_match = known.starts_with(prefix) || prefix.starts_with(known);
+        if !may_match || !self.filter.has_namespace(&namespace) {
+            return Ok(());
+        }
+        let entry = (namespace, text.to_owned());
+        if self.lossy.len() < LOSSY_TEXTS_MAX || self.lossy.contains(&entry) {
+            self.lossy.insert(entry);
+            return Ok(());
+        }
+        let bytes = entry.1.into_bytes();
+        let why = "the source has too many keys that are not UTF-8";
+        self.observer.unreadable(&Key { namespace, bytes }, why)
+    }
+}

@@ -1,0 +1,72 @@
+//! Lists keys through `GET /v1/scan`, a few partitions at a time.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+
+use super::{Filter, Key, Observer};
+use crate::cli::failure::Failure;
+use crate::cli::server::{Server, encoded};
+use crate::hash::PARTITION_COUNT;
+use crate::namespace::Namespace;
+
+/// Pages grow until they have about this many keys. A core merges a page without yielding.
+const KEYS_PER_PAGE: usize = 2000;
+
+#[derive(Deserialize)]
+struct Page {
+    keys: Vec<Listed>,
+    next_cursor: Option<usize>,
+}
+
+#[derive(Deserialize)]
+struct Listed {
+    namespace: String,
+    key: Option<String>,
+    key_base64: Option<String>,
+}
+
+impl Listed {
+    fn decode(self) -> Option<Key> {
+        let bytes = match self.key {
+            Some(text) => text.into_bytes(),
+            None => STANDARD.decode(self.key_base64?).ok()?,
+        };
+        let namespace = Namespace::parse(self.namespace.as_bytes())?;
+        Some(Key { namespace, bytes })
+    }
+}
+
+pub fn list(server: &Server, filter: &Filter, observer: &mut dyn Observer) -> Result<(), Failure> {
+    let named = |namespace: &Namespace| format!("&namespace={}", namespace.name());
+    let mut passes: Vec<String> = filter.namespaces.iter().map(named).collect();
+    if passes.is_empty() {
+        passes.push(String::new());
+    }
+    let pattern = encoded(&filter.pattern);
+    for (pass, namespace) in passes.iter().enumerate() {
+        let (mut next, mut partitions) = (Some(0), 1);
+        while let Some(cursor) = next {
+            let target = format!(
+                "/v1/scan?cursor={cursor}&partitions={partitions}&match={pattern}{namespace}"
+            );
+            let response = server.send_retrying("GET", &target, &[], &[])?;
+            if response.status == 413 && partitions > 1 {
+                partitions /= 2;
+                continue;
+            }
+            let malformed = response.malformed();
+            let page: Page = response.json()?;
+            if page.keys.len() < KEYS_PER_PAGE / 2 {
+                partitions = PARTITION_COUNT.min(2 * partitions);
+            }
+            let keys: Option<Vec<Key>> = page.keys.into_iter().map(Listed::decode).collect();
+            let advances = page.next_cursor.is_none_or(|next| next > cursor);
+            observer.keys(keys.filter(|_| advances).ok_or(malformed)?)?;
+            next = page.next_cursor;
+            let share = next.unwrap_or(PARTITION_COUNT) as f64 / PARTITION_COUNT as f64;
+            observer.progress((pass as f64 + share) / passes.len() as f64);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! The operator's commands: `hypercache copy`, `status`, `health`, `get`, `set`, `del` and `keys`.
+//!
+//! They are ordinary blocking clients of a node's listeners. They live in the node's binary so that
+//! they work in its image, which has no shell.
+//!
+//! | file | |
+//! |---|---|
+//! | [`arguments`] | the command line |
+//! | [`failure`] | errors and exit codes |
+//! | [`access`], [`local`] | credentials and TLS; where the node on this machine listens |
+//! | [`server`], [`retry`] | HTTP requests |
+//! | [`listing`] | finds all keys of a server, whatever its release |
+//! | [`copy`], [`status`], [`health`], [`items`] | the commands |
+//! | [`output`] | text for people and programs |
+
+mod access;
+mod arguments;
+mod copy;
+mod failure;
+mod health;
+mod items;
+mod listing;
+mod local;
+mod output;
+mod retry;
+mod server;
+mod status;
+
+use std::ffi::OsStr;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser};
+use serde_json::json;
+
+use arguments::{Arguments, Command};
+use failure::{Answer, Failure};
+
+/// Whether the first argument asks for a command. A node takes only flags.
+pub fn is_command(first_argument: &OsStr) -> bool {
+    first_argument == "--json" || !first_argument.as_encoded_bytes().starts_with(b"-")
+}
+
+/// Runs the command of this process's arguments.
+pub fn run() -> ExitCode {
+    let Arguments { command, json } = Arguments::parse();
+    // A copy reports its own failure, beside what it had copied by then.
+    let reports_in_json = json && !matches!(command, Command::Copy(_));
+    let outcome = match command {
+        Command::Copy(options) => copy::run(&options, json),
+        Command::Status(options) => status::run(&options, json),
+        Command::Health(options) => health::run(&options, json),
+        Command::Get(options) => items::get(&options, json),
+        Command::Set(options) => items::set(&options, json),
+        Command::Del(options) => items::delete(&options, json),
+        Command::Keys(options) => items::keys(&options, json),
+        Command::Completions { shell } => completions(shell),
+    };
+    match outcome {
+        Ok(answer) => answer.exit_code(),
+        Err(Failure::OutputClosed) => ExitCode::SUCCESS,
+        Err(failure) => {
+            output::note(&failure.to_string());
+            if reports_in_json {
+                let _ = output::json(&json!({"error": failure.to_string()}));
+            }
+            failure.exit_code()
+        }
+    }
+}
+
+fn completions(shell: clap_complete::Shell) -> Result<Answer, Failure> {
+    let mut command = Arguments::command();
+    // The node's flags are parsed by `settings`. They are added here only to be completed.
+    for setting in crate::settings::TABLE {
+        let name: &'static str = setting.flag().trim_start_matches('-').to_owned().leak();
+        command = command.arg(clap::Arg::new(name).long(name).help(setting.help));
+    }
+    let check = clap::Arg::new("check-config").long("check-config");
+    command = command.arg(check.action(clap::ArgAction::SetTrue));
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, "hypercache", &mut script);
+    output::bytes(&script)?;
+    Ok(Answer::Yes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{Invocation, Settings};
+
+    #[test]
+    fn the_arguments_are_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn the_help_of_the_node_names_every_command() {
+        let Ok(Invocation::Print(help)) = Settings::from(["--help".into()], [], "host") else {
+            panic!("no help");
+        };
+        for command in Arguments::command().get_subcommands() {
+            let name = command.get_name();
+            assert!(help.contains(&format!("\n  {name} ")), "{name}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! HTTP requests to one listener of a server.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use ureq::Agent;
+use ureq::http::{HeaderMap, Request, Uri};
+
+use super::access::Access;
+use super::failure::Failure;
+use super::retry::retrying;
+use crate::namespace::Namespace;
+use crate::tls::blocking;
+
+/// The largest value in base64, with room to spare.
+const RESPONSE_BYTES_MAX: u64 = 2 << 30;
+
+/// A larger body is announced first. A server that refuses it midway may close the connection
+/// before we read why.
+const UNANNOUNCED_BYTES_MAX: usize = 1 << 20;
+
+/// More than a copy uses at once.
+const IDLE_CONNECTIONS_MAX: usize = 16;
+
+pub struct Server {
+    agent: Agent,
+    /// Without credentials or a trailing slash, so it can be shown.
+    url: String,
+    authorization: Option<String>,
+}
+
+pub struct Response {
+    pub status: u16,
+    pub body: Vec<u8>,
+    headers: HeaderMap,
+    /// The server's URL, for errors.
+    from: String,
+}
+
+/// What a server's client API has beyond the routes that every server has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Generation {
+    /// Nothing: release 954beed, and the Go server.
+    Plain,
+    /// Namespaces, conditional writes and content types: release 510ad7c.
+    Namespaces,
+    /// Also `/v1/scan`, `/v1/export` and `/v1/import`.
+    Transfer,
+}
+
+impl Server {
+    /// `url` may have a user and password, and a path prefix. Its scheme defaults to `http`.
+    pub fn new(url: &str, access: &Access) -> Result<Self, Failure> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        let (login, address) = match rest.rsplit_once('@') {
+            Some((login, address)) => (Some(login), address),
+            None => (None, rest),
+        };
+        let url = format!(
+            "{}://{}",
+            scheme.to_ascii_lowercase(),
+            address.trim_end_matches('/')
+        );
+        if !url.parse::<Uri>().is_ok_and(|uri| is_server(&uri)) {
+            let url = url.split('?').next().unwrap_or_default();
+            return Err(Failure::Usage(format!(
+                "{url}: expected a URL such as http://localhost:8080"
+            )));
+        }
+        let is_visible = |token: &String| token.bytes().all(|byte| byte.is_ascii_graphic());
+        let authorization = match (login, &access.token) {
+            (Some(login), _) => {
+                let login: Vec<u8> = percent_decode_str(login).collect();
+                Some(format!("Basic {}", STANDARD.encode(login)))
+            }
+            (None, Some(token)) if is_visible(token) => Some(format!("Bearer {token}")),
+            (None, Some(_)) => {
+                let message = "the token has spaces or characters that are not visible ASCII";
+                return Err(Failure::Usage(message.into()));
+            }
+            (None, None) => None,
+        };
+        let pair = access.cert_and_key_pem.as_ref();
+        let pair = pair.map(|(cert, key)| (&cert[..], &key[..]));
+        let config = blocking::client_with(access.ca_pem.as_deref(), pair, access.verifies_server)
+            .map_err(|error| Failure::Usage(format!("a TLS file cannot be used: {error}")))?
+            .timeout_global(Some(access.timeout))
+            .max_idle_connections(IDLE_CONNECTIONS_MAX)
+            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
+            .user_agent(concat!("hypercache/", env!("CARGO_PKG_VERSION")));
+        Ok(Self {
+            agent: config.build().into(),
+            url,
+            authorization,
+        })
+    }
+
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// The same scheme, port and credentials on another host.
+    pub fn on_host(&self, host: &str) -> Self {
+        let uri: Uri = self.url.parse().unwrap_or_default();
+        let port = uri
+            .port()
+            .map(|port| format!(":{port}"))
+            .unwrap_or_default();
+        Self {
+            agent: self.agent.clone(),
+            url: format!("{}://{host}{port}", uri.scheme_str().unwrap_or("http")),
+            authorization: self.authorization.clone(),
+        }
+    }
+
+    /// Sends one request. Any status is a response.
+    pub fn send(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &[(&str, &[u8])],
+        body: &[u8],
+    ) -> Result<Response, Failure> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{target}", self.url));
+        if let Some(authorization) = &self.authorization {
+            request = request.header("Authorization", authorization);
+        }
+        if body.len() > UNANNOUNCED_BYTES_MAX {
+            request = request.header("Expect", "100-continue");
+        }
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let invalid = |error| Failure::Usage(format!("the request cannot be sent: {error}"));
+        let response = match method {
+            "PUT" | "POST" => self.agent.run(request.body(body).map_err(invalid)?),
+            _ => self.agent.run(request.body(()).map_err(invalid)?),
+        };
+        let (head, mut body) = response.map_err(|error| self.failure(&error))?.into_parts();
+        let body = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
+        Ok(Response {
+            status: head.status.as_u16(),
+            body: body.map_err(|error| self.failure(&error))?,
+            headers: head.headers,
+            from: self.url.clone(),
+        })
+    }
+
+    pub fn get(&self, target: &str) -> Result<Response, Failure> {
+        self.send("GET", target, &[], &[])
+    }
+
+    /// Like [`Server::send`], but tries again while the server is unreachable or busy.
+    pub fn send_retrying(
+        &self,
+        method: &str,
+        target: &str,
+        headers: &[(&str, &[u8])],
+        body: &[u8],
+    ) -> Result<Response, Failure> {
+        retrying(|| match self.send(method, target, headers, body)? {
+            response if is_transient(response.status) => Err(response.failure()),
+            response => Ok(response),
+        })
+    }
+
+    /// Finds out what the server can do. Fails at once if it is unreachable.
+    pub fn generation(&self) -> Result<Generation, Failure> {
+        // A caller that may not read gets 403 from a route that exists.
+        let exists = |target| match self.get(target)? {
+            response if response.status == 401 => Err(response.failure()),
+            response => Ok(response.status != 404),
+        };
+        if exists("/v1/scan?namespace=0&partitions=1")? {
+            Ok(Generation::Transfer)
+        } else if exists("/v1/ns/0/cache/keys?max=1")? {
+            Ok(Generation::Namespaces)
+        } else if exists("/v1/cache/keys?max=1")? {
+            Ok(Generation::Plain)
+        } else {
+            Err(self.wrong_listener("client", 8080))
+        }
+    }
+
+    pub fn wrong_listener(&self, expected: &str, port: u16) -> Failure {
+        Failure::Failed(format!(
+            "{} is not the {expected} listener of a node, whose default port is {port}",
+            self.url
+        ))
+    }
+
+    fn failure(&self, error: &ureq::Error) -> Failure {
+        let url = &self.url;
+        match (blocking::tls_failure(error), error) {
+            (Some(why), _) => Failure::Failed(format!(
+                "TLS with {url} failed: {why}; see --cacert, --cert and --key"
+            )),
+            (None, ureq::Error::Protocol(_)) => Failure::Failed(format!(
+                "{url} did not answer in HTTP; does it need https:// or redis://?"
+            )),
+            (None, ureq::Error::Io(error)) => {
+                Failure::Unavailable(format!("cannot reach {url}: {error}"))
+            }
+            (None, error) => Failure::Unavailable(format!("cannot reach {url}: {error}")),
+        }
+    }
+}
+
+fn is_server(uri: &Uri) -> bool {
+    let has_host = uri.host().is_some_and(|host| !host.is_empty());
+    // An invalid port would otherwise be taken for no port.
+    let authority = uri.authority().map(|authority| authority.as_str());
+    let has_valid_port = uri.port().is_some() || authority == uri.host();
+    matches!(uri.scheme_str(), Some("http" | "https"))
+        && has_host
+        && has_valid_port
+        && uri.query().is_none()
+}
+
+/// Whether the same request may succeed later.
+pub fn is_transient(status: u16) -> bool {
+    matches!(status, 408 | 429 | 502..=504)
+}
+
+impl Response {
+    pub fn header(&self, name: &str) -> Option<&[u8]> {
+        self.headers.get(name).map(|value| value.as_bytes())
+    }
+
+    /// Fails unless the status is 200.
+    pub fn ok(self) -> Result<Self, Failure> {
+        match self.status {
+            200 => Ok(self),
+            _ => Err(self.failure()),
+        }
+    }
+
+    /// The body of a response with status 200.
+    pub fn json<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        let response = self.ok()?;
+        serde_json::from_slice(&response.body).map_err(|_| response.malformed())
+    }
+
+    pub fn malformed(&self) -> Failure {
+        Failure::Failed(format!("{} sent a malformed response", self.from))
+    }
+
+    /// What the server says is wrong.
+    pub fn message(&self) -> String {
+        #[derive(Deserialize)]
+        struct Body {
+            error: String,
+        }
+        match serde_json::from_slice::<Body>(&self.body) {
+            Ok(body) => body.error,
+            Err(_) => String::from_utf8_lossy(self.body.trim_ascii())
+                .chars()
+                .take(200)
+                .collect(),
+        }
+    }
+
+    pub fn failure(&self) -> Failure {
+        let message = format!("{} answered {}: {}", self.from, self.status, self.message());
+        match self.status {
+            401 => Failure::Denied(format!("{message}; see --token and --token-file")),
+            403 => Failure::Denied(message),
+            status if is_transient(status) => Failure::Unavailable(message),
+            _ => Failure::Failed(message),
+        }
+    }
+}
+
+pub fn encoded(bytes: &[u8]) -> String {
+    percent_encode(bytes, NON_ALPHANUMERIC).to_string()
+}
+
+/// The path below which a namespace's keys are served.
+pub fn cache_path(namespace: &Namespace) -> String {
+    match *namespace {
+        Namespace::DEFAULT => "/v1/cache".to_owned(),
+        _ => format!("/v1/ns/{}/cache", namespace.name()),
+    }
+}
+
+pub fn key_path(namespace: &Namespace, key: &[u8]) -> String {
+    match key {
+        // Unescaped, this path lists keys.
+        b"keys" => format!("{}/%6Beys", cache_path(namespace)),
+        _ => format!("{}/{}", cache_path(namespace), encoded(key)),
+    }
+}

@@ -1,0 +1,88 @@
+//! `status` and `health`.
+
+use serde_json::json;
+
+use super::{closed_port, ready, run};
+use crate::support::cluster::{Cluster, MANAGEMENT, until};
+use crate::support::node::Client;
+
+#[test]
+fn health_exits_with_0_or_1_as_docker_expects() {
+    let node = ready(&[]);
+    let healthy = run(&["health", &node.mgmt, "--json"]).exits(0);
+    assert_eq!(healthy.json(), json!({"healthy": true, "state": "ok"}));
+    Client::connect(node.serving["peer"].as_str().unwrap()).post("/dist/drain", "");
+    assert_eq!(run(&["health", &node.mgmt]).exits(1).out(), "draining\n");
+    run(&["health", &node.api]).exits(1);
+    run(&["health", &closed_port().1]).exits(1);
+}
+
+#[test]
+fn status_shows_the_figures_of_a_node() {
+    let node = ready(&[("HYPERCACHE_ZONE", "eu-1")]);
+    let mut client = node.connect();
+    client.put("/v1/cache/a", b"1");
+    for key in ["a", "a", "a", "b"] {
+        client.get(&format!("/v1/cache/{key}"));
+    }
+    until("the item is counted", || node.metric("items") == 1);
+    let said = run(&["status", &node.mgmt]).exits(0).out();
+    let lines = Vec::from_iter(
+        said.lines()
+            .map(|line| Vec::from_iter(line.split_whitespace())),
+    );
+    assert!(said.starts_with("healthy: 1 node"), "{said}");
+    assert_eq!(
+        lines[3][..4],
+        ["test-node", "eu-1", env!("CARGO_PKG_VERSION"), "alive"]
+    );
+    assert_eq!(
+        lines[3][6..12],
+        ["/", "256.00", "MiB", "1", "0", "75.0%"],
+        "{said}"
+    );
+    run(&["status", &node.api])
+        .exits(3)
+        .complains("not the management listener");
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_follows_a_cluster_as_it_loses_its_members() {
+    let mut cluster = Cluster::start(3, &[]);
+    let all = "X-Cache-Consistency: ALL\r\n";
+    assert_eq!(
+        cluster
+            .connect(2)
+            .request("PUT", "/v1/cache/a", all, b"1")
+            .status,
+        200
+    );
+    let address = cluster.address(0, MANAGEMENT);
+    let status = || run(&["status", &address, "--json"]);
+    let healthy = status().exits(0).json();
+    for (number, member) in healthy["members"].as_array().unwrap().iter().enumerate() {
+        assert_eq!(member["id"], Cluster::id(number));
+        assert_eq!(
+            (&member["items"], &member["memory_limit_bytes"]),
+            (&json!(1), &json!(64 << 20))
+        );
+        assert_eq!(member["latency_p99_ns"].is_u64(), number == 2, "{member}");
+    }
+
+    cluster.node(2).signal(libc::SIGSTOP);
+    let degraded = status().exits(1).json();
+    assert_eq!(degraded["verdict"], "degraded");
+    assert!(
+        degraded["problems"][0]
+            .as_str()
+            .unwrap()
+            .starts_with("node-2 is ")
+    );
+    assert_eq!(degraded["members"][2]["items"], json!(null));
+
+    cluster.kill(1);
+    cluster.await_state(0, 1, "dead");
+    cluster.await_state(0, 2, "dead");
+    assert_eq!(status().exits(1).json()["verdict"], "unavailable");
+}

@@ -1,0 +1,94 @@
+//! What a person sees on a terminal. Other tests read the JSON that everybody else gets.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::process::Command;
+
+use hypercache_perf::servers::Process;
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+
+use super::url;
+use crate::support::files::Folder;
+use crate::support::node::{self, Client, Node};
+
+/// Starts a command with a terminal as its standard error, and returns the terminal's screen.
+fn on_terminal(mut command: Command) -> (Process, BufReader<File>) {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let screen = openpt(flags).unwrap();
+    unlockpt(&screen).unwrap();
+    command.stderr(ioctl_tiocgptpeer(&screen, flags).unwrap());
+    (
+        Process(command.spawn().unwrap()),
+        BufReader::new(screen.into()),
+    )
+}
+
+#[test]
+fn a_node_logs_plain_lines_and_offers_a_dashboard_and_a_command_that_work() {
+    let (_node, screen) = on_terminal(node::command(&[]));
+    let mut lines = Vec::new();
+    for line in screen.lines().map(Result::unwrap) {
+        assert!(!line.starts_with('{'), "{line}");
+        lines.push(line);
+        if lines.last().unwrap().starts_with("  Try") {
+            break;
+        }
+    }
+    assert!(
+        lines.iter().any(|line| line.contains("INFO serving api=")),
+        "{lines:?}"
+    );
+    let after = |label| {
+        lines
+            .iter()
+            .find_map(|line| line.trim().strip_prefix(label))
+            .unwrap()
+            .trim()
+    };
+    let address = |label| {
+        after(label)
+            .trim_start_matches("http://")
+            .trim_end_matches('/')
+    };
+    assert!(
+        Client::connect(address("Dashboard"))
+            .get("/")
+            .text()
+            .contains("<html")
+    );
+    let words = Vec::from_iter(after("Try").split(' '));
+    let program = env!("CARGO_BIN_EXE_hypercache");
+    assert_eq!(words[0], program);
+    assert!(
+        Command::new(program)
+            .args(&words[1..])
+            .env_clear()
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert_eq!(
+        Client::connect(address("HTTP"))
+            .get("/v1/cache/greeting")
+            .text(),
+        "hello"
+    );
+}
+
+#[test]
+fn a_copy_shows_its_progress() {
+    let (node, folder) = (Node::start(&[]), Folder::new());
+    for key in 0..10 {
+        node.connect().put(&format!("/v1/cache/{key}"), b"v");
+    }
+    let arguments = ["copy", &url(&node), &folder.path("backup"), "--rate", "10"];
+    let (_copy, mut screen) = on_terminal(super::command(&arguments, &[("TERM", "xterm")]));
+    let mut shown = Vec::new();
+    // The end of a terminal is an error.
+    let _ = screen.read_to_end(&mut shown);
+    let shown = String::from_utf8_lossy(&shown);
+    assert!(
+        shown.contains("% ") && shown.contains(" copied ("),
+        "{shown}"
+    );
+}
