@@ -55,4 +55,6 @@ USER 65532:65532
 # Clients, management, peers.
 EXPOSE 8080 8081 7946
 STOPSIGNAL SIGTERM
+# A starting node may take a while to load its snapshot and copy its data from its peers.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=2m CMD ["/hypercache", "health"]
 ENTRYPOINT ["/hypercache"]

@@ -14,6 +14,12 @@ x-node: &node
   # Within HYPERCACHE_SHUTDOWN_TIMEOUT (30 s) a node that is told to stop hands over what only
   # it has.
   stop_grace_period: 45s
+  # More often than the image does, so that `docker compose up --wait` returns soon.
+  healthcheck:
+    test: [CMD, /hypercache, health]
+    interval: 2s
+    timeout: 5s
+    start_period: 1m
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

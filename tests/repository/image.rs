@@ -121,7 +121,13 @@ fn the_image_has_the_binary_and_licenses_and_runs_as_nobody_in_particular() {
     // By number: a kubelet that is told runAsNonRoot does not know names.
     assert_eq!(of("USER"), ["65532:65532"]);
     assert_eq!(of("STOPSIGNAL"), ["SIGTERM"]);
-    for absent in ["RUN", "CMD", "ADD", "VOLUME", "ENV", "HEALTHCHECK"] {
+    // In the exec form, because the image has no shell.
+    assert!(
+        of("HEALTHCHECK")
+            .concat()
+            .ends_with(r#" CMD ["/hypercache", "health"]"#)
+    );
+    for absent in ["RUN", "CMD", "ADD", "VOLUME", "ENV"] {
         assert_eq!(of(absent), [""; 0], "{absent}");
     }
 }
@@ -293,9 +299,11 @@ fn compose_gives_nodes_no_more_than_they_need() {
         assert_eq!(service["read_only"], Value::Bool(true), "{name}");
         assert_eq!(service["cap_drop"][0], "ALL", "{name}");
         assert_eq!(service["security_opt"][0], "no-new-privileges:true");
-        for absent in ["cap_add", "privileged", "healthcheck", "user"] {
+        for absent in ["cap_add", "privileged", "user"] {
             assert!(service.get(absent).is_none(), "{name}: {absent}");
         }
+        let check = service["healthcheck"]["test"].as_sequence().unwrap();
+        assert!(check.iter().map(text).eq(["CMD", "/hypercache", "health"]));
         assert_eq!(text(&service["stop_grace_period"]), "45s", "{name}");
     }
 }
