@@ -7,6 +7,7 @@ mod chart;
 mod cluster;
 mod compare;
 mod conditional;
+mod copy;
 mod cores;
 mod floor;
 mod hop;
@@ -74,6 +75,7 @@ enum Command {
     Memory(memory::Options),
     RollingRestart(rolling_restart::Options),
     Snapshot(snapshot::Options),
+    Copy(copy::Options),
     Soak(soak::Options),
     Cluster(cluster::Options),
     Profile(profile::Profile),
@@ -124,6 +126,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Memory(options) => memory::run(&options, targets),
         Command::RollingRestart(options) => rolling_restart::run(&options, targets),
         Command::Snapshot(options) => snapshot::run(&options, targets),
+        Command::Copy(options) => copy::run(&options, targets),
         Command::Soak(options) => soak::run(&options, targets),
         Command::Cluster(options) => cluster::run(&options),
         Command::Profile(_) | Command::Floor(_) => Ok(()),
