@@ -83,6 +83,16 @@ pub fn expect_keys<'k>(
     expect(&mut hashes[..count], cluster, fanout);
 }
 
+/// The level for a Redis or memcached write; `listener` overrides the default.
+#[inline]
+pub fn write_level(listener: Option<Consistency>, context: &Context<'_>) -> Consistency {
+    match listener.unwrap_or(context.settings.write_consistency) {
+        // This node may be gone before it has passed the write on.
+        Consistency::One if context.draining => Consistency::Quorum,
+        level => level,
+    }
+}
+
 /// Runs a command and writes its response if this core can do so alone. Otherwise queues it for the
 /// key's core, which may in turn wait for other nodes.
 // Always inlined: most callers pass a constant action and format, so only one branch remains.

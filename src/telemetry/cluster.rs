@@ -27,6 +27,8 @@ pub struct ClusterCounts {
     /// What a node that leaves has yet to send: hints for nodes that can be reached, and
     /// operations in flight.
     pub unsent: u64,
+    /// How much of that is operations in flight.
+    pub in_flight: u64,
     /// Partitions that have other owners and are kept for a while.
     pub partitions_retired: u64,
     /// Partitions that had other owners and were dropped.
@@ -54,6 +56,7 @@ impl ClusterCounts {
             sync_backoff: cluster.sync().backoff(),
             partitions_missing: cluster.sync().missing() as u64,
             unsent: cluster.unsent() as u64,
+            in_flight: cluster.waiting() as u64,
             partitions_retired: cluster.sync().retired().len() as u64,
             partitions_dropped: cluster.sync().retired().dropped(),
             tombstones_purged: stats.tombstones_expired + stats.tombstones_purged,

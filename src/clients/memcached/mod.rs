@@ -34,10 +34,10 @@ pub mod stats;
 pub mod style;
 pub mod table;
 
-use super::execute;
 use super::requests::{Handled, KeyProtocol};
 use super::service::{self, Answer, KeyService, Step};
 use super::update::Update;
+use super::{execute, write_level};
 use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
 use crate::cluster::Coordinator;
@@ -330,11 +330,11 @@ pub fn run(
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
     match table::work(request, value, attributes.as_ref(), context) {
         Work::Command(action, format) => {
+            let listener = settings.memcached_consistency;
             let consistency = match action.reads() {
-                true => settings.read_consistency,
-                false => settings.write_consistency,
+                true => listener.unwrap_or(settings.read_consistency),
+                false => write_level(listener, context),
             };
-            let consistency = settings.memcached_consistency.unwrap_or(consistency);
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
         }

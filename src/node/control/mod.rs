@@ -92,6 +92,8 @@ pub struct Control {
     joined: Cell<Option<Instant>>,
     /// While this node hands its data over: for how many ticks in a row there was nothing left.
     handing_over: Cell<Option<u32>>,
+    /// When the drain began, by the boot clock.
+    drain_began_ms: Cell<u64>,
     wall_is_wrong: Cell<bool>,
 
     clearing: Clearing,
@@ -137,6 +139,7 @@ impl Control {
 
             joined: Cell::new(None),
             handing_over: Cell::new(None),
+            drain_began_ms: Cell::new(0),
             wall_is_wrong: Cell::new(false),
 
             clearing: Clearing::default(),
@@ -251,6 +254,7 @@ impl Control {
     fn drain(self: &Rc<Self>) {
         if !self.membership.borrow().draining() {
             tracing::info!("draining: refusing writes and handing off data");
+            self.drain_began_ms.set(boot_ms());
         }
         self.drive(Membership::drain);
         self.handing_over.set(Some(0));
@@ -263,7 +267,13 @@ impl Control {
             return;
         };
         let counts = self.node.cluster_counts.iter().map(SharedCounts::read);
-        let unsent: u64 = counts.map(|counts| counts.unsent).sum();
+        // Operations from before the drain end within two peer timeouts. Later ones come from Redis
+        // and memcached clients, who may never pause, and are on other nodes before their reply.
+        let draining_ms = boot_ms().saturating_sub(self.drain_began_ms.get());
+        let are_late = u128::from(draining_ms) > 2 * self.node.settings.peer_timeout.as_millis();
+        let unsent =
+            counts.map(|counts| counts.unsent - if are_late { counts.in_flight } else { 0 });
+        let unsent: u64 = unsent.sum();
         let can_go =
             unsent == 0 && self.membership.borrow().is_followed() && self.view().can_spare_me();
         let ticks = if can_go { ticks + 1 } else { 0 };

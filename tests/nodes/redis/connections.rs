@@ -1,6 +1,6 @@
 //! Slow links, long pipelines, idle connections and drains, as default clients meet them.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
@@ -229,5 +229,43 @@ fn a_draining_node_keeps_a_client_that_would_not_notice_a_close() {
         until("it is stored", || {
             node.connect().get(&format!("/v1/cache/{key}")).status == 200
         });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn clients_that_never_pause_do_not_hold_up_a_drain() {
+    let mut cluster = Cluster::start(3, &[LISTENS]);
+    let mut node = cluster.take(0);
+    drain(&node);
+    let mut late = [(); 4].map(|()| Client::of(&node));
+    late.iter_mut()
+        .for_each(|client| assert_eq!(client.ask("PING"), "PONG"));
+    let counters = late.into_iter().enumerate().map(|(key, mut client)| {
+        thread::spawn(move || {
+            let mut last = "0".to_owned();
+            // An error or the end of the stream: the node has stopped.
+            while client
+                .0
+                .get_mut()
+                .write_all(format!("INCR n{key}\r\n").as_bytes())
+                .is_ok()
+                && client.0.fill_buf().is_ok_and(|bytes| !bytes.is_empty())
+            {
+                last = client.reply();
+            }
+            last
+        })
+    });
+    let counters: Vec<_> = counters.collect();
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+    assert!(!node.has_logged("drain timed out"));
+    let mut other = Client::of(cluster.node(2));
+    for (key, counter) in counters.into_iter().enumerate() {
+        assert_eq!(
+            other.ask(&format!("INCRBY n{key} 0")),
+            counter.join().unwrap()
+        );
     }
 }

@@ -8,13 +8,13 @@ use super::draft::Draft;
 use super::plan::{Plan, Work};
 use super::{Command, Effect, Job, Session, Table, multi_key, script};
 use crate::budget::ConnectionBudget;
-use crate::clients::execute;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Update;
+use crate::clients::{execute, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::server::{ApiError, Context, Pipeline};
@@ -108,10 +108,7 @@ impl Call<'_, '_> {
     /// The consistency level for writes.
     #[inline]
     pub fn write_level(&self) -> Consistency {
-        let settings = self.context.settings;
-        settings
-            .redis_consistency
-            .unwrap_or(settings.write_consistency)
+        write_level(self.context.settings.redis_consistency, self.context)
     }
 
     /// Runs an action on the key.
