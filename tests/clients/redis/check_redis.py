@@ -97,6 +97,25 @@ class RedisPy(unittest.TestCase):
             self.assertTrue(all(batch.execute()))
         self.assertEqual(len(self.redis.mget([f"p{number}" for number in range(1000)])), 1000)
 
+    def test_a_value_that_a_transaction_takes_goes_to_one_client(self):
+        keys = [f"ticket:{number}" for number in range(50)]
+        self.redis.mset(dict.fromkeys(keys, "valid"))
+        taken = []
+
+        def work(node):
+            for key in keys:
+                taken.append(node.pipeline().get(key).delete(key).execute()[0])
+
+        run_side_by_side(work, self.nodes)
+        self.assertEqual(taken.count(b"valid"), len(keys))
+
+    def test_a_long_pipeline_is_written_before_its_replies_are_read(self):
+        value = b"x" * 100_000
+        batch = self.redis.pipeline(transaction=False).incr("runs")
+        for _ in range(200):
+            batch.set("page", value).get("page")
+        self.assertTrue(batch.execute() == [1] + [True, value] * 200)
+
     def test_a_scan_sees_every_key(self):
         keys = {f"scanned:{number}".encode() for number in range(3000)}
         self.redis.mset({key: "x" for key in keys})
@@ -283,6 +302,32 @@ class LocksAndCounters(unittest.TestCase):
             mine.release()
             self.assertTrue(theirs.acquire(blocking=False))
             theirs.release()
+
+
+class RollingRestart(unittest.TestCase):
+    def test_a_client_that_reconnects_sees_no_error_and_counts_once(self):
+        class ToAService(redis.Connection):
+            """Connects to a node that is not being restarted, as through a Service."""
+
+            def _connect(self):
+                self.host = f"{nodes.network}.{ready}"
+                return super()._connect()
+
+        with Cluster(os.environ["NODE"], work.name, [1] * NODES) as nodes:
+            ready, count = 1, 0
+            with redis.Redis(host=f"{nodes.network}.1", port=REDIS) as client:
+                client.connection_pool.connection_class = ToAService
+                for number in range(1, NODES + 1):
+                    count += 1
+                    self.assertEqual(client.incr("count"), count)
+                    ready = number % NODES + 1
+                    process = nodes.processes[number]
+                    process.terminate()
+                    while process.poll() is None:
+                        count += 1
+                        self.assertEqual(client.incr("count"), count)
+                    nodes.start(number)
+                    nodes.await_ready(number)
 
 
 class WhenANodeIsGone(unittest.TestCase):
