@@ -33,7 +33,7 @@ pub mod update;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command, Consistency, Fanout, Via};
 use crate::hash::{CoreId, KeyHash, RoughCores};
-use crate::server::pipeline::{Format, Subject};
+use crate::server::pipeline::Format;
 use crate::server::{Context, Pipeline};
 use crate::store::PREFETCHED_MAX;
 
@@ -106,11 +106,7 @@ pub fn execute<F: Format>(
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
     let measured = &mut pipeline.measured;
-    measured.keyed += 1;
-    measured.subject = (measured.keyed == 1).then_some(Subject {
-        partition: hash.partition(),
-        key_bytes: key.len() as u16,
-    });
+    measured.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let is_own = owner == cluster.config().core;
     let now = context.now;

@@ -8,27 +8,60 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::service::Step;
+use crate::cluster::Coordinator;
 use crate::commands::change;
-use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
-use crate::server::{Context, Pipeline, Responses};
-use crate::store::ValueView;
+use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome, Via};
+use crate::server::pipeline::{Format, Replier};
+use crate::server::{Context, Pipeline};
 
-/// Computes a key's new value, and writes the response.
-pub trait Decide: change::Decide + 'static {
-    /// Writes the response, based on the most recent decision.
-    fn reply(
-        &self,
-        key: &[u8],
-        outcome: Outcome<ValueView<'_>>,
-        responses: &mut Responses,
-        context: &Context<'_>,
+/// Computes a key's new value, and writes the response from its most recent decision.
+pub trait Decide: change::Decide + Replier + 'static {}
+
+impl<D: change::Decide + Replier + 'static> Decide for D {}
+
+/// Runs an update as part of the pipeline, like [`execute`](super::execute): concurrently with the
+/// requests on other keys. `format` only names it in metrics.
+pub fn execute<F: Format>(
+    key: &[u8],
+    decides: impl Decide,
+    format: F,
+    cluster: &mut Coordinator,
+    pipeline: &mut Pipeline<F>,
+    context: &Context<'_>,
+) {
+    let decides = Arc::new(decides);
+    let change = Change::Decided(Arc::clone(&decides) as Arc<dyn change::Decide>);
+    let command = Command::new(
+        key,
+        Action::Change(Condition::Any, change),
+        Consistency::Linearizable,
     );
+    pipeline.measured.note_key(command.hash, key);
+    let owner = command.hash.partition().core(cluster.config().cores);
+    if owner == cluster.config().core
+        && let Some(outcome) = cluster.write_here(&command, context.now)
+    {
+        decides.reply(key, outcome, &mut pipeline.responses, context);
+        pipeline
+            .measured
+            .tally
+            .count(format.operation(), Via::Local);
+        return;
+    }
+    let asked = pipeline.fanout.add_next(owner, &command);
+    pipeline.wait_for_replier(asked, format, decides);
 }
 
 /// State shared by the key's core and the connection's core. They take turns, so the lock is never
 /// contended.
 #[derive(Debug, Default)]
 pub struct Shared<T>(Mutex<T>);
+
+impl<T> From<T> for Shared<T> {
+    fn from(state: T) -> Self {
+        Self(Mutex::new(state))
+    }
+}
 
 impl<T> Shared<T> {
     /// Locks the state, ignoring poisoning.
@@ -37,7 +70,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// A read-modify-write job on one key.
+/// A read-modify-write job on one key. As a job, it waits for the connection's earlier requests.
 #[derive(Debug)]
 pub struct Update<D> {
     key: Box<[u8]>,

@@ -8,13 +8,15 @@
 //! Small bodies are copied into the response bytes; large ones (those the store
 //! keeps by reference) are only referenced, and written from where they are.
 
+use std::collections::VecDeque;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::Context;
 use crate::clock::UnixMs;
 use crate::commands::{CommandId, Fanout, Outcome};
-use crate::hash::{CoreId, PartitionId};
+use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::Segment;
 use crate::store::ValueView;
 use crate::telemetry::latency::{Operation, Tally};
@@ -43,6 +45,17 @@ pub trait Format: Copy {
 
     fn write(
         self,
+        key: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        responses: &mut Responses,
+        context: &Context<'_>,
+    );
+}
+
+/// Writes a response that needs more than the outcome of its command.
+pub trait Replier: Debug {
+    fn reply(
+        &self,
         key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
@@ -230,6 +243,8 @@ pub struct Pipeline<F> {
     /// The commands for other cores.
     pub fanout: Fanout,
     waiting: Vec<Waiting<F>>,
+    /// For the few of those that their format does not write, each with its index.
+    repliers: VecDeque<(usize, Arc<dyn Replier>)>,
     /// During [`Pipeline::complete`]: the responses that did not wait.
     between: Responses,
     completing: Option<Cursor>,
@@ -256,6 +271,18 @@ pub struct Measured {
     pub recording: Option<Recorded>,
     /// Traced requests whose responses have waited and are complete.
     pub answered: Vec<Recorded>,
+}
+
+impl Measured {
+    /// Counts a request on a key.
+    #[inline]
+    pub fn note_key(&mut self, hash: KeyHash, key: &[u8]) {
+        self.keyed += 1;
+        self.subject = (self.keyed == 1).then_some(Subject {
+            partition: hash.partition(),
+            key_bytes: key.len() as u16,
+        });
+    }
 }
 
 /// A traced request.
@@ -291,6 +318,7 @@ impl<F: Format> Pipeline<F> {
             responses: Responses::default(),
             fanout,
             waiting: Vec::new(),
+            repliers: VecDeque::new(),
             between: Responses::default(),
             completing: None,
             closes: false,
@@ -342,6 +370,17 @@ impl<F: Format> Pipeline<F> {
         });
     }
 
+    /// Like [`Pipeline::wait_for`], but `replier` writes the response.
+    pub fn wait_for_replier(&mut self, command: CommandId, format: F, replier: Arc<dyn Replier>) {
+        self.repliers.push_back((self.waiting.len(), replier));
+        self.wait_for(command, format);
+    }
+
+    /// How many responses wait for a [`Replier`].
+    pub fn repliers(&self) -> usize {
+        self.repliers.len()
+    }
+
     /// Writes the responses that have waited into their places, as many as one write takes. If some
     /// still wait, the caller writes the responses and calls this again. All batches of the fanout
     /// must have returned to `core`.
@@ -350,6 +389,7 @@ impl<F: Format> Pipeline<F> {
             responses,
             fanout,
             waiting,
+            repliers,
             between,
             completing,
             measured,
@@ -382,7 +422,10 @@ impl<F: Format> Pipeline<F> {
             if let Some(recording) = &mut next.recording {
                 recording.note(key, next.format, &outcome);
             }
-            next.format.write(key, outcome, responses, context);
+            match repliers.pop_front_if(|(index, _)| *index + 1 == cursor.waiting) {
+                None => next.format.write(key, outcome, responses, context),
+                Some((_, replier)) => replier.reply(key, outcome, responses, context),
+            }
             if let Some(mut recording) = next.recording.take() {
                 recording.request.via = via;
                 recording.request.status = responses.status;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use super::cas::{self, Touch};
 use super::render::MemcachedFormat;
 use super::style::Style;
-use crate::clients::update::{self, Shared};
+use crate::clients::update::Shared;
 use crate::clock::{Origin, UnixMs};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Addition, Change, Condition, Found, Outcome};
-use crate::server::pipeline::Format;
+use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Responses};
 use crate::store::{SHARED_VALUE_BYTES, ValueIn, ValueView};
 
@@ -88,7 +88,7 @@ impl Decide for Revise {
     }
 }
 
-impl update::Decide for Revise {
+impl Replier for Revise {
     fn reply(
         &self,
         key: &[u8],

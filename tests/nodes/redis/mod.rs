@@ -4,5 +4,6 @@ mod client;
 mod connections;
 mod errors;
 mod many_keys;
+mod pipelines;
 mod scripts;
 mod transactions;

@@ -13,7 +13,7 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
-use crate::clients::update::Update;
+use crate::clients::update::{self, Update};
 use crate::clients::{execute, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};
@@ -146,14 +146,43 @@ impl Call<'_, '_> {
         Ok(None)
     }
 
-    /// Returns the job that runs the request atomically on its key.
+    /// Runs the request atomically on its key: in the pipeline if it may overlap the requests before
+    /// it, otherwise as a job.
     fn read_modify_write(self) -> Called {
         let key = match self.session.stored(self.command.key(self.args)) {
             Ok(key) => key,
             Err(error) => return self.miss(error),
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
-        Ok(Some(Job::Change(self.update(&key, work))))
+        // A reply that waits may hold a copy of the largest value.
+        let waiting = if self.command.also_reads(self.args) {
+            self.pipeline.repliers()
+        } else {
+            0
+        };
+        let has_room = waiting * self.context.settings.value_limit.0 as usize
+            <= self.pipeline.responses.room / 2;
+        if self.command.releases_locks || !has_room {
+            return Ok(Some(Job::Change(self.update(&key, work))));
+        }
+        let resp = self.session.resp;
+        let mut plan = Plan::new(work, self.table, self.moment(), resp);
+        if waiting > 0 {
+            plan = plan.within(self.budget.core().budget());
+        }
+        let format = RedisFormat {
+            reply: Reply::Number,
+            resp,
+        };
+        update::execute(
+            &key,
+            plan,
+            format,
+            self.cluster,
+            self.pipeline,
+            self.context,
+        );
+        Ok(None)
     }
 
     /// Checks the key count of a multi-key request.

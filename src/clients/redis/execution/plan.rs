@@ -1,20 +1,23 @@
 //! Atomic read-modify-write on one key, for commands such as GETDEL and for scripts.
 //!
-//! A [`Plan`] applies its request to a [`Draft`], and the result is committed as one [`update`].
+//! A [`Plan`] applies its request to a [`Draft`], and the result is committed as one
+//! [`update`](crate::clients::update).
 
 use std::sync::Arc;
 
 use super::draft::Draft;
 use super::{Command, Table, script};
+use crate::budget::{Budget, CopyBudget, CopyGrant};
 use crate::clients::redis::lua::Script;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clients::update::{self, Shared};
+use crate::clients::update::Shared;
 use crate::clock::Version;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
-use crate::server::{Context, Responses};
+use crate::server::pipeline::Replier;
+use crate::server::{ApiError, Context, Responses};
 use crate::store::ValueView;
 
 /// The version that WATCH saw: `Some(None)` for a missing key, `None` until WATCH has run.
@@ -39,6 +42,8 @@ pub struct Plan {
     moment: Moment,
     resp: Resp,
     reply: Shared<Vec<u8>>,
+    /// Pays for a large reply that waits behind others.
+    grant: Option<Shared<CopyGrant>>,
 }
 
 impl Decide for Plan {
@@ -58,7 +63,7 @@ impl Decide for Plan {
                 Ok(())
             }
         };
-        if let Err(error) = done {
+        if let Err(error) = done.and_then(|()| self.reserve(reply.len())) {
             // Roll back: discard the draft and the partial reply.
             reply.clear();
             error.write(reply);
@@ -68,7 +73,7 @@ impl Decide for Plan {
     }
 }
 
-impl update::Decide for Plan {
+impl Replier for Plan {
     fn reply(
         &self,
         _: &[u8],
@@ -91,7 +96,29 @@ impl Plan {
             moment,
             resp,
             reply: Shared::default(),
+            grant: None,
         }
+    }
+
+    /// Makes the plan fail, and change nothing, if `budget` has no room for its reply.
+    #[must_use]
+    pub fn within(self, budget: &Arc<Budget>) -> Self {
+        let grant = CopyGrant::new(CopyBudget::of(Arc::clone(budget)));
+        Self {
+            grant: Some(grant.into()),
+            ..self
+        }
+    }
+
+    fn reserve(&self, reply_bytes: usize) -> Result<(), Error> {
+        let Some(mut grant) = self.grant.as_ref().map(Shared::get) else {
+            return Ok(());
+        };
+        // Only the last decision counts.
+        grant.release();
+        grant
+            .ask(reply_bytes)
+            .map_err(|_| ApiError::over_budget().into())
     }
 
     /// Estimated memory use: the request, plus a value built from it.
