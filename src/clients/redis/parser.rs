@@ -539,7 +539,7 @@ mod tests {
     fn what_is_no_request_is_refused_as_soon_as_that_is_known() {
         for (bytes, expected) in [
             (&b"*2147483648\r\n"[..], Malformed::ArrayLength),
-            (b"*65537\r\n", Malformed::ArrayLength),
+            (b"*16777217\r\n", Malformed::ArrayLength),
             (b"*99999999999", Malformed::ArrayLength),
             (b"*\r\n", Malformed::ArrayLength),
             (b"*1\r\n*1\r\n*1\r\n", Malformed::NoBulkString(b'*')),
