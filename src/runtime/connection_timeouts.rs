@@ -92,10 +92,12 @@ impl Entry {
         }
     }
 
-    /// A sweep has found a write pending for the first time.
+    /// A sweep has found a write pending. Most are just in flight, so only one that is still there
+    /// at the next sweep counts as blocked.
     fn found_writing(&mut self) {
-        self.moved = Some(self.moved_now());
-        if let Some(budget) = &self.read_ahead_budget {
+        if self.moved.is_none() {
+            self.moved = Some(self.moved_now());
+        } else if let Some(budget) = &self.read_ahead_budget {
             let ahead = self
                 .aborter
                 .read_ahead()
@@ -236,7 +238,7 @@ impl Deadlines {
             self.pause.set(Some(Pause { began, ..pause }));
         }
         for entry in self.entries.borrow_mut().iter_mut() {
-            if entry.wait == Wait::Write && entry.moved.is_none() {
+            if entry.wait == Wait::Write {
                 entry.found_writing();
             }
             if entry.deadline_ms <= now_ms && !entry.extend(&self.timeouts, now_ms) {

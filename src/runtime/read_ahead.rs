@@ -1,8 +1,8 @@
 //! Keeps receiving while a write is blocked.
 //!
 //! Many Redis and memcached clients write a whole pipeline before they read a reply. Once the
-//! kernel's buffers are full in both directions, each side waits for the other. So when a sweep of
-//! the [`Deadlines`](super::Deadlines) finds a write pending, a task takes what arrives out of the
+//! kernel's buffers are full in both directions, each side waits for the other. So when two sweeps of
+//! the [`Deadlines`](super::Deadlines) find a write pending, a task takes what arrives out of the
 //! socket until that write ends. The stream's next reads get those bytes first. They are not
 //! interpreted, so this works under TLS, and costs nothing while writes do not block.
 //!
