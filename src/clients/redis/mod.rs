@@ -14,7 +14,8 @@
 //!
 //! To add a command, write its function in the file of its family, and its row in the table. A
 //! function on a key returns an [`Effect`](execution::Effect) or a
-//! [`Decision`](execution::Decision), and then also works in transactions and scripts.
+//! [`Decision`](execution::Decision), and then also works in transactions and scripts. A test in
+//! `reference.rs` writes the reference page from the table.
 
 mod commands;
 mod connection;
@@ -24,6 +25,8 @@ mod execution;
 mod login;
 mod lua;
 mod parser;
+#[cfg(test)]
+mod reference;
 mod render;
 mod reply;
 mod table;

@@ -1,0 +1,65 @@
+//! Generates docs/redis-commands.md from the table, and checks that the page is current.
+
+use std::fmt::Write;
+use std::{env, fs};
+
+use super::execution::Command;
+use super::execution::command::ReturnsValue;
+use super::table::TABLE;
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis-commands.md");
+
+const UPDATE: &str = "WRITE_REFERENCE=1 cargo test --lib redis::reference";
+
+const INTRODUCTION: &str = "\
+These are all the commands of the Redis listener; any other returns an error that names it. The
+[client guide](clients.md#redis) describes connections, transactions, scripts, error codes and what differs from Redis.
+
+*Scope* is what an [identity](security.md#identities) needs. *In scripts* marks the commands that `redis.call` can run on
+the script's first key.";
+
+fn row(command: &Command) -> String {
+    let name = command.name.to_uppercase();
+    let syntax = command
+        .arguments()
+        .fold(name, |syntax, argument| syntax + " " + argument);
+    let scope = command.scope.map_or("none", |scope| scope.name());
+    let also = match command.returns_value {
+        ReturnsValue::Never => "",
+        ReturnsValue::Always => " and read",
+        ReturnsValue::IfAsked => "; with `GET` also read",
+    };
+    let in_scripts = command.check_part().map_or("", |()| "yes");
+    let (syntax, summary) = (syntax.replace('|', "\\|"), command.summary);
+    format!("| `{syntax}` | {summary} | {scope}{also} | {in_scripts} |\n")
+}
+
+fn page() -> String {
+    let mut page = format!(
+        "# Redis commands\n\n<!-- Generated from src/clients/redis/table.rs by: {UPDATE} -->\n\n{INTRODUCTION}\n"
+    );
+    let mut commands: Vec<&Command> = TABLE.commands.iter().collect();
+    commands.sort_by_key(|command| command.group as u8);
+    for family in commands.chunk_by(|one, other| one.group == other.group) {
+        let group = family[0].group;
+        write!(
+            page,
+            "\n## {group:?}\n\n| command | does | scope | in scripts |\n|---|---|---|---|\n"
+        )
+        .unwrap();
+        page.extend(family.iter().map(|command| row(command)));
+    }
+    page
+}
+
+#[test]
+fn the_reference_page_matches_the_table() {
+    if env::var_os("WRITE_REFERENCE").is_some() {
+        fs::write(PAGE, page()).unwrap();
+    }
+    let is_current = fs::read_to_string(PAGE).is_ok_and(|text| text == page());
+    assert!(
+        is_current,
+        "docs/redis-commands.md is out of date; run: {UPDATE}"
+    );
+}
