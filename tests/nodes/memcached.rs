@@ -808,3 +808,17 @@ fn commands_on_a_condition_hold_whichever_node_is_asked() {
         .collect();
     assert_eq!(added, ["STORED", "NOT_STORED", "NOT_STORED"]);
 }
+
+#[test]
+fn deleting_a_missing_key_still_voids_its_lease() {
+    let node = start(&[]);
+    let mut http = node.connect();
+    let missed = http.get("/v1/cache/k?lease=30s");
+    let lease = format!(
+        "X-Cache-Lease: {}\r\n",
+        missed.header("X-Cache-Lease").unwrap()
+    );
+    assert_eq!(Client::of(&node).ask("delete k"), "NOT_FOUND");
+    let filled = http.request("PUT", "/v1/cache/k", &lease, b"computed before the delete");
+    assert_eq!(filled.status, 412);
+}

@@ -123,7 +123,7 @@ pub struct Made<'a> {
     pub value: Option<Cow<'a, [u8]>>,
     pub attributes: Cow<'a, [u8]>,
     pub expires_at: Option<UnixMs>,
-    /// The sum, or the new length of a value that was extended.
+    /// The sum, the new length of a value that was extended, or 0 for a delete that found nothing.
     pub number: Option<i128>,
 }
 
@@ -161,7 +161,8 @@ impl<V> Change<V> {
     /// The outcome of a change that was made under this version; `number` is [`Made::number`].
     pub fn outcome<W>(&self, version: Version, number: Option<i128>) -> Outcome<W> {
         match (self, number) {
-            (Self::Delete, _) => Outcome::Deleted(version),
+            (Self::Delete, None) => Outcome::Deleted(version),
+            (Self::Delete, Some(_)) => Outcome::Unmet { present: None },
             (_, Some(number)) => Outcome::Counted { version, number },
             _ => Outcome::Stored(version),
         }
@@ -206,6 +207,14 @@ impl Change<ValueIn<'_>> {
         condition: Condition,
         present: Option<Present<'_>>,
     ) -> Result<Made<'_>, Unchanged> {
+        if let (Self::Delete, Condition::Present, None) = (self, condition, present) {
+            // The tombstone is written anyway: an owner outside the quorum may still have a value,
+            // and a lease holder may be computing one.
+            return Ok(Made {
+                number: Some(0),
+                ..Made::default()
+            });
+        }
         let is_met = match condition {
             Condition::Any => true,
             Condition::Absent => present.is_none(),
