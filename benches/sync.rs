@@ -164,6 +164,7 @@ fn node(me: u16) -> Option<Coordinator> {
         rebalance_interval_ms: 200,
         sync_interval_ms_max: INTERVAL_MS,
         patience_ms: 1_000,
+        ack_window_ms: 5_000,
         promises_kept: 0,
         transfer_rate: 0,
         drop_grace_ms: 30_000,

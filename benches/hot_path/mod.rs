@@ -369,6 +369,7 @@ fn coordinator(
         rebalance_interval_ms: 200,
         sync_interval_ms_max: 1_000,
         patience_ms: 1,
+        ack_window_ms: 5_000,
         promises_kept: 0,
         transfer_rate: 0,
         drop_grace_ms: 1,

@@ -64,6 +64,7 @@ pub fn lone_core(now: UnixMs, bytes_max: usize) -> Coordinator {
         rebalance_interval_ms: 200,
         sync_interval_ms_max: 10_000,
         patience_ms: 1_000,
+        ack_window_ms: 5_000,
         promises_kept: 0,
         transfer_rate: 0,
         drop_grace_ms: 1_000,

@@ -85,7 +85,9 @@ fn operation(body: &[u8]) {
             assert!(partitions.len() * 9 <= body.len());
         }
         PeerOp::Exchange(op) => assert!(op.entries.iter().count() * 20 <= body.len()),
-        PeerOp::Fetch { hashes, .. } => assert!(hashes.iter().count() * 8 <= body.len()),
+        PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {
+            assert!(hashes.iter().count() * 8 <= body.len())
+        }
         PeerOp::Read { .. } | PeerOp::Compare { .. } => {}
     }
 }
@@ -135,13 +137,20 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                         digests += 1;
                     }
                 }
+                Ok(PeerOp::Touch { hashes }) => {
+                    assert!(
+                        hashes
+                            .iter()
+                            .all(|hash| hash.partition().core(cores) == *core)
+                    );
+                }
                 Ok(op) => assert_eq!(op.partition().core(cores), *core),
                 Err(_) => assert_eq!(core.index(), 0),
             }
         }
     }
     let places = cut.order.iter().map(|place| match place {
-        Place::Whole(_) => 0,
+        Place::Whole(_) | Place::Spread(_) => 0,
         Place::Cut(cores) => cores.len(),
     });
     assert_eq!(places.sum::<usize>(), digests);
@@ -166,6 +175,7 @@ fn echo(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).expect("a frame") {
         let body = body.expect("whole");
         match PeerOp::decode(body) {
+            Ok(PeerOp::Touch { .. }) => Answer::Stored { holding: false }.encode(&mut out),
             Ok(PeerOp::CompareMany { digests }) => {
                 let told = digests.iter().map(|(_, digest)| match digest.0 % 3 {
                     0 => hypercache::cluster::message::Verdict::Refused,

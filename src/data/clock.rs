@@ -111,8 +111,16 @@ pub struct Origin(pub u32);
 const BOOT_BITS: u32 = 8;
 
 impl Origin {
+    /// The origin of a denial: a tombstone that stands for whatever an owner has forgotten up to its
+    /// version. It outranks every node.
+    pub const DENIAL: Self = Self(u32::MAX - 2);
+
+    /// The origin of a doubt: a denial of a kept value that another owner still has.
+    pub const DOUBT: Self = Self(u32::MAX - 1);
+
     pub fn of(node_id: &str, boot: u8) -> Self {
-        Self(NodeHash::of(node_id).0 << BOOT_BITS | u32::from(boot))
+        let origin = NodeHash::of(node_id).0 << BOOT_BITS | u32::from(boot);
+        Self(origin.min(Self::DENIAL.0 - 1))
     }
 
     /// The node, without the boot number.

@@ -80,6 +80,36 @@ pub enum Mutation {
     FillWhateverCame,
     /// Partitions are placed as if members had no zones.
     IgnoreZones,
+    /// An owner forgets an item without raising its floor.
+    ForgetWithoutFloor,
+    /// An owner stores an absent key at or below its floor.
+    AdmitBelowFloor,
+    /// An owner reports an absent key without its floor.
+    ReadIgnoresFloor,
+    /// Anti-entropy keeps items that a peer denies.
+    SyncIgnoresFloor,
+    /// A node that copies a partition does not adopt its floor.
+    FloorNotInherited,
+    /// A node adopts a peer's floor before it stores the peer's items.
+    AdoptBeforeFetch,
+    /// An operation reports a key as absent before a quorum has the denial.
+    AbsenceUnconfirmed,
+    /// A snapshot has no floors.
+    SnapshotWithoutFloor,
+    /// An owner with memory to spare forgets items above its horizon.
+    ForgetBeforeHorizon,
+    /// The horizon advances after a sync with any one co-owner.
+    HorizonFromOnePeer,
+    /// An owner acknowledges a write however old its version is.
+    AckLateWrites,
+    /// Eviction raises the floor of a partition that is still being copied.
+    UnheldRaisesFloor,
+    /// A denial removes a kept value like any other.
+    DenialDropsKept,
+    /// A node that copies a disputed kept value sides with the denial.
+    NoDoubt,
+    /// A node that copies a disputed kept value sides with the value.
+    TrustDoubted,
 }
 
 impl Mutation {

@@ -219,6 +219,9 @@ impl ApiError {
             // The pipeline read too many bytes at once. The client can retry.
             Outcome::OverRequestLimit => Self::unavailable("too many bytes in one pipelined batch"),
             Outcome::OverBudget => Self::over_budget(),
+            Outcome::NoRoomForLock => Self::unavailable(
+                "no room to protect this lock from eviction, so nothing was written; see HYPERCACHE_REFUSE_UNKEPT_LOCKS",
+            ),
             Outcome::TooFewOwners { reached, needed } => {
                 Self::too_few_owners(is_plain_write, reached, needed)
             }

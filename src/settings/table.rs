@@ -146,6 +146,8 @@ settings! {
         pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
             accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse),
             "default and maximum TTL per namespace; use the same value on every node";
+        pub refuse_unkept_locks: bool = "HYPERCACHE_REFUSE_UNKEPT_LOCKS", "false", BOOLEAN,
+            "refuse a lock that has no room to be protected from eviction, instead of storing it unprotected";
         pub tombstones: usize = "HYPERCACHE_TOMBSTONES", "100000", COUNT,
             "maximum tombstones (records of deleted keys) on this node";
         // Zero stands for `auto` until [`Settings::complete`].

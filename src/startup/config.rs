@@ -8,6 +8,7 @@ use super::StartError;
 use super::memory::Memory;
 use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
+use crate::cluster::coordinator::ACK_WINDOW_MS;
 use crate::cluster::coordinator::Config;
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{self, Identity, Membership, ProcessId};
@@ -117,6 +118,7 @@ pub(super) fn coordinators(
             runtime::random(),
             now,
         );
+        coordinator.set_refuses_unkept_locks(settings.refuse_unkept_locks);
         coordinator.set_namespace_ttls(settings.namespace_ttl.clone());
         Ok(coordinator)
     };
@@ -146,6 +148,7 @@ fn cluster_config(
         rebalance_interval_ms: ms(settings.rebalance_interval),
         sync_interval_ms_max: ms(settings.tombstone_ttl) / 2,
         patience_ms: ms(settings.peer_timeout),
+        ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         drop_grace_ms: ms(settings.drop_grace),

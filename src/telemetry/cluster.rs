@@ -35,6 +35,12 @@ pub struct ClusterCounts {
     pub partitions_dropped: u64,
     /// Tombstones given up, by age or for room.
     pub tombstones_purged: u64,
+    /// Tombstones that wait for their partition's horizon.
+    pub tombstones_overdue: u64,
+    /// Values dropped because another owner has forgotten them.
+    pub denied: u64,
+    /// Hits that co-owners were not told of.
+    pub touches_dropped: u64,
     /// What membership has to know for marks.
     pub known: CoresKnow,
     pub frames_sent: u64,
@@ -60,6 +66,9 @@ impl ClusterCounts {
             partitions_retired: cluster.sync().retired().len() as u64,
             partitions_dropped: cluster.sync().retired().dropped(),
             tombstones_purged: stats.tombstones_expired + stats.tombstones_purged,
+            tombstones_overdue: cluster.local().shard().overdue_tombstones() as u64,
+            denied: stats.denied,
+            touches_dropped: stats.hits_unshared,
             known: CoresKnow {
                 removing_since: cluster.local().shard().removing_since(),
                 newest: cluster.local().newest(),

@@ -67,6 +67,7 @@ fn settings(nodes: usize) -> WorldSettings {
         hint_ttl_ms: NEVER_MS,
         keys: 1,
         items_max: 0,
+        tombstones_max: crate::world::MANY_TOMBSTONES,
         remember_ms: NEVER_MS,
         zones: 0,
     }

@@ -21,6 +21,7 @@ const SETTINGS: WorldSettings = WorldSettings {
     hint_ttl_ms: 300,
     keys: KEYS,
     items_max: 0,
+    tombstones_max: crate::world::MANY_TOMBSTONES,
     remember_ms: REMEMBER_MS,
     zones: 0,
 };

@@ -298,6 +298,7 @@ impl Race {
             value: Some(item.value.bytes()),
             attributes: item.attributes,
             expires_at: None,
+            heat: Default::default(),
         };
         let mut frame = vec![FORMAT];
         PeerOp::Apply(write).encode(&mut frame);

@@ -29,6 +29,7 @@ pub const SETTINGS: WorldSettings = WorldSettings {
     hint_ttl_ms: NEVER_MS,
     keys: 1,
     items_max: 0,
+    tombstones_max: crate::world::MANY_TOMBSTONES,
     remember_ms: NEVER_MS,
     zones: 0,
 };

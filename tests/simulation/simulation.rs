@@ -10,6 +10,9 @@
 mod confirmations;
 #[path = "../support/history.rs"]
 mod history;
+
+mod floors;
+mod full;
 mod leases;
 mod marks;
 mod names;
@@ -31,8 +34,8 @@ use hypercache_data::commands::Consistency;
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::Attributes;
 use world::{
-    Clear, Event, HINTS_PER_NODE, NEVER_MS, Network, SHARD_BYTES_MAX, What, World, WorldSettings,
-    is_tagged,
+    Clear, Event, HINTS_PER_NODE, MANY_TOMBSTONES, NEVER_MS, Network, SHARD_BYTES_MAX, What, World,
+    WorldSettings, is_tagged,
 };
 
 const SEEDS: u64 = 1_000;
@@ -65,9 +68,10 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
     // hangs for as long as that: what happens after the grace under partition is no promise.
     let removes = sync && nodes > 3 && rng.below(4) == 0;
     // Now and then shards are too small for their keys and evict all the time.
-    let evicts = rng.below(8) == 0 && !only_changes;
+    let evicts = (rng.below(8) == 0 || seed % 8 == 5) && !only_changes;
     // Without comparison nobody would find what came back behind a value that expired.
-    let expires = sync && rng.below(4) == 0 && !only_changes;
+    let expires = sync && (rng.below(4) == 0 || seed % 8 == 6) && !only_changes;
+    let few_tombstones = sync && seed % 5 < 2;
     let settings = WorldSettings {
         nodes,
         spares: rng.below(3),
@@ -85,11 +89,12 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
             3_600_000
         },
         keys: match (evicts, only_changes) {
-            (true, _) => 60,
+            (true, _) => [60, 12][seed as usize / 8 % 2],
             (_, true) => 1 + rng.below(2),
             _ => 1 + rng.below(6),
         },
         items_max: if evicts { 1 + rng.below(10) } else { 0 },
+        tombstones_max: if few_tombstones { 1 } else { MANY_TOMBSTONES },
         remember_ms: NEVER_MS,
         // Without chance, as clears are below.
         zones: if seed % 4 == 2 { 3 - nodes % 2 } else { 0 },
@@ -101,6 +106,9 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
     let mut world = World::new(settings, Rng::new(rng.next_u64()));
     // Those that lost their places have none to come back to.
     world.keeps_items = seed % 3 == 1 && !removes;
+    if evicts || expires || few_tombstones {
+        world.crowd_keys(1 + seed as usize / 16 % 3);
+    }
     if clears {
         for key in world.keys.iter_mut().skip(1).step_by(2) {
             *key = some_namespace().stored(key).into_owned();
@@ -116,19 +124,7 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
         values: 0,
         deadline: world.now + if removes { 10_000 } else { 4_000 },
     };
-    world.schedule(0, Event::Driver(0));
-    while world.now < driver.deadline {
-        let end = driver.deadline;
-        if world.run_until(end).is_some() {
-            driver.act(&mut world);
-            let delay = driver.rng.below(12) as u64;
-            world.schedule(delay, Event::Driver(0));
-        }
-        world.read_all_copies();
-        world.follow_clears();
-        bounds(&world)?;
-    }
-    driver.heal(&mut world);
+    driver.run(&mut world, Driver::operate)?;
     let settled = settle(&mut world, 60_000).and_then(|()| match evicts {
         true => quiet(&mut world),
         false => agreement(&world),
@@ -140,6 +136,9 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
     cleared_for_good(&mut world)?;
     if changes {
         return registers(&mut world);
+    }
+    if evicts {
+        full::undo_renewals(&mut world);
     }
     let requests = world.requests.iter().cloned();
     let requests: Vec<_> = requests
@@ -153,14 +152,14 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
         let history: Vec<&Request> = with_clears.filter(|request| request.key == key).collect();
         history::nothing_is_made_up(&history)?;
         if evicts {
-            // The newest may be gone, and anything older in its place.
-            continue;
+            full::nothing_comes_back(&world, key, &history)?;
+        } else {
+            let owners = world.owners(key);
+            let owner = owners.into_iter().find(|&owner| world.nodes[owner].up);
+            let value = world.value(owner.ok_or("no owner is left")?, key);
+            history::ends_with(&history, value.as_deref(), world.now)?;
+            history::quorum_reads(&history)?;
         }
-        let owners = world.owners(key);
-        let owner = owners.into_iter().find(|&owner| world.nodes[owner].up);
-        let value = world.value(owner.ok_or("no owner is left")?, key);
-        history::ends_with(&history, value.as_deref(), world.now)?;
-        history::quorum_reads(&history)?;
         let history: Vec<&Request> = requests
             .iter()
             .filter(|request| request.key == key)
@@ -191,6 +190,7 @@ fn forgets(clear: &Clear, key: usize) -> Request {
         expiry: Some(Expiry {
             first: clear.asked,
             last: clear.asked,
+            by_clear: true,
         }),
         result: Some(Done::Written(Some(clear.version))),
     }
@@ -216,10 +216,12 @@ fn forget_tagged(world: &World, mut request: Request) -> Request {
         let before = request.expiry.unwrap_or(Expiry {
             first: u64::MAX,
             last: u64::MAX,
+            by_clear: true,
         });
         request.expiry = Some(Expiry {
             first: before.first.min(clear.asked),
             last: before.last.min(known),
+            by_clear: true,
         });
     }
     request
@@ -367,12 +369,28 @@ struct Driver {
 }
 
 impl Driver {
-    fn act(&mut self, world: &mut World) {
-        if self.rng.below(100) < 88 {
-            self.operate(world);
-        } else {
-            self.disturb(world);
+    /// Mixes operations with faults until the deadline, then heals all faults.
+    fn run(
+        &mut self,
+        world: &mut World,
+        operate: impl Fn(&mut Self, &mut World),
+    ) -> Result<(), Broken> {
+        world.schedule(0, Event::Driver(0));
+        while world.now < self.deadline {
+            if world.run_until(self.deadline).is_some() {
+                match self.rng.below(100) < 88 {
+                    true => operate(self, world),
+                    false => self.disturb(world),
+                }
+                let delay = self.rng.below(12) as u64;
+                world.schedule(delay, Event::Driver(0));
+            }
+            world.read_all_copies();
+            world.follow_clears();
+            bounds(world)?;
         }
+        self.heal(world);
+        Ok(())
     }
 
     fn operate(&mut self, world: &mut World) {
@@ -418,6 +436,10 @@ impl Driver {
             4..6 => Kind::Delete,
             _ => Kind::Get,
         };
+        // Where shards are full, one node has readers of its own, and so other favourites.
+        if world.evicts() && world.takes_writes(0) {
+            world.request(0, key % 3, Kind::Get, Consistency::One);
+        }
         let consistency = match self.rng.below(10) {
             0 => Consistency::One,
             1 => Consistency::All,

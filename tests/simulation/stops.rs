@@ -21,6 +21,7 @@ const SETTINGS: WorldSettings = WorldSettings {
     hint_ttl_ms: 300,
     keys: 4,
     items_max: 0,
+    tombstones_max: crate::world::MANY_TOMBSTONES,
     remember_ms: 40_000,
     zones: 0,
 };

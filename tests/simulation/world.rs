@@ -39,11 +39,16 @@ use hypercache_data::store::{
 
 thread_local! {
     static PLACEMENTS: RefCell<Placements> = RefCell::default();
+    /// The results of `crowd_keys`, by the number of partitions and of keys.
+    static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
+
+type Keys = Vec<Vec<u8>>;
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 const TICK_MS: u64 = 20;
 const PEER_TIMEOUT_MS: u64 = 200;
+const ACK_WINDOW_MS: u64 = 400;
 pub const HEARTBEAT_MS: u64 = 100;
 pub const SHARD_BYTES_MAX: usize = 4 << 20;
 pub const HINTS_PER_NODE: usize = 500;
@@ -55,6 +60,8 @@ const REAP_STEPS: usize = 1_000;
 const ATTEMPTS: usize = 1 << 32;
 /// Those of commands from here on.
 const COMMANDS: usize = 1 << 33;
+/// More deletes than any simulation has keys.
+pub const MANY_TOMBSTONES: usize = 10_000;
 /// Longer than any simulation.
 pub const NEVER_MS: u64 = 1 << 40;
 
@@ -295,6 +302,8 @@ pub struct World {
     pub network: Network,
     /// Pairs (from, to) that nothing passes.
     pub cut: std::collections::BTreeSet<(usize, usize)>,
+    /// Nodes whose hints and anti-entropy requests are all lost.
+    pub cannot_repair: Vec<usize>,
     pub requests: Vec<Request>,
     /// What clients asked for of keys that are changed conditionally.
     pub attempts: Vec<Attempt>,
@@ -335,6 +344,8 @@ pub struct WorldSettings {
     pub keys: usize,
     /// What each core may hold; 0 for all there is.
     pub items_max: usize,
+    /// How many deletes each core remembers.
+    pub tombstones_max: usize,
     /// How long deletes and marks are remembered.
     pub remember_ms: u64,
     /// Over how many zones the nodes are spread, in turn; 0 for none.
@@ -412,7 +423,13 @@ pub fn came(outcome: Outcome<ValueView<'_>>) -> Came {
         Outcome::Counted { version, .. } => Came::Done(version),
         Outcome::Found(found) => {
             // What was put behind it later changes nothing.
-            assert!(found.value.bytes().starts_with(found.attributes().bytes()));
+            let attributes = found.attributes().bytes();
+            let is_flag = |flag: &&[u8]| attributes.starts_with(flag);
+            let lock = Attributes::NONE.as_presumed_lock();
+            let kept_lock = Attributes::of(&lock).with_kept(true);
+            let flags = [&kept_lock[..], &lock].into_iter().find(is_flag);
+            let attributes = &attributes[flags.map_or(0, <[u8]>::len)..];
+            assert!(found.value.bytes().starts_with(attributes));
             let value = String::from_utf8(found.value.bytes().to_vec()).unwrap();
             Came::Seen(Some((value, found.version)))
         }
@@ -454,6 +471,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         rebalance_interval_ms: 200,
         sync_interval_ms_max: NEVER_MS,
         patience_ms: PEER_TIMEOUT_MS,
+        ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         transfer_rate: 0,
         drop_grace_ms: 500,
@@ -469,7 +487,7 @@ pub fn shard(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Shard 
         items_max: settings.items_max,
         bytes_max: SHARD_BYTES_MAX,
         value_bytes_max: 64 << 10,
-        tombstones_max: 10_000,
+        tombstones_max: settings.tombstones_max,
         tombstone_ttl_ms: settings.remember_ms.min(3_600_000),
         eviction: EvictionPolicy::default(),
     })
@@ -499,6 +517,7 @@ impl World {
             nodes: Vec::new(),
             network: Network::default(),
             cut: Default::default(),
+            cannot_repair: Vec::new(),
             requests: Vec::new(),
             attempts: Vec::new(),
             told: Vec::new(),
@@ -888,6 +907,9 @@ impl World {
             envelope: envelope.clone(),
         };
         self.schedule(PEER_TIMEOUT_MS, timeout);
+        if envelope.lane == Lane::Bulk as u8 && self.cannot_repair.contains(&envelope.from) {
+            return;
+        }
         let Some(receiver) = self.by_address(&envelope.to) else {
             return;
         };
@@ -1132,6 +1154,7 @@ impl World {
             expiry: ttl_ms.map(|ttl_ms| Expiry {
                 first: self.now + ttl_ms - TIME_OFF_MS_MAX.min(ttl_ms),
                 last: self.now + ttl_ms + TIME_OFF_MS_MAX,
+                by_clear: false,
             }),
             time_ahead_ms: now.0 as i64 - self.now as i64,
             result: None,
@@ -1355,6 +1378,14 @@ impl World {
         Some(item.value.bytes().to_vec())
     }
 
+    /// Whether a node has a value of a key that asks to be kept.
+    pub fn keeps(&self, node: usize, key: usize) -> bool {
+        let (core, key) = (self.core_of(node, key), &self.keys[key]);
+        let shard = self.nodes[node].cores[core.index()].local().shard();
+        let item = shard.peek(KeyHash::of(key), key, self.time_of(node));
+        item.is_some_and(|item| item.attributes.is_kept())
+    }
+
     /// Whether a node shows the value of a key as one that was made stale; none if it has none.
     pub fn is_stale(&self, node: usize, key: usize) -> Option<bool> {
         let (core, key) = (self.core_of(node, key), &self.keys[key]);
@@ -1366,6 +1397,25 @@ impl World {
 
     pub fn settings(&self) -> &WorldSettings {
         &self.settings
+    }
+
+    /// Renames the keys so that they share a few partitions, as the keys of a real cache do.
+    pub fn crowd_keys(&mut self, partitions: usize) {
+        let names = (0..).map(|number| format!("key-{number}").into_bytes());
+        let is_among = |key: &Vec<u8>| KeyHash::of(key).partition().index() < partitions;
+        let count = self.keys.len();
+        self.keys = CROWDED.with_borrow_mut(|known| {
+            let known = known.entry((partitions, count));
+            let keys = known.or_insert_with(|| names.filter(is_among).take(count).collect());
+            keys.clone()
+        });
+    }
+
+    /// Has each core of a node evict so many values, as if its memory had run out.
+    pub fn evict(&mut self, node: usize, count: usize) {
+        for core in &mut self.nodes[node].cores {
+            core.local_mut().shard_mut().evict(count);
+        }
     }
 
     /// Whether nodes may be too small for what is written.

@@ -24,6 +24,7 @@ fn settings(nodes: usize) -> WorldSettings {
         hint_ttl_ms: 300,
         keys: 12,
         items_max: 0,
+        tombstones_max: crate::world::MANY_TOMBSTONES,
         remember_ms: NEVER_MS,
         zones: ZONES,
     }

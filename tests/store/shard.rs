@@ -704,7 +704,7 @@ fn more_than_a_tenth_is_stored_like_others_and_counted() {
         let mut shard = Shard::new(config).unwrap();
         let block = [7; 64];
         let mut put = |n: u64| {
-            let stored = shard.apply(write(&n.to_le_bytes(), 1, 1, kept(&block, None)), NOW);
+            let stored = shard.apply(write(&n.to_le_bytes(), 2, 1, kept(&block, None)), NOW);
             assert_eq!(stored, Ok(Applied::Stored));
             (shard.kept(), shard.stats().unkept as usize)
         };
@@ -714,7 +714,7 @@ fn more_than_a_tenth_is_stored_like_others_and_counted() {
         assert!((most / 2..=most).contains(&kept_now), "{kept_now}");
         // One that is kept can be put again, though there is no room for another.
         shard
-            .apply(write(&0_u64.to_le_bytes(), 2, 1, kept(&block, None)), NOW)
+            .apply(write(&0_u64.to_le_bytes(), 4, 1, kept(&block, None)), NOW)
             .unwrap();
         assert_eq!(
             (shard.kept(), shard.stats().unkept as usize),
@@ -770,7 +770,7 @@ fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
     let keys: Vec<_> = (0..20_000_u64).map(u64::to_le_bytes).collect();
     for key in &keys {
         shard
-            .apply(write(key, 1, 1, kept(&[7; 64], None)), NOW)
+            .apply(write(key, 2, 1, kept(&[7; 64], None)), NOW)
             .unwrap();
     }
     let full = shard.kept();
@@ -782,7 +782,7 @@ fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
         assert!(shard.get(KeyHash::of(key), key, NOW).is_some());
     }
     shard
-        .apply(write(b"more", 3, 1, kept(b"", None)), NOW)
+        .apply(write(b"more", 4, 1, kept(b"", None)), NOW)
         .unwrap();
     assert_eq!(shard.kept(), full);
 }

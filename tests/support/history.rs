@@ -32,6 +32,8 @@ pub struct Request {
 pub struct Expiry {
     pub first: u64,
     pub last: u64,
+    /// Whether a clear ends the value, and with it everything of a lower version.
+    pub by_clear: bool,
 }
 
 impl std::fmt::Display for Request {
@@ -45,7 +47,7 @@ impl std::fmt::Display for Request {
             ..
         } = self;
         write!(f, "{started}..{ended} key {key} {consistency:?} ")?;
-        if let Some(Expiry { first, last }) = expiry {
+        if let Some(Expiry { first, last, .. }) = expiry {
             write!(f, "expires {first} to {last} ")?;
         }
         match &self.kind {
@@ -109,11 +111,11 @@ fn is_gone(write: &Request, at: u64) -> bool {
     write.expiry.is_some_and(|expiry| expiry.last <= at)
 }
 
-/// The newest version that may have expired by this time. An expired value leaves nothing
-/// behind, of itself or of what it replaced: an owner that missed it may have something older.
+/// The newest version that may have been cleared by this time.
 fn forgotten(history: &[&Request], by: u64) -> Option<Version> {
     let expired = writes(history).filter(|write| write.started <= by && may_be_gone(write, by));
-    let versions = expired.map(|write| match write.result {
+    let cleared = expired.filter(|write| write.expiry.is_some_and(|expiry| expiry.by_clear));
+    let versions = cleared.map(|write| match write.result {
         Some(Done::Written(Some(version))) => version,
         _ => {
             let by = write

@@ -162,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot protect all locks from eviction"
-          description: "Protected items exceed a tenth of its item or memory limit. The excess can be evicted."
+          description: "The room for protected items is used up. Further locks can be evicted."
           runbook: docs/operations.md#memory
 
       - alert: HypercacheSnapshotFailed

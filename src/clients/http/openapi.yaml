@@ -770,8 +770,8 @@ components:
       name: keep
       in: query
       description: >-
-        Protects the value from eviction, as recommended for locks. A node protects at most 10% of its capacity and
-        stores the excess as ordinary items.
+        Protects the value from eviction, like a lock. A node has room for 10% of its capacity in such values that
+        live for up to 15 minutes, and as much in others. It stores the excess as ordinary items.
       schema: { type: boolean, default: false }
     IfMatch:
       name: If-Match

@@ -91,7 +91,7 @@ impl Error {
             Outcome::OverRequestLimit => {
                 Self::new("the requested values exceed the total size limit; request fewer keys")
             }
-            Outcome::TooLarge(_) | Outcome::OverBudget => error().into(),
+            Outcome::TooLarge(_) | Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),
             Outcome::TooFewOwners { .. } => Self::coded("NOREPLICAS", error().message),
             Outcome::Joining => Self::joining(),
         })

@@ -26,13 +26,16 @@
 //! so each acknowledgement names its owner's [`Configuration`], and counts only if this core knew
 //! that one before it sent the write. If too few count, the write is restamped and resent.
 //!
+//! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
+//! [`Config::ack_window_ms`] ago. Either is restamped, and never counts as overwritten.
+//!
 //! **A read** at ONE is served locally if this node owns and holds the partition. Otherwise the
 //! owners are tried in turn. At QUORUM and ALL, the coordinator compares that many responses,
 //! returns the newest and repairs outdated owners. Responses from owners that are still catching up
 //! do not count.
 //!
-//! See `changes` for **conditional writes** and LINEARIZABLE reads, and `leases` for reads that
-//! request a lease.
+//! See `changes` for **conditional writes** and LINEARIZABLE reads, `leases` for reads that
+//! request a lease, `touches` for shared recency, and `disputes` for locks that a floor denies.
 //!
 //! Invariants:
 //!
@@ -48,8 +51,10 @@
 //!   is ignored by reads.
 
 mod changes;
+pub(super) mod disputes;
 mod leases;
 mod reads;
+mod touches;
 mod writes;
 
 use std::sync::Arc;
@@ -75,6 +80,7 @@ use crate::store::{
 };
 use crate::trace_context::Context;
 use changes::{ChangeWork, Turns};
+use disputes::Disputes;
 use leases::LeaseWork;
 use reads::{CollectWork, ForwardWork};
 use writes::WriteWork;
@@ -98,6 +104,9 @@ const CLEAR_STEPS: usize = 16;
 /// The most that one call advances the timeout clock.
 const STEADY_STEP_MS_MAX: u64 = 1_000;
 
+/// The [`Config::ack_window_ms`] of nodes. All nodes must use the same.
+pub const ACK_WINDOW_MS: u64 = 5_000;
+
 /// Settings that are fixed while a node runs.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -117,6 +126,9 @@ pub struct Config {
     pub sync_interval_ms_max: u64,
     /// How long an operation may be retried, such as while owners use a different roster.
     pub patience_ms: u64,
+    /// How long after its version a write can be acknowledged. Nodes use [`ACK_WINDOW_MS`]; the
+    /// simulation less.
+    pub ack_window_ms: u64,
     /// Beyond this many promises, settled ones are forgotten early. Nodes use
     /// [`PROMISES_KEPT`](super::promises::PROMISES_KEPT); the simulation tries less.
     pub promises_kept: usize,
@@ -182,6 +194,9 @@ pub struct Counters {
     pub changes_unmet: u64,
     pub changes_unknown: u64,
     pub changes_refused: u64,
+    pub disputes: u64,
+    pub locks_refused: u64,
+    pub touches: u64,
 }
 
 /// Routes the response to an operation in an outbox.
@@ -189,7 +204,7 @@ pub struct Counters {
 pub(super) enum Call {
     /// The operation in `slot` awaits the response, unless the slot's generation has changed.
     Pending { slot: u32, generation: u32 },
-    /// Fire and forget: a read repair or a Withdraw.
+    /// Fire and forget: a read repair, a Withdraw or a Touch.
     Repair,
     /// The replay of a hint.
     Hint { number: u64 },
@@ -217,6 +232,8 @@ pub(super) struct Link {
     /// Hints accepted in the current replay.
     replay_taken: u64,
     replay_began: SteadyMs,
+    /// A buffer for the next [`PeerOp::Touch`].
+    touches: Vec<u8>,
 }
 
 impl Link {
@@ -328,7 +345,8 @@ impl Targets {
 #[derive(Debug)]
 struct HeldBatch {
     batch: Box<Batch>,
-    reply_to: ReplyTo,
+    /// `None` if this core started the operation itself.
+    reply_to: Option<ReplyTo>,
     open: usize,
 }
 
@@ -381,6 +399,7 @@ pub struct Coordinator {
     pub(super) sync: SyncState,
     pub(super) promises: Promises,
     pub(super) turns: Turns,
+    disputes: Disputes,
     pub(super) counters: Counters,
     pub(super) rng: Rng,
     batches: Vec<Option<HeldBatch>>,
@@ -404,6 +423,7 @@ pub struct Coordinator {
     copies: Copies,
     /// TTL rules for client writes.
     namespace_ttls: NamespaceTtls,
+    refuses_unkept_locks: bool,
     /// A frame of restored tombstones, applied once this node has joined. Empty if there are none.
     pub(super) tombstones: Vec<u8>,
 }
@@ -427,8 +447,10 @@ impl Coordinator {
             sync: SyncState::new(),
             promises: Promises::default(),
             turns: Turns::default(),
+            disputes: Disputes::default(),
             copies: Copies::new(config.copies_bytes_max),
             namespace_ttls: NamespaceTtls::default(),
+            refuses_unkept_locks: false,
             tombstones: Vec::new(),
             config,
             local,
@@ -562,6 +584,9 @@ impl Coordinator {
         self.local.shard_mut().revoke_permits();
         let old = std::mem::replace(&mut self.view, view);
         self.local.set_number(self.view.number());
+        let shard = self.local.shard_mut();
+        shard.enable_floors(self.view.has_floors());
+        shard.share_hits(self.view.has_floors() && self.view.joined() && !self.view.solo());
         self.follow_clearing(now);
         if self.view.joined() && !old.joined() {
             self.complete_restore(now);
@@ -749,10 +774,7 @@ impl Coordinator {
         reply_to: ReplyTo,
         now: UnixMs,
     ) -> Option<Box<Batch>> {
-        let slot = self.batches_free.pop().unwrap_or_else(|| {
-            self.batches.push(None);
-            self.batches.len() - 1
-        });
+        let slot = self.batch_slot();
         let mut open = 0;
         for index in 0..batch.len() {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
@@ -779,11 +801,20 @@ impl Coordinator {
         }
         self.batches[slot] = Some(HeldBatch {
             batch,
-            reply_to,
+            reply_to: Some(reply_to),
             open,
         });
         self.go_on_with_changes(now);
         None
+    }
+
+    /// Takes a free slot for a batch.
+    #[inline]
+    fn batch_slot(&mut self) -> usize {
+        self.batches_free.pop().unwrap_or_else(|| {
+            self.batches.push(None);
+            self.batches.len() - 1
+        })
     }
 
     /// Grants a copy permit for the item just read, if the batch wants one and this core served the
@@ -975,7 +1006,11 @@ impl Coordinator {
                 self.replay_hints(NodeIx(index as u16), now);
             }
         }
+        if self.local.shard().has_hits() {
+            self.send_touches(Lane::Bulk);
+        }
         self.sync_tick(now);
+        self.settle_disputes(now);
         self.forget_promises(FORGET_STEPS, now);
         self.local.leases_mut().tick(now);
         self.retry_refused(now);
@@ -992,6 +1027,8 @@ impl Coordinator {
         let shard = self.local.shard();
         let is_quiet = self.pending.len() == self.pending_free.len()
             && self.refused.is_empty()
+            && self.disputes.is_empty()
+            && !shard.has_hits()
             && !self.local.leases().is_awaited()
             && self.hints.is_empty()
             && self.activities.is_empty()
@@ -1214,7 +1251,8 @@ impl Coordinator {
             && let Some(held) = self.batches[slot].take()
         {
             self.batches_free.push(slot);
-            self.finished.push((held.batch, held.reply_to));
+            self.finished
+                .extend(held.reply_to.map(|to| (held.batch, to)));
         }
     }
 
@@ -1232,6 +1270,8 @@ impl Coordinator {
         match (op, answer) {
             // A full peer may decline an offer, which is not a new write.
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
+            // A denial of a kept value, which is now in dispute.
+            (_, Answer::Refused(Refusal::Busy)) => {}
             (PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_), Answer::Refused(_)) => {
                 self.counters.write_apply_refused += 1;
             }

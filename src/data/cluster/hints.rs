@@ -291,6 +291,7 @@ mod tests {
             value: Some(b"value"),
             attributes: Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         }
     }
 

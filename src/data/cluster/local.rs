@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::leases::{LeaseAnswer, Leases};
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{
     Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Name, Resident, Shard, TooLarge,
@@ -81,13 +81,19 @@ impl LocalStore {
         if !is_due {
             return LeaseAnswer::NotDue;
         }
-        let known = self.shard.resident(hash, key);
+        let known = self
+            .shard
+            .resident(hash, key)
+            .map(|item| as_written(item, now));
         let attributes = item.map_or(Attributes::NONE, |item| item.attributes);
         let unmarked_from = self.shard.unmarked_from(key, attributes);
         // A lease granted before an invalidation can no longer store its value.
         self.leases
             .end_if(hash, |given| given.is_void(known, unmarked_from));
+        // Whatever was forgotten of the key counts as gone, like what was cleared.
+        let denied = self.shard.denial(hash, key).filter(|_| known.is_none());
         let kept_from = self.shard.kept_from(key);
+        let kept_from = denied.map_or(kept_from, |denial| denial.version);
         let token = LeaseToken::new(known, kept_from, self.shard.after_partial_marks(), now);
         self.leases.ask(hash, ask.lease_ms, token, now)
     }
@@ -104,6 +110,10 @@ impl LocalStore {
     ) -> bool {
         let unmarked_from = self.shard.unmarked_from(key, attributes);
         let remembered_ms = self.shard.tombstone_expiry(now).0.saturating_sub(now.0);
+        // A denial may stand for a write since the grant only if it is newer than the token.
+        let newest =
+            newest.filter(|item| item.origin != Origin::DENIAL || item.version > token.version());
+        let newest = newest.map(|item| as_written(item, now));
         token.holds(newest, unmarked_from, now, remembered_ms)
             || planted(Mutation::FillWhateverCame)
     }
@@ -185,7 +195,9 @@ impl LocalStore {
     /// Reads a key.
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
-        self.hot.touch(hash, key);
+        if self.hot.touch(hash, key) {
+            self.shard.note_hit(hash);
+        }
         self.shard.get(hash, key, now)
     }
 
@@ -198,6 +210,18 @@ impl LocalStore {
     /// A key's metadata, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
         self.shard.resident(hash, key)
+    }
+
+    /// What this owner knows of a key: its item's metadata, or else its denial.
+    pub fn known(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
+        self.resident(hash, key)
+            .or_else(|| self.shard.denial(hash, key))
+    }
+
+    /// Raises a partition's floor to a version from elsewhere. Its items stay.
+    pub fn raise_floor(&mut self, partition: PartitionId, floor: Version) {
+        self.clock.observe(floor);
+        self.shard.raise_floor(partition, floor);
     }
 
     /// Stamps and applies a local write.
@@ -316,5 +340,14 @@ impl LocalStore {
             self.leases.written(hash, version, is_value);
         }
         Ok(applied)
+    }
+}
+
+/// Undoes the reaping of an expired value. Its tombstone is no delete, and voids no lease.
+fn as_written(item: Resident, now: UnixMs) -> Resident {
+    let has_expired = !item.is_current(now) && item.origin != Origin::DENIAL;
+    Resident {
+        tombstone: item.tombstone && !has_expired,
+        ..item
     }
 }

@@ -3,8 +3,8 @@
 //! A *frame* is the body of one request: a version byte, then length-prefixed operations. The
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
-//! count can [`split`] a frame and [`join`] the answers without interpreting them. The exception is
-//! [`PeerOp::CompareMany`], which names many partitions and is itself split.
+//! count can [`split`] a frame and [`join`] the answers without interpreting them. The exceptions are
+//! [`PeerOp::CompareMany`] and [`PeerOp::Touch`], which name many partitions and are themselves split.
 //!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
 //! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines
@@ -21,7 +21,9 @@ use crate::bytes::Reader;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken, Refresh};
 use crate::hash::{KeyHash, PartitionId};
-use crate::store::{Attributes, Content, Digest, KEY_BYTES_MAX, Resident, ValueIn, Write};
+use crate::store::{
+    Attributes, Content, Digest, Heat, KEY_BYTES_MAX, Resident, Tiers, ValueIn, Write,
+};
 use comparison::HASH_BYTES;
 
 mod comparison;
@@ -52,9 +54,24 @@ pub struct WriteOp<'a> {
     pub attributes: Attributes<'a>,
     /// When the item expires; always set for a tombstone.
     pub expires_at: Option<UnixMs>,
+    /// For a transferred item, its standing with the sender's eviction policy.
+    pub heat: Heat,
 }
 
 impl<'a> WriteOp<'a> {
+    /// A tombstone with this item's stamp and expiry.
+    pub fn tombstone(key: &'a [u8], item: Resident) -> Self {
+        Self {
+            key,
+            version: item.version,
+            origin: item.origin,
+            value: None,
+            attributes: Attributes::NONE,
+            expires_at: Some(item.expires_at.unwrap_or_default()),
+            heat: Heat::UNKNOWN,
+        }
+    }
+
     /// A new write in wire form. Each owner decides itself whether its tombstone is kept.
     #[inline]
     pub fn of(write: &'a Write<'_>) -> Self {
@@ -71,6 +88,7 @@ impl<'a> WriteOp<'a> {
             value,
             attributes: write.attributes(),
             expires_at,
+            heat: Heat::UNKNOWN,
         }
     }
 
@@ -125,23 +143,35 @@ pub struct LeaseOp<'a> {
     pub ask: LeaseAsk,
 }
 
-/// Which of the receiver's newer items the sender of an exchange accepts. The numbers are sent.
+/// Which of the receiver's newer items the sender of an exchange accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
     /// All of them.
-    All = 0,
-    /// Only kept items and updates to keys it has: the sender is full.
-    Newer = 1,
+    All,
+    /// Only kept items and updates to keys it has: the sender is full, and has no floors.
+    Newer,
     /// None: the sender is no longer an owner.
-    Nothing = 2,
+    Nothing,
+    /// All that the sender's floor, this version, does not deny.
+    Above(Version),
 }
 
 impl Takes {
-    fn from_code(code: u8) -> Result<Self, Malformed> {
-        match code {
+    fn code(self) -> u8 {
+        match self {
+            Self::All => 0,
+            Self::Newer => 1,
+            Self::Nothing => 2,
+            Self::Above(_) => 3,
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match reader.u8()? {
             0 => Ok(Self::All),
             1 => Ok(Self::Newer),
             2 => Ok(Self::Nothing),
+            3 => Ok(Self::Above(reader.version()?)),
             _ => Err(Malformed),
         }
     }
@@ -167,7 +197,8 @@ pub enum PeerOp<'a> {
     Write(WriteOp<'a>),
     /// Stores a hint or repair if it is newer by version, then origin.
     Apply(WriteOp<'a>),
-    /// Like `Apply`, for an item requested in an exchange. A full receiver may refuse a new key.
+    /// Like `Apply`, for an item requested in an exchange. A full receiver without floors may
+    /// refuse a new key.
     Offer(WriteOp<'a>),
     /// Reads a key's item, with or without its value.
     Read {
@@ -219,6 +250,11 @@ pub enum PeerOp<'a> {
         /// The ballot to withdraw.
         ballot: (Version, Origin),
     },
+    /// The sender has served reads of these keys. Answered [`Answer::Stored`].
+    Touch {
+        /// The hashes of the keys, in any partitions.
+        hashes: Hashes<'a>,
+    },
 }
 
 /// Set in the kind byte of an operation or answer if a 1-byte length and item attributes follow.
@@ -236,6 +272,7 @@ const PREPARE: u8 = 9;
 const ACCEPT: u8 = 10;
 const LEASE: u8 = 11;
 const WITHDRAW: u8 = 12;
+const TOUCH: u8 = 13;
 
 const TOMBSTONE: u8 = 1;
 const EXPIRES: u8 = 2;
@@ -248,6 +285,10 @@ const MADE_FROM: u8 = 64;
 const QUEUES: u8 = 32;
 const OF_MISSING: u8 = 16;
 const WITH_CONFIGURATION: u8 = 16;
+const WITH_FLOOR: u8 = 16;
+const WITH_FULL_TIERS: u8 = 128;
+/// A write's three highest flags are its heat.
+const HEAT_SHIFT: u32 = 5;
 
 /// Why an operation was not carried out. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -300,7 +341,7 @@ pub struct Held<'a> {
     pub expires_at: Option<UnixMs>,
     /// Its predecessor, if a conditional write made it and the replica remembers.
     pub made_from: Option<(Version, Origin)>,
-    /// Its attributes; empty unless the value is included.
+    /// Its attributes. Without the value, they only say whether it is kept.
     pub attributes: Attributes<'a>,
     /// Its value or tombstone.
     pub body: HeldBody<'a>,
@@ -359,6 +400,8 @@ pub enum Answer<'a> {
     Differs {
         /// Whether the receiver holds the whole partition.
         holding: bool,
+        /// The partition's floor.
+        floor: Version,
         /// The digests of its leaves.
         leaves: Leaves<'a>,
     },
@@ -366,6 +409,10 @@ pub enum Answer<'a> {
     Exchanged {
         /// Whether the receiver holds the whole partition.
         holding: bool,
+        /// The partition's floor.
+        floor: Version,
+        /// Hashes of the sender's entries that the receiver lacks and its floor denies.
+        denied: Hashes<'a>,
         /// Hashes of the keys that the receiver requests.
         wanted: Hashes<'a>,
         /// Hashes of the receiver's newer items that did not fit and must be fetched.
@@ -391,6 +438,8 @@ pub enum Answer<'a> {
         holding: bool,
         /// False if the item arrived below a promise whose write may still come.
         sure: bool,
+        /// The tiers in which the receiver has no room to keep an item.
+        full: Tiers,
         /// The item, if there is one.
         held: Option<Held<'a>>,
     },
@@ -419,6 +468,10 @@ impl<'a> PeerOp<'a> {
                 ..
             } => KeyHash::of(key).partition(),
             Self::CompareMany { digests } => digests.first,
+            Self::Touch { hashes } => {
+                let first = hashes.iter().next();
+                first.map_or(PartitionId::FIRST, KeyHash::partition)
+            }
             Self::Compare { partition, .. }
             | Self::Exchange(ExchangeOp { partition, .. })
             | Self::Fetch { partition, .. } => *partition,
@@ -443,9 +496,15 @@ impl<'a> PeerOp<'a> {
                 put_body(out, &[&[COMPARE], &number(*partition), &digest]);
             }
             Self::Exchange(op) => {
-                let (head, leaves) = ([EXCHANGE, op.takes as u8], op.leaves.to_le_bytes());
-                put_body(out, &[&head, &number(op.partition), &leaves, op.entries.0]);
+                let (head, leaves) = ([EXCHANGE, op.takes.code()], op.leaves.to_le_bytes());
+                let floor = match op.takes {
+                    Takes::Above(floor) => &floor.get().to_le_bytes()[..],
+                    _ => &[],
+                };
+                let partition = number(op.partition);
+                put_body(out, &[&head, floor, &partition, &leaves, op.entries.0]);
             }
+            Self::Touch { hashes } => put_body(out, &[&[TOUCH], hashes.0]),
             Self::Fetch { partition, hashes } => {
                 put_body(out, &[&[FETCH], &number(*partition), hashes.0]);
             }
@@ -529,7 +588,7 @@ impl<'a> PeerOp<'a> {
                 Ok(Self::Compare { partition, digest })
             }
             EXCHANGE => Ok(Self::Exchange(ExchangeOp {
-                takes: Takes::from_code(reader.u8()?)?,
+                takes: Takes::read(&mut reader)?,
                 partition: reader.partition()?,
                 leaves: reader.u64()?,
                 entries: Entries::parse(reader.0)?,
@@ -564,6 +623,9 @@ impl<'a> PeerOp<'a> {
                     write,
                 })
             }
+            TOUCH => Ok(Self::Touch {
+                hashes: Hashes::parse(reader.0)?,
+            }),
             WITHDRAW => Ok(Self::Withdraw {
                 ballot: reader.stamp()?,
                 key: reader.key(reader.0.len())?,
@@ -626,7 +688,8 @@ impl WriteOp<'_> {
     fn encode_body(&self, flags: u8, out: &mut Vec<u8>) {
         let value = self.value.unwrap_or_default();
         let tombstone = flag(TOMBSTONE, self.value.is_none());
-        out.push(flags | tombstone | flag(EXPIRES, self.expires_at.is_some()));
+        let heat = self.heat.bits() << HEAT_SHIFT;
+        out.push(flags | heat | tombstone | flag(EXPIRES, self.expires_at.is_some()));
         put_stamp(out, (self.version, self.origin));
         if let Some(at) = self.expires_at {
             out.extend_from_slice(&at.0.to_le_bytes());
@@ -670,12 +733,20 @@ const PROMISE: u8 = 10;
 const DUE: u8 = 11;
 
 /// Appends the digests of all leaves as an answer.
-pub fn put_differs(out: &mut Vec<u8>, holding: bool, leaves: &[Digest; LEAVES]) {
-    put_length(out, 2 + 8 * LEAVES);
-    out.extend_from_slice(&[DIFFERS, flag(HOLDING, holding)]);
-    for leaf in leaves {
-        out.extend_from_slice(&leaf.0.to_le_bytes());
+pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {
+    let leaves = leaves.map(|leaf| leaf.0.to_le_bytes());
+    let leaves = Leaves(leaves.as_flattened());
+    Answer::Differs {
+        holding,
+        floor,
+        leaves,
     }
+    .encode(out);
+}
+
+/// `bytes` if the floor is above zero. No cluster with an older release has such a floor.
+fn if_floor(floor: Version, bytes: &[u8]) -> &[u8] {
+    if floor > Version::ZERO { bytes } else { &[] }
 }
 
 impl<'a> Answer<'a> {
@@ -704,12 +775,17 @@ impl<'a> Answer<'a> {
             Self::Promised {
                 holding,
                 sure,
+                full,
                 held,
             } => {
-                let flags = flag(HOLDING, *holding) | flag(DOUBTFUL, !sure);
+                let is_full = *full != Tiers::NONE;
+                let flags = flag(HOLDING, *holding)
+                    | flag(DOUBTFUL, !sure)
+                    | flag(WITH_FULL_TIERS, is_full);
+                let full = &[full.0][..usize::from(is_full)];
                 match held {
-                    Some(held) => held.encode(PROMISE, flags, &[], out),
-                    None => out.extend_from_slice(&[2, PROMISE, flags | ABSENT_HERE]),
+                    Some(held) => held.encode(PROMISE, flags, full, out),
+                    None => put_body(out, &[&[PROMISE, flags | ABSENT_HERE], full]),
                 }
             }
             Self::Due { lease, held } => {
@@ -722,21 +798,45 @@ impl<'a> Answer<'a> {
                     }
                 }
             }
-            Self::Differs { holding, leaves } => {
-                put_body(out, &[&[DIFFERS, flag(HOLDING, *holding)], leaves.0]);
+            Self::Differs {
+                holding,
+                floor,
+                leaves,
+            } => {
+                let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
+                let version = floor.get().to_le_bytes();
+                put_body(
+                    out,
+                    &[&[DIFFERS, flags], if_floor(*floor, &version), leaves.0],
+                );
             }
             Self::Exchanged {
                 holding,
+                floor,
+                denied,
                 wanted,
                 left,
                 kept_back,
                 items,
             } => {
-                let head = [EXCHANGED, flag(HOLDING, *holding)];
+                let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
                 let count = |hashes: &Hashes<'_>| (hashes.0.len() / HASH_BYTES) as u32;
+                let (version, denied_count) =
+                    (floor.get().to_le_bytes(), count(denied).to_le_bytes());
+                let denials = [&version[..], &denied_count, denied.0].concat();
                 let counts = [*kept_back, count(wanted), count(left)].map(u32::to_le_bytes);
-                let counts = counts.as_flattened();
-                put_body(out, &[&head, counts, wanted.0, left.0, items.0]);
+                let (denials, counts) = (if_floor(*floor, &denials), counts.as_flattened());
+                put_body(
+                    out,
+                    &[
+                        &[EXCHANGED, flags],
+                        denials,
+                        counts,
+                        wanted.0,
+                        left.0,
+                        items.0,
+                    ],
+                );
             }
             Self::Fetched {
                 holding,
@@ -806,6 +906,10 @@ impl<'a> Answer<'a> {
             }
             PROMISE => {
                 let flags = reader.u8()?;
+                let full = match flags & WITH_FULL_TIERS {
+                    0 => Tiers::NONE,
+                    _ => Tiers(reader.u8()?),
+                };
                 let held = match flags & ABSENT_HERE {
                     0 => Some(reader.held(flags, attributes)?),
                     _ => None,
@@ -813,6 +917,7 @@ impl<'a> Answer<'a> {
                 Ok(Self::Promised {
                     holding: flags & HOLDING != 0,
                     sure: flags & DOUBTFUL == 0,
+                    full,
                     held,
                 })
             }
@@ -829,16 +934,28 @@ impl<'a> Answer<'a> {
                 Ok(Self::Due { lease, held })
             }
             DIFFERS => {
-                let holding = reader.holding()?;
+                let (holding, floor) = reader.holding_and_floor()?;
                 let leaves = Leaves::parse(reader.0)?;
-                Ok(Self::Differs { holding, leaves })
+                Ok(Self::Differs {
+                    holding,
+                    floor,
+                    leaves,
+                })
             }
             EXCHANGED => {
-                let holding = reader.holding()?;
+                let (holding, floor) = reader.holding_and_floor()?;
+                let denied = if floor > Version::ZERO {
+                    reader.u32()?
+                } else {
+                    0
+                };
+                let denied = reader.hashes(denied)?;
                 let kept_back = reader.u32()?;
                 let (wanted, left) = (reader.u32()?, reader.u32()?);
                 Ok(Self::Exchanged {
                     holding,
+                    floor,
+                    denied,
                     wanted: reader.hashes(wanted)?,
                     left: reader.hashes(left)?,
                     kept_back,
@@ -860,18 +977,35 @@ impl<'a> Answer<'a> {
 
 impl Held<'_> {
     /// A local item, without its value.
-    pub(super) fn of(item: Resident, made_from: Option<(Version, Origin)>) -> Self {
+    pub(super) fn of(item: Resident) -> Self {
         Self {
             version: item.version,
             origin: item.origin,
             expires_at: item.expires_at,
-            made_from,
+            made_from: None,
             attributes: Attributes::NONE,
             body: match item.tombstone {
                 true => HeldBody::Tombstone,
                 false => HeldBody::Omitted,
             },
         }
+    }
+
+    /// The item's version and origin.
+    pub(super) fn stamp(&self) -> (Version, Origin) {
+        (self.version, self.origin)
+    }
+
+    /// Whether the owner has no item, and reports its floor instead.
+    pub(super) fn is_denial(&self) -> bool {
+        self.origin == Origin::DENIAL
+    }
+
+    /// Whether this is a kept value that has not expired.
+    pub(super) fn is_kept_value(&self, now: UnixMs) -> bool {
+        self.body != HeldBody::Tombstone
+            && self.attributes.is_kept()
+            && self.expires_at.is_none_or(|at| at > now)
     }
 
     /// Appends an answer with this item. `before` goes between the flags and the stamp.
@@ -990,6 +1124,15 @@ impl<'a> Reader<'a> {
         Ok(self.u8()? & HOLDING != 0)
     }
 
+    fn holding_and_floor(&mut self) -> Result<(bool, Version), Malformed> {
+        let flags = self.u8()?;
+        let floor = match flags & WITH_FLOOR {
+            0 => Version::ZERO,
+            _ => self.version()?,
+        };
+        Ok((flags & HOLDING != 0, floor))
+    }
+
     pub(super) fn version(&mut self) -> Result<Version, Malformed> {
         Version::new(self.u64()?).ok_or(Malformed)
     }
@@ -1027,6 +1170,7 @@ impl<'a> Reader<'a> {
             value,
             attributes,
             expires_at,
+            heat: Heat::from_bits(flags >> HEAT_SHIFT),
         };
         Ok((flags, write))
     }
@@ -1114,8 +1258,12 @@ mod tests {
                 _ => Attributes::NONE,
             },
             expires_at: (expires || value.is_none()).then_some(UnixMs(seed)),
+            heat: Heat::from_bits(seed as u8),
         };
-        match seed % 13 {
+        match seed % 14 {
+            13 => PeerOp::Touch {
+                hashes: Hashes(&[7; 24]),
+            },
             11 => PeerOp::Withdraw {
                 key,
                 ballot: (write.version, write.origin),
@@ -1157,7 +1305,12 @@ mod tests {
             3 => PeerOp::Exchange(ExchangeOp {
                 partition,
                 leaves: seed,
-                takes: Takes::from_code(seed as u8 % 3).unwrap(),
+                takes: [
+                    Takes::All,
+                    Takes::Newer,
+                    Takes::Nothing,
+                    Takes::Above(write.version),
+                ][seed as usize % 4],
                 entries: Entries(&[7; 60]),
             }),
             4 => PeerOp::Fetch {
@@ -1196,6 +1349,7 @@ mod tests {
         for body in Frames::new(frame).unwrap() {
             let body = body.unwrap();
             match PeerOp::decode(body).unwrap() {
+                PeerOp::Touch { .. } => Answer::Stored { holding: false }.encode(&mut out),
                 PeerOp::CompareMany { digests } => {
                     let packed =
                         pack_verdicts(digests.iter().map(|(_, digest)| match digest.0 % 4 {
@@ -1324,11 +1478,13 @@ mod tests {
                 holding: true,
                 sure: false,
                 held: None,
+                full: Default::default(),
             },
             Answer::Promised {
                 holding: false,
                 sure: true,
                 held: Some(held(HeldBody::Value(b"v"))),
+                full: Tiers(5),
             },
             Answer::Read {
                 holding: true,
@@ -1375,6 +1531,7 @@ mod tests {
             value: Some(b"v"),
             attributes: Attributes::of(b"attributes"),
             expires_at: None,
+            heat: Default::default(),
         };
         let mut item_bytes = Vec::new();
         write.encode(&mut item_bytes);
@@ -1388,7 +1545,18 @@ mod tests {
         }));
         let answers = [
             Answer::Exchanged {
+                holding: true,
+                floor: Version::MAX,
+                denied: Hashes(left),
+                wanted: Hashes(wanted),
+                left: Hashes(&[]),
+                kept_back: 0,
+                items: Items(&item_bytes),
+            },
+            Answer::Exchanged {
                 holding: false,
+                floor: Version::ZERO,
+                denied: Hashes(&[]),
                 wanted: Hashes(wanted),
                 left: Hashes(left),
                 kept_back: 11,
@@ -1431,6 +1599,7 @@ mod tests {
             value: Some(b"v"),
             attributes,
             expires_at: None,
+            heat: Default::default(),
         };
         let kind = |op: &PeerOp<'_>| {
             let mut bytes = Vec::new();
@@ -1460,14 +1629,19 @@ mod tests {
     fn leaves_that_differ_are_named() {
         let mut own = [Digest(0); LEAVES];
         let mut bytes = vec![FORMAT];
-        put_differs(&mut bytes, true, &own);
+        put_differs(&mut bytes, true, Version::MAX, &own);
         own[3] = Digest(1);
         own[63] = Digest(2);
         let body = Frames::new(&bytes).unwrap().next().unwrap().unwrap();
-        let Answer::Differs { holding, leaves } = Answer::decode(body).unwrap() else {
+        let Answer::Differs {
+            holding,
+            floor,
+            leaves,
+        } = Answer::decode(body).unwrap()
+        else {
             panic!("another answer")
         };
-        assert!(holding);
+        assert_eq!((holding, floor), (true, Version::MAX));
         assert_eq!(leaves.differing(&own), 1 << 3 | 1 << 63);
     }
 }

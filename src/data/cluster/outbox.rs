@@ -324,6 +324,7 @@ mod tests {
             value: Some(&value),
             attributes: crate::store::Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         });
         let accepted = (0..100).filter(|&call| outbox.push(call, &write)).count();
         assert_eq!(accepted, 16);

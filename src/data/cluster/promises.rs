@@ -8,7 +8,7 @@
 //!
 //! An owner's rules:
 //!
-//! 1. *Prepare*: refuse a ballot unless its version exceeds those of the item and all promises,
+//! 1. *Prepare*: refuse a ballot unless its version exceeds those of the item (or floor) and all promises,
 //!    since no two conditional writes may share a version. Otherwise record it and report the item.
 //! 2. *Accept*: store a write if its ballot is the last one promised, and the promise is recent.
 //! 3. Refuse a plain *write* older than a promise. Respond with the ballot, which is odd
@@ -48,7 +48,7 @@ use super::view::Configuration;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::Attributes;
+use crate::store::{Attributes, Tiers};
 
 /// How long after a promise its write is still accepted.
 pub const ACCEPTED_MS: u64 = 10_000;
@@ -143,7 +143,7 @@ impl Promises {
         let Some(promise) = self.get(hash) else {
             return true;
         };
-        // An absent item, expired or evicted, cannot have come from a repair.
+        // Without a floor, an absent item cannot have come from a repair.
         item.is_none() || item >= promise.binding() || item == promise.told
     }
 
@@ -286,13 +286,17 @@ impl Coordinator {
         if !self.is_configured(hash, op.configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
-        let resident = self.local.resident(hash, op.key);
-        let item = resident.map(|item| (item.version, item.origin));
+        let (held, holding) = self.report(hash, op.key, now);
+        let item = held.as_ref().map(Held::stamp);
         let made_from = self.promises.made_from(hash, item);
         let told = Answer::Promised {
-            holding: self.sync.holds(hash.partition()),
+            holding,
             sure: self.promises.is_sure(hash, item) || planted(Mutation::TrustRepairs),
-            held: resident.map(|item| Held::of(item, made_from)),
+            full: match self.view.has_floors() {
+                true => self.local.shard().full_tiers(),
+                false => Tiers::NONE,
+            },
+            held: held.map(|held| Held { made_from, ..held }),
         };
         let Some(ballot) = op.ballot else {
             return told;
@@ -382,7 +386,7 @@ impl Coordinator {
             return self.heed_promises(hash, write, now);
         };
         let stamp = (write.version, write.origin);
-        let known = self.local.resident(hash, write.key);
+        let known = self.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
         let promise = self.promises.get(hash).copied();
         let is_promised = promise.is_some_and(|promise| {
@@ -399,6 +403,7 @@ impl Coordinator {
             }
             // A duplicate frame.
             _ if known == Some(stamp) => self.take_in(hash, write, now),
+            _ if self.is_late(write.version, now) => Answer::Refused(Refusal::Reconfigured),
             _ if is_promised || planted(Mutation::ForgetPromises) => {
                 let answer = self.take_in(hash, write, now);
                 if matches!(answer, Answer::Stored { .. }) {
@@ -423,7 +428,7 @@ impl Coordinator {
         {
             // The restamp must also exceed any item written since the promise. Report that version
             // as conditional, or the writer would think that only a plain write is newer.
-            let item = self.local.resident(hash, write.key);
+            let item = self.local.known(hash, write.key);
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use super::coordinator::Coordinator;
+use super::coordinator::disputes::is_claim;
 use super::message::{
     Answer, Entries, Entry, ExchangeOp, Frames, Hashes, Held, HeldBody, Items, Malformed,
     PartitionDigests, PeerOp, Refusal, Takes, Verdict, Verdicts, WriteOp, begin_answers,
@@ -118,7 +119,7 @@ impl Coordinator {
             PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_) | PeerOp::CompareMany { .. } => {
                 true
             }
-            PeerOp::Accept { .. } | PeerOp::Withdraw { .. } => true,
+            PeerOp::Accept { .. } | PeerOp::Withdraw { .. } | PeerOp::Touch { .. } => true,
             PeerOp::Read { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 reply.len() < budget.reply_end
             }
@@ -136,8 +137,8 @@ impl Coordinator {
         reply: &mut Vec<u8>,
     ) {
         let refusal = match op {
-            // Each of its partitions has a verdict of its own.
-            PeerOp::CompareMany { .. } => None,
+            // These name many partitions, which are checked one by one.
+            PeerOp::CompareMany { .. } | PeerOp::Touch { .. } => None,
             _ => self.refusal(op.partition()),
         };
         if let Some(refusal) = refusal {
@@ -178,15 +179,19 @@ impl Coordinator {
                 Answer::Stored { holding }.encode(reply);
                 self.turns.wake(hash);
             }
+            PeerOp::Touch { hashes } => {
+                self.handle_touch(hashes);
+                Answer::Stored { holding: false }.encode(reply);
+            }
             PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),
             PeerOp::Compare { partition, digest } => {
                 let holding = self.sync.holds(partition);
-                if self.local.shard().digest(partition) == digest {
+                if self.compared_digest(partition) == digest {
                     Answer::Same { holding }.encode(reply);
                 } else {
                     budget.charge_keys(self.local.shard().stored_len(partition));
                     let leaves = self.leaf_digests(partition, now);
-                    put_differs(reply, holding, &leaves);
+                    put_differs(reply, holding, self.local.shard().floor(partition), &leaves);
                 }
             }
             PeerOp::Exchange(op) => self.handle_exchange(&op, budget, now, reply),
@@ -223,7 +228,12 @@ impl Coordinator {
             self.counters.version_tie_breaks += 1;
             return self.stale(hash, (known.version, known.origin));
         }
-        self.heed_promises(hash, write, now)
+        match self.heed_promises(hash, write, now) {
+            Answer::Stored { .. } if self.is_late(write.version, now) => {
+                self.stale(hash, (Version::at(now), Origin::DENIAL))
+            }
+            answer => answer,
+        }
     }
 
     /// Applies a peer's write if it is newer than the local item and its version is credible.
@@ -238,15 +248,18 @@ impl Coordinator {
             self.counters.versions_refused += 1;
             return Answer::Refused(Refusal::Skewed);
         }
+        if let Some(answer) = self.take_disputed(hash, write, now) {
+            return answer;
+        }
         let holding = self.sync.holds(hash.partition());
         match self.local.apply(write.for_store(hash), now) {
             Ok(Applied::Stored) => {
                 self.sync.retired.touch(hash.partition());
                 Answer::Stored { holding }
             }
-            Ok(Applied::Stale) => match self.local.resident(hash, key) {
+            Ok(Applied::Stale) => match self.local.known(hash, key) {
                 Some(known) if (known.version, known.origin) != (version, write.origin) => {
-                    self.counters.version_conflicts += 1;
+                    self.counters.version_conflicts += u64::from(known.origin != Origin::DENIAL);
                     self.stale(hash, (known.version, known.origin))
                 }
                 // The write predates a clear.
@@ -275,8 +288,7 @@ impl Coordinator {
             return;
         }
         // The value was not requested, or is deleted, expired or missing.
-        let resident = self.local.resident(hash, key);
-        let held = resident.map(|item| Held::of(item, None));
+        let (held, holding) = self.report(hash, key, now);
         Answer::Read { holding, held }.encode(reply);
     }
 
@@ -284,7 +296,7 @@ impl Coordinator {
         let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
             if self.refusal(partition).is_some() {
                 Verdict::Refused
-            } else if self.local.shard().digest(partition) != digest {
+            } else if self.compared_digest(partition) != digest {
                 Verdict::Differs
             } else {
                 let holding = self.sync.holds(partition);
@@ -304,29 +316,65 @@ impl Coordinator {
     ) {
         let partition = op.partition;
         budget.charge_keys(self.local.shard().stored_len(partition));
+        let (floor, holding) = (
+            self.local.shard().floor(partition),
+            self.sync.holds(partition),
+        );
+        let their_floor = match op.takes {
+            Takes::Above(floor) if self.view.has_floors() => floor,
+            _ => Version::ZERO,
+        };
         let mut theirs = Theirs::new(op.entries);
         let (mut wanted, mut left, mut handed) = (Vec::new(), Vec::new(), Vec::new());
-        let mut kept_back = 0;
+        let (mut kept_back, mut denied_keys) = (0, Vec::new());
         let view = Arc::clone(&self.view);
+        // A holder takes no doubts, so asking for them would never end.
+        let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
         self.for_each_entry(partition, op.leaves, now, |entry, item| {
             let own = (entry.version, entry.origin);
-            match theirs.take(entry.hash) {
-                Some(known) if known > own => put_hash(&mut wanted, entry.hash),
-                Some(known) if known == own => {}
-                _ if op.takes == Takes::Nothing => {}
-                None if op.takes == Takes::Newer && !item.is_kept() => kept_back += 1,
-                _ if budget.admits_item() => budget.hand_over(&view, item, &mut handed),
-                _ => put_hash(&mut left, entry.hash),
+            // A sender that denies a claim must hear of it all the same, to record its doubt.
+            let hands_over = match theirs.take(entry.hash) {
+                Some(known) if known > own => {
+                    if wants(known.1) {
+                        put_hash(&mut wanted, entry.hash);
+                    }
+                    known.1 == Origin::DENIAL && is_claim(item, now)
+                }
+                Some(known) => known < own,
+                None if their_floor > Version::ZERO && entry.version <= their_floor => {
+                    if item.value().is_some() || is_claim(item, now) {
+                        denied_keys.push(item.key().to_vec());
+                    }
+                    is_claim(item, now)
+                }
+                None if op.takes == Takes::Newer && !item.is_kept() => {
+                    kept_back += 1;
+                    false
+                }
+                None => true,
+            };
+            match hands_over && op.takes != Takes::Nothing {
+                true if budget.admits_item() => budget.hand_over(&view, item, &mut handed),
+                true => put_hash(&mut left, entry.hash),
+                false => {}
             }
         });
-        let absent = theirs.untaken();
-        if self.local.shard().is_full() {
-            self.sync.leave_keys(absent.count() as u64);
-        } else {
-            absent.for_each(|hash| put_hash(&mut wanted, hash));
+        self.deny(&denied_keys, their_floor, now);
+        let mut denied = Vec::new();
+        let takes_new_keys = self.takes_new_keys();
+        for entry in theirs.untaken() {
+            if floor > Version::ZERO && entry.version <= floor {
+                put_hash(&mut denied, entry.hash);
+            } else if !takes_new_keys {
+                self.sync.leave_keys(1);
+            } else if wants(entry.origin) {
+                put_hash(&mut wanted, entry.hash);
+            }
         }
         let answer = Answer::Exchanged {
-            holding: self.sync.holds(partition),
+            holding,
+            floor,
+            denied: Hashes(&denied),
             wanted: Hashes(&wanted),
             left: Hashes(&left),
             kept_back,
@@ -364,8 +412,13 @@ impl Coordinator {
         answer.encode(reply);
     }
 
-    /// Applies a write from anti-entropy, unless that would evict another item. Only kept items may
-    /// cause eviction.
+    /// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
+    /// items would refill each other forever.
+    pub(super) fn takes_new_keys(&self) -> bool {
+        self.view.has_floors() || !self.local.shard().is_full()
+    }
+
+    /// Applies a write from anti-entropy.
     pub(super) fn take_offered(
         &mut self,
         hash: KeyHash,
@@ -373,14 +426,19 @@ impl Coordinator {
         now: UnixMs,
     ) -> Answer<'static> {
         let shard = self.local.shard();
-        if shard.is_full()
+        if !self.takes_new_keys()
             && shard.resident(hash, write.key).is_none()
             && !shard.can_keep(&write.for_store(hash))
         {
             self.sync.leave_keys(1);
             return Answer::Refused(Refusal::Full);
         }
-        self.take_in(hash, write, now)
+        self.doubt_if_denied(hash, write, now);
+        let answer = self.take_in(hash, write, now);
+        if matches!(answer, Answer::Stored { .. }) {
+            self.local.shard_mut().set_heat(hash, write.key, write.heat);
+        }
+        answer
     }
 }
 
@@ -407,10 +465,10 @@ impl Theirs {
         Some((entry.version, entry.origin))
     }
 
-    /// The hashes that only the peer has.
-    fn untaken(&self) -> impl Iterator<Item = KeyHash> {
+    /// The entries that only the peer has.
+    fn untaken(&self) -> impl Iterator<Item = Entry> {
         let untaken = self.entries.iter().filter(|(_, taken)| !taken);
-        untaken.map(|(entry, _)| entry.hash)
+        untaken.map(|(entry, _)| *entry)
     }
 }
 
@@ -424,5 +482,6 @@ pub(super) fn stored_write(item: StoredItem<'_>) -> WriteOp<'_> {
         value: item.value().map(ValueView::bytes),
         attributes: item.attributes(),
         expires_at: known.expires_at,
+        heat: item.heat(),
     }
 }

@@ -169,11 +169,12 @@ impl Coordinator {
             if !retired.may_be_dropped(partition, is_empty, &self.view, before) {
                 continue;
             }
+            // What is left of the partition no longer says which keys are absent.
+            self.sync.disown(partition);
             left -= self.local.shard_mut().drop_step(partition, left);
             if self.local.shard().stored_len(partition) == 0 {
                 self.sync.retired.remove(partition);
                 self.sync.retired.dropped += 1;
-                self.sync.disown(partition);
             }
         }
     }

@@ -1,22 +1,24 @@
 //! The snapshot file format, which preserves a core's items across a restart.
 //!
 //! ```text
-//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload
+//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload, floors
 //! piece    length u32, partition u16, 0 u16, sum of the payload u64, sum of the 16 bytes before u64, payload
 //! head     a piece: boot id u64, boot clock u64, complete until u64, a membership message ([`Checkpoint`])
 //! payload  a frame ([`super::message`]): each item of one partition as a write to apply
+//! floors   a piece, left out if empty: partition u16 and floor u64 for each floor above zero
 //! ```
 //!
 //! Numbers are little endian. Items use the peer repair encoding, with version, origin, expiry and
 //! attributes, so a release can read the previous release's files. A file contains values, kept
 //! items and tombstones. Items invalidated by a mark are written as deleted, or omitted. The marks
-//! are in the head.
+//! are in the head. A release without floors stops at the piece without payload, and ignores the
+//! flags that hold an item's heat.
 //!
 //! **A torn file** is valid up to the tear. Each piece has a checksum (XXH3) seeded with the
 //! head's, so a piece of another file is never accepted. A length is used only after its checksum
 //! is verified. Anti-entropy repairs missing items like missed writes, so writing may stop after
 //! any piece when time runs out. Nodes start at different partitions, so they do not all lose the
-//! same ones.
+//! same ones. A torn file has no floors, which would deny the missing items.
 //!
 //! **The number of cores may change**: each core reads the pieces of its partitions from all files.
 //!
@@ -34,8 +36,9 @@ use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::stored_write;
 use crate::bytes::{Malformed, Reader};
-use crate::clock::UnixMs;
+use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, splitmix64};
+use crate::mutation::{Mutation, planted};
 use crate::store::Content;
 
 const MAGIC: [u8; 8] = *b"hc-items";
@@ -231,7 +234,44 @@ impl Coordinator {
         let end = out.len();
         out.extend([0; PIECE_HEAD_BYTES]);
         seal(&mut out[end..], PartitionId::FIRST, seed);
+        self.put_floors(&mut out, seed);
         write(&out)
+    }
+
+    fn put_floors(&self, out: &mut Vec<u8>, seed: u64) {
+        let mut piece = vec![0; PIECE_HEAD_BYTES];
+        for partition in self.own_partitions() {
+            let floor = self.local.shard().floor(partition);
+            if floor > Version::ZERO && !planted(Mutation::SnapshotWithoutFloor) {
+                piece.extend((partition.index() as u16).to_le_bytes());
+                piece.extend(floor.get().to_le_bytes());
+            }
+        }
+        if piece.len() > PIECE_HEAD_BYTES {
+            seal(&mut piece, PartitionId::FIRST, seed);
+            out.extend(piece);
+        }
+    }
+
+    /// Loads the floors that start at `at`, if the file goes on there.
+    fn restore_floors<R: Fn(&mut [u8], u64) -> io::Result<()>>(
+        &mut self,
+        saved: &Saved<R>,
+        at: u64,
+    ) -> Result<(), Unusable> {
+        let mut payload = Vec::new();
+        if at < saved.length {
+            saved.read_payload(&saved.piece_at(at)?, at, &mut payload)?;
+        }
+        let mut reader = Reader(&payload);
+        while !reader.0.is_empty() {
+            let partition = PartitionId::new(usize::from(reader.u16()?)).ok_or(Malformed)?;
+            let floor = reader.version()?;
+            if self.is_here(partition) {
+                self.local.raise_floor(partition, floor);
+            }
+        }
+        Ok(())
     }
 
     /// Loads this core's partitions from a file, adding the item count to `items`.
@@ -249,7 +289,7 @@ impl Coordinator {
         loop {
             let piece = saved.piece_at(at)?;
             if piece.length == 0 {
-                return Ok(());
+                return self.restore_floors(saved, at + PIECE_HEAD_BYTES as u64);
             }
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
             if self.is_here(partition) {
@@ -291,9 +331,12 @@ impl Coordinator {
                     continue;
                 }
                 // Renew the TTL: other replicas may not have this delete yet.
-                *expires_at = self.local.tombstone_expiry(now).max(*expires_at);
+                if write.origin != Origin::DOUBT {
+                    *expires_at = self.local.tombstone_expiry(now).max(*expires_at);
+                }
             }
             self.local.restore(restored, now);
+            self.local.shard_mut().set_heat(hash, write.key, write.heat);
         }
         Ok(items)
     }

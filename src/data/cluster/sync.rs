@@ -22,7 +22,8 @@
 //!
 //! Meanwhile the session offers the items the peer wants. Steps are independent: if a message is
 //! lost, late or duplicated, the next session finds what still differs. Items flow both ways under
-//! last writer wins, deletes as tombstones; absence never implies a delete.
+//! last writer wins, deletes as tombstones. Absence implies a delete only up to the peer's floor
+//! (`floors`).
 //!
 //! **Holding.** A node holds a partition when it has every write acknowledged at QUORUM. A node
 //! that joins, restarts empty or merges in from another cluster does not. It accepts writes, but
@@ -44,11 +45,12 @@
 //! still help, with backoff: in a large cluster all pairs share a few partitions, and one slow node
 //! must not keep them all busy.
 //!
-//! **Full shards** evict independently, so two full replicas with different items would refill each
-//! other forever. A full shard therefore accepts only kept items and newer versions of items it
-//! has. Other items are neither requested nor sent.
+//! **Full shards** evict to make room for transferred items. An evicted item is below its floor and
+//! is not fetched again, so replicas converge on what the smallest of them keeps. In a cluster with
+//! a release that has no floors, a full shard accepts only kept items and newer versions of its own.
 
 mod exchange;
+mod floors;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -57,7 +59,7 @@ use super::activity::{Activity, Done, Told};
 use super::coordinator::Coordinator;
 use super::retire::Retired;
 use super::view::{NodeIx, View};
-use crate::clock::{SteadyMs, UnixMs};
+use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::Consistency;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -100,7 +102,7 @@ pub struct SyncCounters {
     pub last_compare_ms: u64,
     /// Duration of the last session's exchange phase, in milliseconds.
     pub last_exchange_ms: u64,
-    /// Items skipped because this shard is full, counted each time they are found missing.
+    /// Items skipped because this shard is full and has no floors, counted each time they are found missing.
     pub keys_left: u64,
     /// Keys scanned, for this node's sessions and its peers'.
     pub keys_scanned: u64,
@@ -165,6 +167,12 @@ struct Session {
     next_is_first: bool,
     /// Whether this session left a partition for the other node to copy.
     skipped: bool,
+    /// The peer's floors for partitions whose leaves were compared and are not exchanged yet.
+    floors: Vec<(PartitionId, Version)>,
+    /// The horizon that this session will support; `None` once it has left anything out.
+    pending_horizon: Option<Version>,
+    /// The horizon that the last complete session supports, unless the members changed since.
+    horizon: Option<Version>,
 }
 
 impl Session {
@@ -176,6 +184,7 @@ impl Session {
             steps: VecDeque::new(),
             exchanges_open: 0,
             fetching: Vec::new(),
+            floors: Vec::new(),
             wanted: VecDeque::new(),
             offers_open: 0,
             ..*self
@@ -237,6 +246,10 @@ impl SyncState {
     #[inline]
     pub fn holds(&self, partition: PartitionId) -> bool {
         self.holding[partition.index()]
+    }
+
+    fn is_missing(&self, partition: PartitionId) -> bool {
+        self.missing[partition.index()].is_some()
     }
 
     /// How many partitions this core still has to copy or refresh.
@@ -402,6 +415,9 @@ impl Coordinator {
         let missing_before = self.sync.missing_count;
         let retired_before = self.sync.retired.len();
         for partition in self.own_partitions() {
+            if jumped {
+                self.local.shard_mut().reset_floor(partition);
+            }
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
                 self.sync.forget_missing(partition);
@@ -425,6 +441,14 @@ impl Coordinator {
                 self.sync.forget_missing(partition);
             } else if recopies {
                 self.sync.compare_anew(partition, now);
+            }
+        }
+        self.own_partitions()
+            .for_each(|partition| self.follow_holding(partition));
+        if view.rosters() != old.rosters() || !view.has_same_processes(old) {
+            // A write may have moved from an owner not yet asked to one that was.
+            for session in &mut self.sync.sessions {
+                (session.pending_horizon, session.horizon) = (None, None);
             }
         }
         if view.rosters() != old.rosters() || recopies {
@@ -567,6 +591,7 @@ impl Coordinator {
             if may_end && overdue {
                 self.sync.counters.bootstrap_timeouts += 1;
                 self.sync.hold(partition);
+                self.follow_holding(partition);
             }
         }
     }
@@ -585,6 +610,7 @@ impl Coordinator {
             .sort_by_key(|partition| !is_missing(partition));
         let (steady, interval) = (self.steady.now(), self.config.sync_interval_ms);
         let counts = self.view.copying();
+        let pending_horizon = self.horizon_of_session(now);
         let session = self.sync.session(node);
         *session = Session {
             number: session.number.wrapping_add(1),
@@ -599,6 +625,8 @@ impl Coordinator {
             compared: steady,
             due: steady.later(interval),
             backoff: session.backoff.max(1),
+            pending_horizon,
+            horizon: session.horizon,
             first: session.first || session.next_is_first,
             ..Session::default()
         };
@@ -622,6 +650,13 @@ impl Coordinator {
         let peers = self.view.nodes().skip(1).count() as u64;
         self.sync.copy_no_more_from(node);
         let session = self.sync.session(node);
+        if !session.failed && !session.skipped && session.pending_horizon.is_some() {
+            session.horizon = session.pending_horizon;
+            self.advance_horizons(node);
+        }
+        // Overdue tombstones wait for the next sessions.
+        let is_due = self.local.shard().overdue_tombstones() > 0;
+        let session = self.sync.session(node);
         session.active = false;
         let (started, compared) = (session.started, session.compared);
         session.stop();
@@ -630,7 +665,9 @@ impl Coordinator {
         session.first &= failed;
         let skipped = session.skipped;
         session.backoff = match moved {
-            0 if !failed && !skipped && !session.hurried => (session.backoff * 2).min(BACKOFF_MAX),
+            0 if !failed && !skipped && !session.hurried && !is_due => {
+                (session.backoff * 2).min(BACKOFF_MAX)
+            }
             _ => 1,
         };
         let stretch = match session.backoff {
@@ -678,6 +715,7 @@ impl Coordinator {
     /// Records that this node has all of `node`'s data for a partition.
     fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
         let session = self.sync.session(node);
+        session.pending_horizon.take_if(|_| !holding);
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
         let is_owner = self.view.owns(partition) && !self.sync.holds(partition);
@@ -712,6 +750,7 @@ impl Coordinator {
         if holders.count() >= needed || may_count_all && all() {
             self.sync.progressed = self.steady.now();
             self.sync.hold(partition);
+            self.follow_holding(partition);
         }
     }
 }

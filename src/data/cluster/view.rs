@@ -19,6 +19,8 @@ use crate::store::{Attributes, Marks};
 
 /// The first [`PROTOCOL`] with item attributes.
 const ATTRIBUTES: u8 = 2;
+/// The first [`PROTOCOL`] with floors and shared recency.
+const FLOORS: u8 = 8;
 
 /// A process-local node index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -431,6 +433,17 @@ impl View {
         self.protocol >= ATTRIBUTES
     }
 
+    /// Whether all nodes keep floors and share recency.
+    #[inline]
+    pub fn has_floors(&self) -> bool {
+        self.protocol >= FLOORS
+    }
+
+    /// Whether both views have the same processes as members.
+    pub fn has_same_processes(&self, other: &Self) -> bool {
+        self.processes == other.processes
+    }
+
     /// Returns `attributes`, or none if any node lacks support, so that replicas stay identical.
     #[inline]
     pub fn known_attributes<'a>(&self, attributes: Attributes<'a>) -> Attributes<'a> {
@@ -465,6 +478,16 @@ impl View {
             || self
                 .owners_also(partition)
                 .is_some_and(|owners| owners.contains(&node))
+    }
+
+    /// The other nodes that receive writes for `partition`.
+    pub fn co_owners(&self, partition: PartitionId) -> impl Iterator<Item = NodeIx> {
+        let owners = self.owners(partition);
+        let also = self.owners_also(partition).into_iter().flatten();
+        let all = owners
+            .iter()
+            .chain(also.filter(|owner| !owners.contains(owner)));
+        all.copied().filter(|owner| *owner != self.me())
     }
 
     /// Whether this node is among a partition's owners.

@@ -95,7 +95,7 @@ pub struct Present<'a> {
     pub version: Version,
     /// May be empty unless [`Change::needs_value`] is true.
     pub value: &'a [u8],
-    /// May be empty, like `value`.
+    /// Like `value`, but the kept flag is always there.
     pub attributes: Attributes<'a>,
     pub expires_at: Option<UnixMs>,
 }
@@ -242,12 +242,24 @@ impl Change<ValueIn<'_>> {
                 value,
                 attributes,
                 expires_at,
-            } => Ok(Made {
-                value: Some(Cow::Borrowed(value.bytes())),
-                attributes: Cow::Borrowed(attributes.as_ref().map_or(&[], ValueIn::bytes)),
-                expires_at: *expires_at,
-                number: None,
-            }),
+            } => {
+                let (value, given) = (
+                    value.bytes(),
+                    attributes.as_ref().map_or(&[][..], ValueIn::bytes),
+                );
+                let attributes = match looks_like_lock(value, condition, present) {
+                    true if !Attributes::of(given).is_kept() => {
+                        Cow::Owned(Attributes::of(given).as_presumed_lock())
+                    }
+                    _ => Cow::Borrowed(given),
+                };
+                Ok(Made {
+                    value: Some(Cow::Borrowed(value)),
+                    attributes,
+                    expires_at: *expires_at,
+                    number: None,
+                })
+            }
             Self::Delete => Ok(Made::default()),
             Self::Append(value) => Ok(joined([before, value.bytes()])),
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
@@ -260,6 +272,21 @@ impl Change<ValueIn<'_>> {
             }
         }
     }
+}
+
+/// The longest value that is taken for a lock.
+pub const LOCK_BYTES_MAX: usize = 256;
+
+/// Whether a put takes a lock, as memcached's `add` and SETNX do, or extends one, as `cas` does.
+fn looks_like_lock(value: &[u8], condition: Condition, present: Option<Present<'_>>) -> bool {
+    value.len() <= LOCK_BYTES_MAX
+        && match condition {
+            Condition::Absent => true,
+            Condition::Present | Condition::Version(_) => {
+                present.is_some_and(|known| known.attributes.is_kept())
+            }
+            Condition::Any | Condition::Lease(_) => false,
+        }
 }
 
 /// The attributes that a new value inherits from the current one.

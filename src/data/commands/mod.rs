@@ -163,6 +163,9 @@ pub enum Outcome<V> {
     },
     /// The key holds no number, or the result would be out of bounds; nothing was changed.
     NotANumber,
+    /// The write is a lock that could be evicted, and the node is set to refuse those; nothing was
+    /// changed.
+    NoRoomForLock,
     /// A conditional change is indeterminate: it may have been applied, or may still be.
     Unknown,
     /// The value was found, but the request has used up its memory budget.
@@ -201,6 +204,7 @@ impl<V> Outcome<V> {
             Self::Counted { version, number } => Outcome::Counted { version, number },
             Self::Unmet { present } => Outcome::Unmet { present },
             Self::NotANumber => Outcome::NotANumber,
+            Self::NoRoomForLock => Outcome::NoRoomForLock,
             Self::Unknown => Outcome::Unknown,
             Self::OverRequestLimit => Outcome::OverRequestLimit,
             Self::OverBudget => Outcome::OverBudget,

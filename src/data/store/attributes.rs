@@ -34,6 +34,7 @@ const KEPT: u8 = 4;
 const TAGS: u8 = 5;
 const FRESH_UNTIL: u8 = 6;
 const VALUE_VERSION: u8 = 7;
+const PRESUMED_LOCK: u8 = 8;
 
 /// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
@@ -140,6 +141,39 @@ impl<'a> Attributes<'a> {
     #[inline]
     pub fn is_kept(self) -> bool {
         !self.is_empty() && self.find(KEPT).is_some()
+    }
+
+    /// Whether the item looks like a lock, although its client did not ask to keep it.
+    pub fn is_presumed_lock(self) -> bool {
+        !self.is_empty() && self.find(PRESUMED_LOCK).is_some()
+    }
+
+    /// The encoded attributes of an item that is presumed to be a lock, if that flag fits.
+    pub fn as_presumed_lock(self) -> Vec<u8> {
+        self.with_flag(PRESUMED_LOCK)
+    }
+
+    /// The encoded attributes with or without the kept flag.
+    pub fn with_kept(self, kept: bool) -> Vec<u8> {
+        let mut at = 0;
+        for (tag, value) in self.each() {
+            let end = at + HEAD_BYTES + value.len();
+            if tag == KEPT && !kept {
+                return [&self.0[..at], &self.0[end..]].concat();
+            }
+            at = end;
+        }
+        match kept {
+            true => self.with_flag(KEPT),
+            false => self.0.to_vec(),
+        }
+    }
+
+    fn with_flag(self, tag: u8) -> Vec<u8> {
+        match self.find(tag).is_none() && self.0.len() + HEAD_BYTES <= ATTRIBUTES_BYTES_MAX {
+            true => [&[tag, 0], self.0].concat(),
+            false => self.0.to_vec(),
+        }
     }
 
     /// The media type of the value (RFC 9110 section 8.3).

@@ -52,18 +52,20 @@ impl HotKeys {
         }
     }
 
-    /// Records a use of a key.
+    /// Records a use of a key. Returns whether the use was sampled.
     #[inline]
-    pub fn touch(&mut self, hash: KeyHash, key: &[u8]) {
+    pub fn touch(&mut self, hash: KeyHash, key: &[u8]) -> bool {
         if !COUNTS {
-            return;
+            return false;
         }
         self.skip -= 1;
-        if self.skip == 0 {
+        let is_sampled = self.skip == 0;
+        if is_sampled {
             self.random = splitmix64(self.random);
             self.skip = 1 + self.random % (2 * SAMPLE - 1);
             self.count(hash, key, 1);
         }
+        is_sampled
     }
 
     /// Adds `looked_at` uses that another core sampled at the same rate.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::attributes::Attributes;
 use super::block::{Block, Shape};
 use super::digest::Digest;
+use super::eviction::Heat;
 use super::memory::shared_charge;
 use super::origins::Origins;
 use super::shared::SharedValues;
@@ -62,17 +63,56 @@ pub struct Resident {
     pub expires_at: Option<UnixMs>,
 }
 
+impl Resident {
+    /// What an absent key counts as under this floor. It has expired already, so an owner that
+    /// stores it forgets it as soon as it may.
+    pub fn denial(floor: Version) -> Self {
+        Self {
+            version: floor,
+            origin: Origin::DENIAL,
+            tombstone: true,
+            expires_at: Some(UnixMs(0)),
+        }
+    }
+
+    /// Whether the item has not expired at `now`.
+    #[inline]
+    pub fn is_current(&self, now: UnixMs) -> bool {
+        self.expires_at.is_none_or(|at| at > now)
+    }
+}
+
 /// A stored item, visible or not. Fields are decoded on demand.
 #[derive(Clone, Copy)]
 pub struct StoredItem<'a> {
     item: Item<'a>,
     /// If a mark has deleted the item, the expiry of the implied tombstone.
     deleted: Option<UnixMs>,
+    heat: Heat,
 }
 
 impl<'a> StoredItem<'a> {
-    pub(super) fn new(item: Item<'a>, deleted: Option<UnixMs>) -> Self {
-        Self { item, deleted }
+    pub(super) fn new(item: Item<'a>, deleted: Option<UnixMs>, heat: Heat) -> Self {
+        Self {
+            item,
+            deleted,
+            heat,
+        }
+    }
+
+    /// The same item, but as a tombstone if it is a value that has expired at `now`.
+    #[must_use]
+    pub fn as_of(self, now: UnixMs) -> Self {
+        let expired_at = self.item.expires_at().filter(|at| *at <= now);
+        Self {
+            deleted: self.deleted.or(expired_at),
+            ..self
+        }
+    }
+
+    /// The item's standing with the eviction policy.
+    pub fn heat(self) -> Heat {
+        self.heat
     }
 
     /// The key.

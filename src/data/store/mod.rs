@@ -29,6 +29,7 @@ mod block;
 mod copies;
 mod digest;
 mod eviction;
+mod floors;
 mod frequency;
 mod hotkeys;
 mod item;
@@ -54,9 +55,10 @@ pub use attributes::{
 };
 pub use copies::{Copies, CopyCounts};
 pub use digest::Digest;
-pub use eviction::{EvictionPolicy, UnknownEvictionPolicy};
+pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
+pub use kept::{LOCK_MS_MAX, Tier, Tiers};
 pub use marks::{
     Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX, Tag,
 };

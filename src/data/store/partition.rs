@@ -72,8 +72,7 @@ impl Partitions {
     }
 
     /// Removes an item, which must be present.
-    pub(super) fn remove(&mut self, slab: &Slab, id: ItemId) {
-        let hash = slab[id].hash();
+    pub(super) fn remove(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let at = self.table_of(hash);
         self.change_table(at, |table| table.remove(slab, hash, id));
         let digest = self.digest_mut(hash.partition());

@@ -14,11 +14,13 @@
 //! deleted or stale. Freeing it, or flagging it as stale, happens incrementally.
 //!
 //! An expired value is invisible to readers, but takes part in last-writer-wins until it is reaped.
-//! Reaping a kept value leaves a tombstone ([`super::kept`]).
+//! From then on its partition's floor or a tombstone stands in for it, as for an evicted one
+//! (`forgetting`).
 //!
 //! Invariants between calls:
 //! * every item is in one table, in one list (values in the policy's, tombstones in the queue, kept
-//!   items and their tombstones in [`Kept`]) and, if it expires, in the wheel;
+//!   items and their tombstones in [`Kept`]) and, if it expires, in the wheel; an overdue tombstone
+//!   is only in [`Overdue`];
 //! * a partition's digest is the sum over its items;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
 //! * an item with a valid permit is unchanged since the permit was granted ([`super::permit`]).
@@ -26,11 +28,14 @@
 //! An item's id changes when it moves ([`super::slab`]), so never hold an id across `tidy`,
 //! `insert`, `replace` or `make_room_and_link`. The last three return their item's new id.
 //!
-//! A call that exceeds a limit makes room: it evicts values, then purges the oldest tombstones,
-//! then kept items. The item being written is in no list meanwhile and cannot be evicted, so a
-//! write that `apply` reports as stored can be read afterwards. It always fits: fixed structures
-//! take at most a quarter of `bytes_max`, an item at most half, and with all other items gone,
-//! tables and slab shrink to less than the last quarter.
+//! A call that exceeds a limit makes room: it purges overdue tombstones, evicts values, then purges
+//! the oldest tombstones, then kept items. The item being written is in no list meanwhile and cannot
+//! be evicted, so a write that `apply` reports as stored can be read afterwards. It always fits:
+//! fixed structures take at most a quarter of `bytes_max`, an item at most half, and with all other
+//! items gone, tables and slab shrink to less than the last quarter.
+
+mod forgetting;
+mod recency;
 
 mod resize;
 
@@ -41,20 +46,22 @@ use std::sync::Arc;
 use super::attributes::Attributes;
 use super::block::Block;
 use super::digest::Digest;
-use super::eviction::{EvictionPolicy, Evictor, Policy};
+use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
+use super::floors::Floors;
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
-use super::kept::Kept;
+use super::kept::{Kept, Tiers};
 use super::list::List;
 use super::marks::{Fate, Mark, Marks, Name};
 use super::partition::Partitions;
 use super::permit::{CopyPermit, CopyPermits};
 use super::pool::{Pool, SHARD_BYTES_MAX, Size};
 use super::slab::Slab;
-use super::timing_wheel::{Step, Wheel};
+use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
-use crate::clock::{UnixMs, Version};
+use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
+use forgetting::Overdue;
 
 /// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
 const FIXED_SHARE: usize = 4;
@@ -84,7 +91,7 @@ pub struct ShardConfig {
     pub bytes_max: usize,
     /// Maximum value length.
     pub value_bytes_max: usize,
-    /// Maximum tombstones, excluding those of kept items; 0 is treated as 1.
+    /// Maximum tombstones, excluding overdue ones and those of kept items; 0 is treated as 1.
     pub tombstones_max: usize,
     /// How long a deletion is remembered.
     pub tombstone_ttl_ms: u64,
@@ -119,6 +126,10 @@ pub struct ShardStats {
     pub evicted_items: u64,
     /// Bytes charged for the evicted values.
     pub evicted_bytes: u64,
+    /// Values dropped because another owner has forgotten them.
+    pub denied: u64,
+    /// Hits that co-owners were not told of, because too many were waiting.
+    pub hits_unshared: u64,
     /// Values that were denied protection from eviction, or lost it, for lack of room.
     pub unkept: u64,
     /// Values reaped after they had expired.
@@ -215,8 +226,14 @@ pub struct Shard {
     policy: Evictor,
     /// Tombstones, the oldest arrival first.
     tombstones: List,
+    overdue: Overdue,
+    floors: Floors,
+    /// Hits that co-owners have yet to hear of; `None` if there are no co-owners to tell.
+    hits: Option<Vec<KeyHash>>,
     kept: Kept,
     wheel: Wheel,
+    /// The size of this struct and of `floors`.
+    own_bytes: usize,
     /// The number of values.
     len: usize,
     items_max: usize,
@@ -252,11 +269,16 @@ impl Shard {
             config.items_max
         };
         let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
+        let floors = Floors::new(config.cores);
         let mut shard = Self {
+            own_bytes: size_of::<Self>() + floors.bytes(),
             slab: Slab::default(),
             partitions: Partitions::new(config.cores, config.core),
             policy: Evictor::new(config.eviction, items_max.min(bytes_max / ITEM_BYTES_GUESS)),
             tombstones: List::default(),
+            overdue: Overdue::default(),
+            floors,
+            hits: None,
             kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
             len: 0,
@@ -264,7 +286,7 @@ impl Shard {
             bytes_max,
             bytes_min: 0,
             value_bytes_max: config.value_bytes_max.min(u32::MAX as usize),
-            charge_max: bytes_max / ITEM_SHARE,
+            charge_max: 0,
             tombstones_max: config.tombstones_max.max(1),
             tombstone_ttl_ms: config.tombstone_ttl_ms,
             stats: ShardStats::default(),
@@ -278,13 +300,15 @@ impl Shard {
             permits: CopyPermits::default(),
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
-        let mut bytes_min = needs(shard.bytes());
+        let fixed = shard.bytes() - shard.floors.bytes();
+        let mut bytes_min = needs(fixed);
         if bytes_max >= bytes_min {
             shard.bytes_min = bytes_min;
+            shard.charge_max = shard.charge_max_within(bytes_max);
             return Ok(shard);
         }
         // The policy's memory grows slowly with the limit, so iterate to a fixed point.
-        let others = shard.bytes() - shard.policy.bytes();
+        let others = fixed - shard.policy.bytes();
         loop {
             let items = items_max.min(bytes_min / ITEM_BYTES_GUESS);
             let policy = Evictor::new(config.eviction, items).bytes();
@@ -297,6 +321,13 @@ impl Shard {
             }
             bytes_min = more;
         }
+    }
+
+    /// The largest item under this byte limit. In a shard of under a megabyte, the floors take some
+    /// of the item's share.
+    fn charge_max_within(&self, bytes_max: usize) -> usize {
+        let others = self.bytes_min / FIXED_SHARE + self.floors.bytes() + Pool::bytes_min();
+        (bytes_max / ITEM_SHARE).min(bytes_max - others)
     }
 
     /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
@@ -317,8 +348,8 @@ impl Shard {
             return None;
         }
         self.stats.hits += 1;
-        if !item.is_kept() {
-            self.policy.access(&mut self.slab, id);
+        if !item.is_kept() && self.policy.access(&mut self.slab, id) {
+            self.note_hit(hash);
         }
         Some(self.slab.item(id).view())
     }
@@ -367,8 +398,14 @@ impl Shard {
 
     /// The key's metadata, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
+        self.entry(hash, key).map(StoredItem::resident)
+    }
+
+    /// The key's item, even if it is deleted or expired.
+    #[inline]
+    pub fn entry(&self, hash: KeyHash, key: &[u8]) -> Option<StoredItem<'_>> {
         let (id, _) = self.partitions.find(&self.slab, hash, key)?;
-        Some(self.stored(id)?.resident())
+        self.stored(id)
     }
 
     /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
@@ -393,13 +430,16 @@ impl Shard {
     /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
     /// that was read and its number of sampled reads.
     pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
+        let mut hits = Vec::new();
         self.permits.sweep(|id, uses| {
             if !self.slab[id].is_kept() {
                 self.policy.access(&mut self.slab, id);
             }
             let item = &self.slab[id];
+            hits.push(item.hash());
             used(item.hash(), item.key(), uses);
         });
+        hits.into_iter().for_each(|hash| self.note_hit(hash));
     }
 
     /// The number of outstanding permits, and the total revoked.
@@ -448,8 +488,8 @@ impl Shard {
         let item = self.slab.item(id);
         match self.fate_of(&item) {
             // The receiver of a stale item has the mark too, or soon will.
-            Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None)),
-            Fate::Deleted(until) => Some(StoredItem::new(item, Some(until))),
+            Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None, self.heat(id))),
+            Fate::Deleted(until) => Some(StoredItem::new(item, Some(until), Heat::UNKNOWN)),
             Fate::Forgotten => None,
         }
     }
@@ -488,7 +528,7 @@ impl Shard {
     /// Applies a write from any source. This is the only write path.
     ///
     /// The greatest (version, origin) wins. A duplicate is stale, so writes may arrive late, twice
-    /// and in any order.
+    /// and in any order. An absent key counts as deleted at its floor.
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
         // Declared first, because `write` may borrow it.
         let made_stale;
@@ -516,16 +556,9 @@ impl Shard {
             }
         }
         let found = self.partitions.find(&self.slab, write.hash, write.key);
-        if let Some((_, item)) = found {
-            let stale = if planted(Mutation::IgnoreOrigin) {
-                write.version <= item.version()
-            } else {
-                (write.version, write.origin) <= (item.version(), item.origin())
-            };
-            if stale {
-                self.stats.stale_writes += 1;
-                return Ok(Applied::Stale);
-            }
+        if self.is_stale(&write, found.map(|(_, item)| item)) {
+            self.stats.stale_writes += 1;
+            return Ok(Applied::Stale);
         }
         let kept = self.keeps_instead(&write, found.map(|(_, item)| item));
         match write.content {
@@ -539,11 +572,32 @@ impl Shard {
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
         let item = write.item(kept);
         match found {
-            Some((id, _)) => self.replace(id, hash, &item, Replaces::Another, now),
+            Some((id, _)) => {
+                if write.origin == Origin::DENIAL {
+                    self.note_denied(id);
+                }
+                self.replace(id, hash, &item, Replaces::Another, now)
+            }
             None => self.insert(hash, &item, now),
         };
         self.tidy(1);
         Ok(Applied::Stored)
+    }
+
+    /// Whether a write loses to its key's item or, if the key is absent, to its floor.
+    #[inline]
+    fn is_stale(&self, write: &Write<'_>, found: Option<Item<'_>>) -> bool {
+        let stamp = (write.version, write.origin);
+        match found.filter(|item| self.fate_of(item) != Fate::Forgotten) {
+            Some(item) if planted(Mutation::IgnoreOrigin) => write.version <= item.version(),
+            Some(item) => stamp <= (item.version(), item.origin()),
+            None => {
+                let floor = self.floors.floor(write.hash.partition());
+                floor > Version::ZERO
+                    && stamp <= (floor, Origin::DENIAL)
+                    && !planted(Mutation::AdmitBelowFloor)
+            }
+        }
     }
 
     /// Flags an item as stale, keeping its version, origin and eviction position.
@@ -594,13 +648,23 @@ impl Shard {
         self.keeps_instead(write, None)
     }
 
+    /// The tiers of kept items that have no room left.
+    pub fn full_tiers(&self) -> Tiers {
+        self.kept.full_tiers()
+    }
+
+    /// Counts a value that was refused protection from eviction before it reached this shard.
+    pub fn count_unkept(&mut self) {
+        self.stats.unkept += 1;
+    }
+
     /// Like [`Shard::can_keep`], for a write that overwrites `replaced`.
     #[inline]
     fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
         match write.content {
             Content::Value { attributes, .. } => {
                 attributes.is_kept()
-                    && self.kept.has_room(write.shape().charge(), replaced)
+                    && self.kept.has_room(write, replaced)
                     && !planted(Mutation::EvictKept)
             }
             Content::Tombstone { kept, .. } => kept || replaced.is_some_and(|item| item.is_kept()),
@@ -610,39 +674,6 @@ impl Shard {
     /// When the tombstone of a delete at `now` expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
         UnixMs(now.0.saturating_add(self.tombstone_ttl_ms))
-    }
-
-    /// Removes expired items, in at most `steps_max` small steps.
-    ///
-    /// Returns whether there is more to do at `now`.
-    pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
-        for _ in 0..steps_max {
-            match self.wheel.step(&mut self.slab, now) {
-                Step::Due(id) => self.expire(id, now),
-                Step::Moved => {}
-                Step::Idle => return false,
-            }
-        }
-        self.wheel.has_work(now)
-    }
-
-    /// Removes an expired item that has already left the wheel.
-    fn expire(&mut self, id: ItemId, now: UnixMs) {
-        let item = self.slab.item(id);
-        let known = item.resident();
-        match known.tombstone {
-            true => self.stats.tombstones_expired += 1,
-            false => self.stats.expired += 1,
-        }
-        let kept_key = (item.is_kept() && !known.tombstone).then(|| item.key().to_vec());
-        self.unlist(id);
-        self.forget(id);
-        if let Some(key) = kept_key {
-            // Without a tombstone an older value could reappear; see [`super::kept`].
-            let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
-            self.bury(&key, known, expires_at, true, now);
-        }
-        self.tidy(1);
     }
 
     /// Inserts a tombstone for a removed item.
@@ -658,11 +689,6 @@ impl Shard {
         self.insert(hash, &write.item(kept), now);
     }
 
-    /// Whether [`Shard::reap`] would have something to do at `now`.
-    pub fn has_expired(&self, now: UnixMs) -> bool {
-        self.wheel.has_work(now)
-    }
-
     /// Whether [`Shard::clear_step`] has work at `now`.
     pub fn is_clearing(&self, now: UnixMs) -> bool {
         self.rounds.left > 0 || self.rounds.is_due(now)
@@ -676,6 +702,7 @@ impl Shard {
     /// Evicts up to `count` values, never kept ones. Returns the number evicted.
     pub fn evict(&mut self, count: usize) -> usize {
         let evicted = (0..count).take_while(|_| self.evict_one()).count();
+        self.make_room(self.items_max, &mut ItemId::default());
         self.tidy(evicted);
         evicted
     }
@@ -755,8 +782,8 @@ impl Shard {
                 self.remove(id);
             }
             for (key, (item, until, kept)) in deleted {
-                // Do not purge another tombstone to make room for this one.
-                if kept || self.tombstones.len() < self.tombstones_max {
+                // Without floors, do not purge another tombstone to make room for this one.
+                if kept || self.floors.enabled || self.tombstones.len() < self.tombstones_max {
                     self.bury(&key, item, until, kept, now);
                 }
             }
@@ -778,6 +805,8 @@ impl Shard {
 
     /// Removes up to `steps_max` items of a partition, tombstones included. Returns how many.
     pub fn drop_step(&mut self, partition: PartitionId, steps_max: usize) -> usize {
+        // The floor would deny the dropped items, which other owners still need.
+        self.floors.reset(partition);
         let ids: Vec<_> = self.partitions.ids(partition).take(steps_max).collect();
         for &id in &ids {
             self.remove(id);
@@ -847,16 +876,16 @@ impl Shard {
         self.kept.len()
     }
 
-    /// The number of tombstones, including those of kept items.
+    /// The number of tombstones, including those of kept items but not overdue ones.
     #[inline]
     pub fn tombstones(&self) -> usize {
         self.tombstones.len() + self.kept.tombstones()
     }
 
-    /// Total memory use, excluding permits (at most 64 K of them) and lent values.
+    /// Total memory use, excluding permits (at most 64 K of them), noted hits and lent values.
     #[inline]
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.partitions.bytes() + self.slab.bytes() + self.policy.bytes()
+        self.own_bytes + self.partitions.bytes() + self.slab.bytes() + self.policy.bytes()
     }
 
     /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
@@ -904,9 +933,7 @@ impl Shard {
             .replaced(hash.partition(), old.digest(hash), digest);
         // Only an evictable value that replaces another inherits its eviction position.
         let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
-        if old.expires_at().is_some() {
-            self.wheel.remove(&mut self.slab, old_id);
-        }
+        self.unschedule(old_id);
         if !keeps_place {
             self.unlist(old_id);
             self.slab[old_id].set_state(0);
@@ -951,11 +978,15 @@ impl Shard {
             (true, true) => {
                 let charge = item.charge();
                 while let Some(surplus) = self.kept.surplus(charge) {
-                    self.purge(surplus);
+                    self.retire_tombstone(surplus);
                 }
             }
             (false, true) => {
-                while self.tombstones.len() >= self.tombstones_max && self.purge_oldest() {}
+                while self.tombstones.len() >= self.tombstones_max
+                    && let Some(oldest) = self.tombstones.front()
+                {
+                    self.retire_tombstone(oldest);
+                }
             }
             _ => {}
         }
@@ -974,10 +1005,10 @@ impl Shard {
     fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
         while self.len > len_max || self.bytes() > self.bytes_max {
             // If only bytes are over the limit, try compaction before eviction.
-            if self.len <= len_max && self.shrink(unlisted) {
+            if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
                 continue;
             }
-            if !self.evict_one() && !self.purge_oldest() {
+            if !self.drop_one() {
                 break;
             }
         }
@@ -987,15 +1018,20 @@ impl Shard {
         );
     }
 
+    /// Evicts a value or, if there is none, purges whatever is least needed.
+    fn drop_one(&mut self) -> bool {
+        self.evict_one() || self.purge_overdue(true) || self.purge_oldest()
+    }
+
     fn evict_one(&mut self) -> bool {
         let Some(id) = self.policy.evict(&mut self.slab) else {
             return false;
         };
         self.len -= 1;
         self.wheel.remove(&mut self.slab, id);
-        let charge = self.forget(id);
         self.stats.evicted_items += 1;
-        self.stats.evicted_bytes += charge as u64;
+        self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
+        self.retire_evicted(id);
         true
     }
 
@@ -1011,14 +1047,32 @@ impl Shard {
             true => self.stats.tombstones_purged += 1,
             false => self.stats.unkept += 1,
         }
-        self.remove(id);
+        self.unschedule(id);
+        self.unlist(id);
+        self.forget_for_good(self.slab[id].hash(), id);
     }
 
-    /// Takes an item out of its list and the wheel, and frees it.
-    fn remove(&mut self, id: ItemId) {
+    /// Takes a tombstone out of its queue, which is at its limit.
+    fn retire_tombstone(&mut self, id: ItemId) {
+        self.stats.tombstones_purged += 1;
+        self.unschedule(id);
         self.unlist(id);
-        self.wheel.remove(&mut self.slab, id);
-        self.forget(id);
+        self.retire(id);
+    }
+
+    /// Takes an item out of its list and the wheel, and frees it without raising its floor.
+    fn remove(&mut self, id: ItemId) {
+        self.unschedule(id);
+        self.unlist(id);
+        self.forget(self.slab[id].hash(), id);
+    }
+
+    /// Takes an item out of the wheel, if it is there.
+    #[inline]
+    fn unschedule(&mut self, id: ItemId) {
+        if !Overdue::contains(&self.slab, id) {
+            self.wheel.remove(&mut self.slab, id);
+        }
     }
 
     /// Unlinks an item from its list.
@@ -1027,21 +1081,20 @@ impl Shard {
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
         self.len -= usize::from(!is_tombstone);
         match (is_kept, is_tombstone) {
+            _ if Overdue::contains(&self.slab, id) => self.overdue.remove(&mut self.slab, id),
             (true, _) => self.kept.remove(&mut self.slab, id),
             (_, true) => self.tombstones.remove(&mut self.slab, id),
             _ => self.policy.remove(&mut self.slab, id),
         }
     }
 
-    /// Frees an item that is in no list and not in the wheel; returns its charge.
-    fn forget(&mut self, id: ItemId) -> usize {
+    /// Frees an item that is in no list and not in the wheel.
+    fn forget(&mut self, hash: KeyHash, id: ItemId) {
         self.permits.revoke(id);
-        self.partitions.remove(&self.slab, id);
-        let charge = self.slab.item(id).charge();
+        self.partitions.remove(&self.slab, hash, id);
         if let Some(value) = self.slab.remove(id) {
             self.let_go(value);
         }
-        charge
     }
 
     /// Compacts fragmented size classes: at most one page for each item `removed`.
@@ -1077,6 +1130,10 @@ impl Shard {
             self.partitions.moved(item.hash(), from, to);
             if let Some(id) = unlisted.take_if(|id| **id == from) {
                 *id = to;
+                continue;
+            }
+            if Overdue::contains(&self.slab, to) {
+                self.overdue.moved(&mut self.slab, to);
                 continue;
             }
             match (item.is_kept(), item.is_tombstone()) {
@@ -1134,7 +1191,6 @@ mod tests {
     use super::super::attributes::Attributes;
     use super::super::write::{SHARED_VALUE_BYTES, ValueIn};
     use super::*;
-    use crate::clock::{Origin, Version};
 
     /// Covers every item state, and is small enough for Miri.
     #[test]

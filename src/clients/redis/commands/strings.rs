@@ -10,12 +10,10 @@ use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, OK, push_integer, push_null};
 use crate::clients::redis::time::{Moment, NewExpiry, expiry_argument, invalid_expiry};
 use crate::clock::UnixMs;
+use crate::commands::change::LOCK_BYTES_MAX;
 use crate::commands::change::Made;
 use crate::commands::{Action, Change, Condition};
 use crate::store::{Attributes, ValueIn};
-
-/// The longest value that is treated as a lock.
-const LOCK_BYTES_MAX: usize = 256;
 
 /// GET and MGET
 pub fn get<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {

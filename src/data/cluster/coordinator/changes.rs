@@ -17,6 +17,8 @@
 //! - A read returns, and a condition fails on, only a *proven* item: a quorum reports the same
 //!   newest item and is sure of it. No later read finds an older one, and no change in progress can
 //!   undo it.
+//! - An owner without an item reports its floor (`denials`). Absence is then proven like an item,
+//!   so an owner that missed the key's last value cannot receive it afterwards.
 //! - While writes go to two rosters, every round needs a quorum of each, even for reads.
 //! - If a change is abandoned between rounds and repairs arrive below its promise, nothing can be
 //!   proven. After a while, the newest item is rewritten with a version above that promise.
@@ -30,23 +32,27 @@
 //! - Changes leave no hints, which could resurrect a refused write. An owner that did not respond
 //!   is synced at once if this node is also an owner, and otherwise on schedule.
 
+mod denials;
 mod increments;
+mod protection;
 
 use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 
+use super::disputes::is_claim;
 use super::reads::{Best, BestBody};
 use super::writes::attributes_of;
 use super::{COLLECTED_BYTES_MAX, Call, Coordinator, Lane, Targets, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, Refusal, WriteOp};
+use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal, WriteOp};
 use crate::cluster::promises::{Stamp, TURN_MS};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Content, Resident, ValueIn, ValueView};
+use crate::store::{Attributes, Content, Heat, Resident, StoredItem, Tiers, ValueIn, ValueView};
+use denials::Denial;
 use increments::Increments;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
@@ -97,6 +103,12 @@ pub(super) struct ChangeWork {
     /// Whether a call to a peer completed in this round, so a retry need not pause.
     heard: bool,
     newest: Option<Best>,
+    /// The floors that owners reported in place of an item.
+    denials: Vec<Denial>,
+    /// The tiers in which an owner has no room to keep an item.
+    full: Tiers,
+    /// Whether the operation exists to end a dispute, and so rewrites whatever it finds.
+    settles: bool,
     /// Whether every owner is asked for the value.
     values: bool,
     /// Whether an owner may have the new item.
@@ -144,22 +156,19 @@ impl ChangeWork {
             .suffice(Consistency::Quorum, owners | more, held)
     }
 
-    /// The owners that count towards proving the newest item.
-    fn proofs(&self, now: UnixMs) -> u32 {
-        let expires_at = self.newest.as_ref().map(|newest| newest.expires_at);
-        match expires_at {
-            // Owners remove an expired item at different times.
-            Some(Some(at)) if at <= now => self.same | self.absent,
-            None => self.absent,
-            _ => self.same,
-        }
-    }
-
     /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
     fn again(&self) -> Step {
         match self.heard {
             true => Step::Ask(Round::Start),
             false => Step::Pause,
+        }
+    }
+
+    /// Waits for an owner that can decide a dispute. If none is left, tries again later.
+    fn await_verdict(&self) -> Step {
+        match self.open {
+            0 => Step::Pause,
+            _ => Step::Wait,
         }
     }
 
@@ -282,10 +291,18 @@ impl Coordinator {
         let Action::Change(condition, change) = &command.action else {
             return Outcome::Missing;
         };
-        let made = match self.make_here(command, *condition, change, now) {
+        let mut made = match self.make_here(command, *condition, change, now) {
             Ok(made) => made,
             Err(unchanged) => return unchanged,
         };
+        if !made.attributes.is_empty() {
+            let shard = self.local.shard();
+            let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
+            let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
+            if self.protect(key, &mut made, kept, full, now).is_err() {
+                return Outcome::NoRoomForLock;
+            }
+        }
         let version = self.local.stamp_conditional(now);
         let content = self.content(key, &made, now);
         let write = self.local.own_write(hash, key, version, content);
@@ -310,7 +327,7 @@ impl Coordinator {
             attributes: item.attributes,
             expires_at: item.expires_at,
         });
-        let resident = || self.local.resident(command.hash, command.key);
+        let resident = || self.local.known(command.hash, command.key);
         let made = match self.is_untouched(command, resident, now) {
             true => change.make(condition, present),
             false => Err(Unchanged::Unmet),
@@ -356,13 +373,11 @@ impl Coordinator {
             self.counters.changes_refused += 1;
             return Some(targets.shortage(Consistency::Quorum, 0, 0));
         }
+        self.touch_before_write();
         let work = ChangeWork {
-            hash: command.hash,
             queued: !reads,
-            targets,
             increments: Increments::of(command),
-            patience: self.patience(),
-            ..ChangeWork::default()
+            ..self.new_change(command.hash)
         };
         let slot = self.next_slot();
         self.wait(place, Work::Change(Box::new(work)));
@@ -371,6 +386,15 @@ impl Coordinator {
             false => self.turns.enter(command.hash, slot),
         }
         None
+    }
+
+    fn new_change(&self, hash: KeyHash) -> ChangeWork {
+        ChangeWork {
+            hash,
+            targets: Targets::of(&self.view, hash.partition()),
+            patience: self.patience(),
+            ..ChangeWork::default()
+        }
     }
 
     /// Advances all ready changes. Call it after every event.
@@ -480,7 +504,9 @@ impl Coordinator {
         let counter = match outcome {
             Outcome::Unmet { .. } | Outcome::NotANumber => &mut self.counters.changes_unmet,
             Outcome::Unknown => &mut self.counters.changes_unknown,
-            Outcome::TooFewOwners { .. } => &mut self.counters.changes_refused,
+            Outcome::TooFewOwners { .. } | Outcome::NoRoomForLock => {
+                &mut self.counters.changes_refused
+            }
             _ => &mut self.counters.changes,
         };
         *counter += 1;
@@ -512,7 +538,8 @@ impl Coordinator {
         work.configuration = self.view.configuration(partition);
         (work.held, work.same, work.absent) = (0, 0, 0);
         self.collected_bytes -= work.newest_bytes();
-        work.newest = None;
+        (work.newest, work.full) = (None, Tiers::NONE);
+        work.denials.clear();
         work.unasked = work.targets.all();
         let mut first = work.unasked;
         if round == Round::Prepare {
@@ -561,9 +588,8 @@ impl Coordinator {
         }
         for (bit, owner) in targets.among(whom) {
             if bit == me {
-                if let Answer::Promised { sure, held, .. } = self.promise(hash, &op, now) {
-                    self.note_told(work, owner, self.sync.holds(hash.partition()), sure, held);
-                }
+                let answer = self.promise(hash, &op, now);
+                self.note_told(work, owner, &answer);
                 continue;
             }
             op.value = value || work.values;
@@ -577,16 +603,19 @@ impl Coordinator {
     }
 
     /// Records the item that an owner reported.
-    fn note_told(
-        &mut self,
-        work: &mut ChangeWork,
-        node: NodeIx,
-        holding: bool,
-        sure: bool,
-        held: Option<Held<'_>>,
-    ) {
+    fn note_told(&mut self, work: &mut ChangeWork, node: NodeIx, answer: &Answer<'_>) {
+        let Answer::Promised {
+            holding,
+            sure,
+            full,
+            held,
+        } = *answer
+        else {
+            return;
+        };
         let bit = work.targets.bit(node);
         work.done |= bit;
+        work.full = work.full.with(full);
         if holding || planted(Mutation::TrustEmptyReplicas) {
             work.held |= bit;
         }
@@ -595,15 +624,23 @@ impl Coordinator {
             work.absent |= surely;
             return;
         };
-        let stamp = (held.version, held.origin);
+        if held.is_denial() {
+            let (owner, version) = (bit, held.version);
+            return work.denials.push(Denial {
+                owner,
+                version,
+                sure,
+            });
+        }
+        let stamp = held.stamp();
         let known = work.newest.as_ref().map(Best::stamp);
         if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
             self.collected_bytes -= work.newest_bytes();
             let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
-            let mut newest = Best::from_held(&held, node, room);
-            if node == self.view.me() && newest.is_elsewhere() {
-                newest.body = BestBody::Local;
-            }
+            let newest = match node == self.view.me() {
+                true => Best::local(&held, node),
+                false => Best::from_held(&held, node, room),
+            };
             self.collected_bytes += newest.bytes();
             work.newest = Some(newest);
         } else if known == Some(stamp)
@@ -654,21 +691,14 @@ impl Coordinator {
         let Action::Change(condition, change) = &command.action else {
             return None;
         };
-        let resident = || {
-            newest.map(|newest| Resident {
-                version: newest.version,
-                origin: newest.origin,
-                tombstone: matches!(newest.body, BestBody::Tombstone),
-                expires_at: newest.expires_at,
-            })
-        };
-        if !self.is_untouched(command, resident, now) {
+        if !self.is_untouched(command, || newest.map(Best::resident), now) {
             return Some(Err(Unchanged::Unmet));
         }
         let newest = newest.filter(|newest| newest.is_visible(now));
         let (value, attributes) = match newest {
             Some(newest) if change.needs_value() => self.value_of(command, newest, now)?,
-            _ => (&[][..], Attributes::NONE),
+            Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
+            None => (&[][..], Attributes::NONE),
         };
         let present = newest.map(|newest| Present {
             version: newest.version,
@@ -710,19 +740,25 @@ impl Coordinator {
             Round::Start => self.first_step(command, work, now),
             Round::Look => {
                 let is_told = work.suffices(work.done);
-                let proofs = work.proofs(now);
+                if is_told && !self.weigh_denials(work, now) {
+                    return work.await_verdict();
+                }
+                let proofs = self.proofs(work, now);
                 if work.suffices(proofs) || is_told && planted(Mutation::AnswerUnproven) {
+                    self.spread_denial(command.key, work);
                     return self.answer_by_newest(command, work, now);
                 }
+                // Floors often differ, so waiting for an owner with the same one seldom helps.
+                let is_denied = work.newest.as_ref().is_some_and(Best::is_denial);
                 match work.open {
-                    _ if work.may_suffice(proofs) => Step::Wait,
+                    _ if work.may_suffice(proofs) && !is_denied => Step::Wait,
                     _ if is_told => Step::Ask(Round::Confirm),
                     0 => work.again(),
                     _ => Step::Wait,
                 }
             }
             Round::Confirm => {
-                let proofs = work.proofs(now);
+                let proofs = self.proofs(work, now);
                 match work.may_suffice(proofs) {
                     _ if work.suffices(proofs) => self.answer_by_newest(command, work, now),
                     true => Step::Wait,
@@ -739,6 +775,9 @@ impl Coordinator {
                     if !work.renews {
                         return Step::Done(succeeded(command, work));
                     }
+                    if work.settles {
+                        return Step::Done(Outcome::Stored(work.ballot));
+                    }
                     if let Some(newest) = &mut work.newest {
                         (newest.version, newest.origin) = (work.ballot, self.local.origin());
                     }
@@ -752,6 +791,19 @@ impl Coordinator {
                 work.written = !nobody_has_it && !work.renews && !planted(Mutation::RepeatUnknown);
                 work.again()
             }
+        }
+    }
+
+    /// The owners that count towards proving the newest item.
+    fn proofs(&self, work: &ChangeWork, now: UnixMs) -> u32 {
+        let Some(newest) = &work.newest else {
+            return work.absent;
+        };
+        match newest.expires_at {
+            _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => work.done,
+            // Without floors, an expired item leaves no trace, and owners remove it at different times.
+            Some(at) if at <= now && !self.view.has_floors() => work.same | work.absent,
+            _ => work.same,
         }
     }
 
@@ -783,7 +835,11 @@ impl Coordinator {
     fn first_step(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> Step {
         let hash = command.hash;
         let Action::Change(condition, change) = &command.action else {
-            return Step::Ask(Round::Look);
+            return Step::Ask(if work.settles {
+                Round::Prepare
+            } else {
+                Round::Look
+            });
         };
         let is_owner = self.view.owns(hash.partition()) && self.sync.holds(hash.partition());
         let fails = || self.make_here(command, *condition, change, now).is_err();
@@ -863,13 +919,30 @@ impl Coordinator {
                 false => work.again(),
             };
         }
+        if !self.weigh_denials(work, now) {
+            return work.await_verdict();
+        }
         let newest = work.newest.as_ref();
         let made = match self.make(command, newest, now) {
             Some(Ok(made)) => {
+                let kept = newest.filter(|newest| newest.is_kept_value(now));
+                let kept = kept.map(Best::resident);
                 work.renews = false;
-                Some(self.add_followers(work, made, now))
+                let mut made = self.add_followers(work, made, now);
+                if self
+                    .protect(command.key, &mut made, kept, work.full, now)
+                    .is_err()
+                {
+                    return Step::Done(Outcome::NoRoomForLock);
+                }
+                Some(made)
             }
-            _ if work.suffices(work.proofs(now)) => {
+            _ if work.settles => {
+                work.renews = true;
+                self.renewed(command, newest, now)
+            }
+            _ if work.suffices(self.proofs(work, now)) => {
+                self.spread_denial(command.key, work);
                 return self.answer_by_newest(command, work, now);
             }
             _ if work.renews => self.renewed(command, newest, now),
@@ -927,6 +1000,7 @@ impl Coordinator {
             origin: newest.origin,
             expires_at: match copy.value {
                 Some(_) => newest.expires_at,
+                None if newest.is_denial() => newest.expires_at,
                 // Deleted or expired: a tombstone keeps older values from reappearing.
                 None => newest
                     .expires_at
@@ -934,6 +1008,7 @@ impl Coordinator {
             },
             value: copy.value.as_deref(),
             attributes: Attributes::of(&copy.attributes),
+            heat: Heat::UNKNOWN,
         };
         let others = work.targets.all() & !work.same;
         self.send_accept(slot, work, None, &write, others, now);
@@ -1005,17 +1080,9 @@ impl Coordinator {
                 (_, Answer::Stored { .. } | Answer::Promised { .. }) if !agrees => {
                     work.lost |= bit;
                 }
-                (
-                    Round::Look | Round::Prepare,
-                    Answer::Promised {
-                        holding,
-                        sure,
-                        held,
-                    },
-                ) => {
-                    let is_credible = held.is_none_or(|held| held.version.is_credible(now));
-                    if is_credible {
-                        this.note_told(work, node, holding, sure, held);
+                (Round::Look | Round::Prepare, Answer::Promised { held, .. }) => {
+                    if held.is_none_or(|held| held.version.is_credible(now)) {
+                        this.note_told(work, node, answer);
                     }
                 }
                 // The owner knows of a clear that we do not. The others may still form a quorum.

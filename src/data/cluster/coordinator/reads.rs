@@ -11,7 +11,7 @@ use crate::cluster::promises::Stamp;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, ValueView};
+use crate::store::{Attributes, Heat, Resident, ValueView};
 
 /// Per-core limit on value bytes buffered while waiting for other owners.
 pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
@@ -42,6 +42,8 @@ pub(super) struct CollectWork {
     best: Option<Best>,
     /// The stamp that each responding owner reported.
     seen: Vec<(NodeIx, Option<Stamp>)>,
+    /// Whether an owner reported a kept value.
+    has_kept: bool,
     /// Whether enough have answered and only the value is missing.
     fetching: bool,
     /// Whether a responding owner uses a different roster.
@@ -59,7 +61,7 @@ pub(super) struct Best {
     /// The item's predecessor, if a conditional write made it and an owner remembers.
     pub(super) made_from: Option<Stamp>,
     pub(super) body: BestBody,
-    /// The encoded attributes, if they came with a peer's value.
+    /// The encoded attributes. Unless they came with a peer's value, only the kept flag.
     pub(super) attributes: Vec<u8>,
 }
 
@@ -92,6 +94,15 @@ impl Best {
         }
     }
 
+    /// The item that this node, `me`, reported.
+    pub(super) fn local(held: &Held<'_>, me: NodeIx) -> Self {
+        let mut best = Self::from_held(held, me, 0);
+        if best.is_elsewhere() {
+            best.body = BestBody::Local;
+        }
+        best
+    }
+
     pub(super) fn stamp(&self) -> Stamp {
         (self.version, self.origin)
     }
@@ -106,6 +117,24 @@ impl Best {
         let stamp = (held.version, held.origin);
         let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
         self.stamp() < stamp || self.stamp() == stamp && fills
+    }
+
+    pub(super) fn is_denial(&self) -> bool {
+        self.origin == Origin::DENIAL
+    }
+
+    /// Whether this is a kept value that has not expired.
+    pub(super) fn is_kept_value(&self, now: UnixMs) -> bool {
+        self.is_visible(now) && Attributes::of(&self.attributes).is_kept()
+    }
+
+    pub(super) fn resident(&self) -> Resident {
+        Resident {
+            version: self.version,
+            origin: self.origin,
+            tombstone: matches!(self.body, BestBody::Tombstone),
+            expires_at: self.expires_at,
+        }
     }
 
     pub(super) fn is_elsewhere(&self) -> bool {
@@ -229,7 +258,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let call = self.next_call();
-        let work = self.collect(command, call, self.patience());
+        let work = self.collect(command, call, self.patience(), now);
         if work.got >= work.needed {
             self.abandon_call();
             return Some(found(self.local.get(command.hash, command.key, now)));
@@ -247,7 +276,13 @@ impl Coordinator {
     }
 
     /// Asks all owners for their versions, and one for the value if there is no local item.
-    fn collect(&mut self, command: &Command<'_>, call: Call, patience: SteadyMs) -> CollectWork {
+    fn collect(
+        &mut self,
+        command: &Command<'_>,
+        call: Call,
+        patience: SteadyMs,
+        now: UnixMs,
+    ) -> CollectWork {
         let partition = command.hash.partition();
         let targets = Targets::of(&self.view, partition);
         let (owners, me) = (targets.readers(), self.view.me());
@@ -257,30 +292,18 @@ impl Coordinator {
             ..CollectWork::default()
         };
         if owners.contains(&me) {
-            let resident = self.local.resident(command.hash, command.key);
-            work.got +=
-                usize::from(self.sync.holds(partition) || planted(Mutation::TrustEmptyReplicas));
-            work.seen
-                .push((me, resident.map(|item| (item.version, item.origin))));
-            work.best = resident.map(|item| Best {
-                made_from: None,
-                version: item.version,
-                origin: item.origin,
-                expires_at: item.expires_at,
-                attributes: Vec::new(),
-                body: if item.tombstone {
-                    BestBody::Tombstone
-                } else {
-                    BestBody::Local
-                },
-            });
+            let (held, holding) = self.report(command.hash, command.key, now);
+            work.got += usize::from(holding || planted(Mutation::TrustEmptyReplicas));
+            work.seen.push((me, held.as_ref().map(Held::stamp)));
+            work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
+            work.best = held.map(|held| Best::local(&held, me));
         } else {
             self.counters.forward_get += 1;
         }
         if work.got >= work.needed {
             return work;
         }
-        let mut value = work.best.is_none();
+        let mut value = work.best.as_ref().is_none_or(Best::is_denial);
         for &owner in owners {
             let key = command.key;
             if owner != me && self.push(owner, Lane::Data, call, &PeerOp::Read { key, value }) {
@@ -304,7 +327,7 @@ impl Coordinator {
             return;
         };
         let call = self.renew_call(slot);
-        let work = self.collect(&held.batch.command(index), call, patience);
+        let work = self.collect(&held.batch.command(index), call, patience, now);
         self.batches[batch] = Some(held);
         self.pending[slot].work = Work::Collect(work);
         self.check_collect(slot, now);
@@ -338,7 +361,7 @@ impl Coordinator {
         }
         match &mut self.pending[slot].work {
             Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
-            Work::Forward(_) => match held {
+            Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(slot, &held, now),
                 None if holding => {
                     self.counters.replica_get_miss += 1;
@@ -350,7 +373,7 @@ impl Coordinator {
                 let sought = work.best.as_ref().map(Best::stamp);
                 match held {
                     // A node that has since restarted may have an older item than it reported.
-                    Some(held) if Some((held.version, held.origin)) >= sought => {
+                    Some(held) if Some(held.stamp()) >= sought && !held.is_denial() => {
                         let best = Best::from_held(&held, node, usize::MAX);
                         if best.is_elsewhere() {
                             // The owner omitted the requested value: it expired by its clock.
@@ -369,8 +392,8 @@ impl Coordinator {
                 if holding || planted(Mutation::TrustEmptyReplicas) {
                     work.got += 1;
                 }
-                work.seen
-                    .push((node, held.map(|held| (held.version, held.origin))));
+                work.seen.push((node, held.as_ref().map(Held::stamp)));
+                work.has_kept |= held.is_some_and(|held| held.is_kept_value(now));
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
@@ -428,6 +451,10 @@ impl Coordinator {
             return;
         };
         self.collected_bytes -= best.bytes();
+        if best.is_denial() && work.has_kept {
+            // A lock must not look free because one owner denies it.
+            return self.read_by_vote(slot);
+        }
         let seen = std::mem::take(&mut work.seen);
         let (batch, index) = self.pending[slot].place;
         let Some(held) = self.batches[batch].take() else {
@@ -503,13 +530,19 @@ impl Coordinator {
         now: UnixMs,
     ) {
         let Command { hash, key, .. } = *command;
-        let is_older = |(_, stamp): &&(NodeIx, Option<Stamp>)| *stamp < Some(best.stamp());
-        if best.expires_at.is_some_and(|at| at <= now) || !seen.iter().any(|one| is_older(&one)) {
+        // An owner without an item has nothing that a denial or an expired value could replace.
+        let has_ended = best.expires_at.is_some_and(|at| at <= now);
+        let is_older = |(_, stamp): &&(NodeIx, Option<Stamp>)| {
+            let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
+            *stamp < Some(best.stamp()) && (has_item || !has_ended)
+        };
+        if has_ended && !self.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
             return;
         }
         // A copy, because pushing needs the rest of self.
         let copy;
         let (value, attributes) = match &best.body {
+            _ if has_ended => (None, &best.attributes),
             BestBody::Tombstone => (None, &best.attributes),
             BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
             BestBody::Local => {
@@ -528,6 +561,7 @@ impl Coordinator {
             value,
             attributes: Attributes::of(attributes),
             expires_at: best.expires_at,
+            heat: Heat::UNKNOWN,
         };
         for &(node, _) in seen.iter().filter(is_older) {
             self.counters.read_repair += 1;

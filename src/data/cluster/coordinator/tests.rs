@@ -26,6 +26,15 @@ fn coordinator(id: &str, view: &Arc<View>) -> Coordinator {
 
 /// One that holds so many items at most; 0 for any number.
 fn coordinator_of_size(id: &str, view: &Arc<View>, items_max: usize) -> Coordinator {
+    coordinator_with(id, view, items_max, EvictionPolicy::default())
+}
+
+fn coordinator_with(
+    id: &str,
+    view: &Arc<View>,
+    items_max: usize,
+    eviction: EvictionPolicy,
+) -> Coordinator {
     let shard = Shard::new(ShardConfig {
         cores: CoreCount::ONE,
         core: CoreId::new(0),
@@ -34,7 +43,7 @@ fn coordinator_of_size(id: &str, view: &Arc<View>, items_max: usize) -> Coordina
         value_bytes_max: 2 << 20,
         tombstones_max: 100,
         tombstone_ttl_ms: 60_000,
-        eviction: EvictionPolicy::default(),
+        eviction,
     });
     let config = Config {
         core: CoreId::new(0),
@@ -51,6 +60,7 @@ fn coordinator_of_size(id: &str, view: &Arc<View>, items_max: usize) -> Coordina
         rebalance_interval_ms: 200,
         sync_interval_ms_max: 10_000,
         patience_ms: PATIENCE_MS,
+        ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         transfer_rate: 0,
         drop_grace_ms: 1_000,
@@ -357,6 +367,7 @@ fn reference_defect_06_a_node_that_is_no_owner_says_so() {
             value: Some(b"v"),
             attributes: Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         };
         let mut frame = vec![FORMAT];
         PeerOp::Write(write).encode(&mut frame);

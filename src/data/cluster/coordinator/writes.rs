@@ -2,7 +2,7 @@
 //! once, and answered when enough of them have it. See the parent module.
 
 use super::{Call, Coordinator, PeerView, Targets, Work};
-use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
 use crate::cluster::view::{Configuration, NodeIx};
@@ -152,6 +152,7 @@ impl Coordinator {
                 self.counters.write_forward_promotion += 1;
             }
         }
+        self.touch_before_write();
         let version = self.local.stamp(now);
         let call = self.next_call();
         let answers = match self.send_write(command, version, &targets, call, now) {
@@ -318,6 +319,8 @@ impl Coordinator {
                 // newer write is concurrent, and ours is ordered first. That does not apply to a
                 // conditional write, which would have had to see ours.
                 let is_plain = !known.is_conditional() || planted(Mutation::CountOvertaken);
+                // Nor does it apply to a denial, which may stand for no write to this key at all.
+                let is_plain = is_plain && !matches!(origin, Origin::DENIAL | Origin::DOUBT);
                 let is_newer = (known, origin) > (version, own_origin);
                 let came_before = work.restamps > 0 && is_newer && is_plain && !tells_of_restart;
                 if came_before || planted(Mutation::AcceptStaleWrites) {

@@ -1,6 +1,6 @@
 //! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
 
-use super::comparison::{Verdicts, pack_verdicts};
+use super::comparison::{Hashes, Verdicts, pack_verdicts, put_hash};
 use super::{
     Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_body,
     put_partition_digests,
@@ -16,6 +16,8 @@ pub enum Place {
     Whole(CoreId),
     /// To several cores: one entry per partition in the operation, in order.
     Cut(Vec<CoreId>),
+    /// To each of these cores, whose answers say nothing.
+    Spread(Vec<CoreId>),
 }
 
 /// A frame split by core.
@@ -61,6 +63,24 @@ impl Split {
         }
         self.order.push(Place::Cut(place));
     }
+
+    fn spread_touches(&mut self, hashes: Hashes<'_>, cores: CoreCount) {
+        let mut shares = vec![Vec::new(); cores.get()];
+        for hash in hashes.iter() {
+            put_hash(&mut shares[hash.partition().core(cores).index()], hash);
+        }
+        let mut place = Vec::new();
+        for (core, share) in cores
+            .cores()
+            .zip(&shares)
+            .filter(|(_, share)| !share.is_empty())
+        {
+            let hashes = Hashes(share);
+            PeerOp::Touch { hashes }.encode(self.part(core));
+            place.push(core);
+        }
+        self.order.push(Place::Spread(place));
+    }
 }
 
 /// Splits a frame across `cores` cores. An unknown operation goes to core 0, which refuses it.
@@ -75,6 +95,10 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
         let core = match PeerOp::decode(body) {
             Ok(PeerOp::CompareMany { digests }) => {
                 split.cut_compare(digests, cores);
+                continue;
+            }
+            Ok(PeerOp::Touch { hashes }) => {
+                split.spread_touches(hashes, cores);
                 continue;
             }
             Ok(op) => op.partition().core(cores),
@@ -112,6 +136,10 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
     for place in order {
         match place {
             Place::Whole(core) => put_body(&mut out, &[next_of(*core)?]),
+            Place::Spread(cores) => {
+                cores.iter().try_for_each(|core| next_of(*core).map(drop))?;
+                Answer::Stored { holding: false }.encode(&mut out);
+            }
             Place::Cut(cores) => {
                 let packed = join_verdicts(cores, &mut next_of)?;
                 let verdicts = Verdicts(&packed);

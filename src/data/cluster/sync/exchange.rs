@@ -17,8 +17,10 @@ use super::super::message::{
 use super::super::replica::{HANDED_ITEMS_MAX, stored_write};
 use super::super::view::NodeIx;
 use super::Session;
-use crate::clock::UnixMs;
+use super::floors::PeerFloor;
+use crate::clock::{UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
+use crate::mutation::{Mutation, planted};
 use crate::store::{Digest, StoredItem};
 
 /// Maximum partitions compared per request.
@@ -66,10 +68,12 @@ pub(super) struct Fetching {
     refused: bool,
     /// Whether all items were requested, including those a full shard skips.
     takes_all: bool,
-    /// Whether hashes were dropped because the shard filled up. Some may be of kept items.
+    /// Whether the partition must be compared again: hashes were dropped because the shard filled
+    /// up, or the peer forgot an item that a missing partition needs.
     gave_up: bool,
     /// What is still to be fetched.
     hashes: VecDeque<KeyHash>,
+    floor: PeerFloor,
 }
 
 impl Coordinator {
@@ -102,20 +106,19 @@ impl Coordinator {
                 session.exchanges_open -= 1;
                 match *answer {
                     _ if later => session.steps.push_front(Step::Compare(partition)),
-                    Answer::Same { holding } => self.in_step(partition, node, holding),
+                    Answer::Same { holding } => self.same(partition, node, holding),
                     Answer::Differs { holding: false, .. }
                         if self.sync.leaves_copying_to(node, partition) =>
                     {
                         self.sync.session(node).skipped = true;
                     }
-                    Answer::Differs { holding, leaves } => {
+                    Answer::Differs {
+                        holding,
+                        floor,
+                        leaves,
+                    } => {
                         let leaves = leaves.differing(&self.leaf_digests(partition, now));
-                        if leaves == 0 {
-                            self.in_step(partition, node, holding);
-                        } else {
-                            let steps = &mut self.sync.session(node).steps;
-                            steps.push_front(Step::Exchange(partition, leaves));
-                        }
+                        self.leaves_compared(node, partition, holding, floor, leaves, now);
                     }
                     _ => self.sync.session(node).failed = true,
                 }
@@ -126,7 +129,7 @@ impl Coordinator {
                     let step = Step::Exchange(op.partition, op.leaves);
                     session.steps.push_front(step);
                 } else {
-                    self.exchanged(node, op.partition, op.takes, answer, now);
+                    self.exchanged(node, &op, answer, now);
                 }
             }
             PeerOp::Fetch { partition, .. } => {
@@ -140,14 +143,17 @@ impl Coordinator {
                         items,
                     } if done > 0 => {
                         let refused = self.pull(node, partition, items, now);
+                        let is_missing = self.sync.is_missing(partition) && self.view.has_floors();
                         let mut fetching = self.sync.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.partition == partition) {
                             // The peer may have lost its data since the exchange.
                             one.holding &= holding;
                             one.refused |= refused;
+                            // The peer's floor has risen above an item, and so above the known floor.
+                            one.gave_up |= is_missing && items.iter().count() < done as usize;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
                         }
-                        self.fetch_more(node, partition);
+                        self.fetch_more(node, partition, now);
                     }
                     _ => {
                         session.failed = true;
@@ -162,6 +168,7 @@ impl Coordinator {
             | PeerOp::Prepare(_)
             | PeerOp::Lease(_)
             | PeerOp::Withdraw { .. }
+            | PeerOp::Touch { .. }
             | PeerOp::Accept { .. } => {}
         }
         self.go_on(node, now);
@@ -179,27 +186,63 @@ impl Coordinator {
     fn compared(&mut self, node: NodeIx, partition: PartitionId, verdict: Verdict) {
         let session = self.sync.session(node);
         match verdict {
-            Verdict::Same { holding } => {
-                self.sync.retired.in_step(partition, node, holding);
-                self.in_step(partition, node, holding);
-            }
+            Verdict::Same { holding } => self.same(partition, node, holding),
             Verdict::Differs => session.steps.push_back(Step::Compare(partition)),
             // The peer does not know yet that it is an owner, or no longer is one.
-            Verdict::Refused => {}
+            Verdict::Refused => session.pending_horizon = None,
         }
     }
 
-    /// Stores the peer's newer items, and queues the keys to offer and to fetch.
-    fn exchanged(
+    /// Records that both nodes have the same items in a partition.
+    fn same(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
+        self.sync.retired.in_step(partition, node, holding);
+        self.in_step(partition, node, holding);
+    }
+
+    /// Queues the exchange of the `leaves` that differ, or adopts the peer's floor if none does.
+    fn leaves_compared(
         &mut self,
         node: NodeIx,
         partition: PartitionId,
-        takes: Takes,
-        answer: &Answer<'_>,
+        holding: bool,
+        floor: Version,
+        leaves: u64,
         now: UnixMs,
     ) {
+        if leaves == 0 {
+            let peer = PeerFloor {
+                floor,
+                ..PeerFloor::default()
+            };
+            self.adopt_floor(partition, &peer, now);
+            return self.same(partition, node, holding);
+        }
+        let leaves = if self.needs_whole(partition, floor) {
+            u64::MAX
+        } else {
+            leaves
+        };
+        let session = self.sync.session(node);
+        session.floors.retain(|(other, _)| *other != partition);
+        session.floors.push((partition, floor));
+        session.steps.push_front(Step::Exchange(partition, leaves));
+    }
+
+    /// Whether a partition must be exchanged whole. A new holder has to inherit the peer's items and
+    /// floor from one moment, or it could keep an item that the floor was meant to deny.
+    fn needs_whole(&self, partition: PartitionId, floor: Version) -> bool {
+        self.sync.is_missing(partition)
+            && self.view.has_floors()
+            && floor > self.local.shard().floor(partition)
+    }
+
+    /// Stores the peer's newer items, and queues the keys to offer and to fetch.
+    fn exchanged(&mut self, node: NodeIx, op: &ExchangeOp<'_>, answer: &Answer<'_>, now: UnixMs) {
+        let partition = op.partition;
         let Answer::Exchanged {
             holding,
+            floor,
+            denied,
             wanted,
             left,
             kept_back,
@@ -210,6 +253,11 @@ impl Coordinator {
             self.sync.copied(partition, node);
             return;
         };
+        if planted(Mutation::AdoptBeforeFetch) {
+            self.local.raise_floor(partition, floor);
+        }
+        let is_whole = op.leaves == u64::MAX;
+        let gave_up = !is_whole && self.needs_whole(partition, floor);
         let refused = self.pull(node, partition, items, now);
         self.sync.leave_keys(u64::from(kept_back));
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
@@ -222,20 +270,39 @@ impl Coordinator {
             self.sync.retired.in_step(partition, node, holding);
         }
         let session = self.sync.session(node);
+        // The other leaves are known to be equal only under the floor that came with their digests.
+        let compared = session
+            .floors
+            .extract_if(.., |(other, _)| *other == partition)
+            .last();
+        let floor = match compared {
+            _ if is_whole => floor,
+            Some((_, compared)) => compared.min(floor),
+            None => Version::ZERO,
+        };
+        let undenied = match floor {
+            Version::ZERO => Vec::new(),
+            _ => undenied(op.entries, denied, left, items),
+        };
         session.wanted.extend(here(wanted));
         session.fetching.push(Fetching {
             partition,
             holding,
             refused,
-            takes_all: takes == Takes::All,
-            gave_up: false,
+            takes_all: op.takes == Takes::All,
+            gave_up,
             hashes: here(left),
+            floor: PeerFloor {
+                floor,
+                leaves: op.leaves,
+                undenied,
+            },
         });
-        self.fetch_more(node, partition);
+        self.fetch_more(node, partition, now);
     }
 
     /// Queues the next fetch for a partition, or finishes its exchange.
-    fn fetch_more(&mut self, node: NodeIx, partition: PartitionId) {
+    fn fetch_more(&mut self, node: NodeIx, partition: PartitionId, now: UnixMs) {
         let shard = self.local.shard();
         let session = self.sync.session(node);
         let mut fetching = session.fetching.iter();
@@ -254,12 +321,16 @@ impl Coordinator {
         } else {
             let done = session.fetching.swap_remove(at);
             self.sync.copied(partition, node);
+            if done.refused {
+                // A refused item leaves the partition incomplete, and the floor would deny it.
+                self.sync.session(node).pending_horizon = None;
+                return;
+            }
+            self.adopt_floor(partition, &done.floor, now);
             if done.gave_up {
-                // Start again as a full shard, so the peer sends the kept items.
                 let steps = &mut self.sync.session(node).steps;
                 steps.push_front(Step::Compare(partition));
-            } else if !done.refused {
-                // A refused item would leave the partition incomplete.
+            } else {
                 self.in_step(partition, node, done.holding);
             }
         }
@@ -283,6 +354,8 @@ impl Coordinator {
                 Answer::Stored { .. } => pulled += 1,
                 // A full shard may skip items and still be in sync.
                 Answer::Refused(Refusal::Full) => {}
+                // The key is in dispute, which a quorum decides.
+                Answer::Refused(Refusal::Busy) => {}
                 Answer::Refused(_) => refused = true,
                 _ => {}
             }
@@ -379,10 +452,10 @@ impl Coordinator {
     fn compare_next(&mut self, node: NodeIx, call: Call) -> bool {
         let to_compare = &mut self.sync.session(node).to_compare;
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
-        let shard = self.local.shard();
-        let mut digests: Vec<_> = next
-            .map(|partition| (partition, shard.digest(partition)))
-            .collect();
+        let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
+        for (partition, digest) in &mut digests {
+            *digest = self.compared_digest(*partition);
+        }
         digests.sort_unstable_by_key(|(partition, _)| *partition);
         let mut bytes = Vec::new();
         put_partition_digests(&mut bytes, &digests);
@@ -400,7 +473,7 @@ impl Coordinator {
         };
         match step {
             Step::Compare(partition) => {
-                let digest = self.local.shard().digest(partition);
+                let digest = self.compared_digest(partition);
                 let op = PeerOp::Compare { partition, digest };
                 self.push(node, Lane::Bulk, call, &op)
             }
@@ -415,6 +488,9 @@ impl Coordinator {
                     leaves,
                     takes: match self.sync.retired.contains(partition) {
                         true => Takes::Nothing,
+                        false if self.view.has_floors() => {
+                            Takes::Above(self.local.shard().floor(partition))
+                        }
                         false if self.local.shard().is_full() => Takes::Newer,
                         false => Takes::All,
                     },
@@ -470,7 +546,7 @@ impl Coordinator {
         true
     }
 
-    /// The digests of a partition's leaves, excluding expired items.
+    /// The digests of a partition's leaves.
     pub(in crate::cluster) fn leaf_digests(
         &mut self,
         partition: PartitionId,
@@ -484,7 +560,7 @@ impl Coordinator {
         leaves
     }
 
-    /// Visits the unexpired entries in the given leaves of a partition.
+    /// Visits the entries in the given leaves of a partition.
     pub(in crate::cluster) fn for_each_entry(
         &mut self,
         partition: PartitionId,
@@ -509,24 +585,45 @@ impl Coordinator {
     fn scan(&mut self, partition: PartitionId, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = self.local.shard();
         self.sync.counters.keys_scanned += shard.stored_len(partition) as u64;
+        let has_floors = self.view.has_floors();
         shard.scan_stored(partition, |item| {
-            if !has_expired(item, now) {
+            if let Some(item) = as_compared(item, has_floors, now) {
                 visit(item);
             }
         });
     }
 
-    /// The unexpired items with this key hash.
+    /// The items with this key hash, as replicas compare them.
     pub(in crate::cluster) fn with_hash(
         &self,
         hash: KeyHash,
         now: UnixMs,
     ) -> impl Iterator<Item = StoredItem<'_>> {
+        let has_floors = self.view.has_floors();
         let items = self.local.shard().stored_with_hash(hash);
-        items.filter(move |item| !has_expired(*item, now) && KeyHash::of(item.key()) == hash)
+        let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
+        items.filter_map(move |item| as_compared(item, has_floors, now))
     }
 }
 
-fn has_expired(item: StoredItem<'_>, now: UnixMs) -> bool {
-    item.resident().expires_at.is_some_and(|at| at <= now)
+/// An expired item counts as a tombstone until a floor covers it. Without floors it is left out.
+fn as_compared(item: StoredItem<'_>, has_floors: bool, now: UnixMs) -> Option<StoredItem<'_>> {
+    (has_floors || item.resident().is_current(now)).then(|| item.as_of(now))
+}
+
+/// The keys of an exchange that the peer has or wants, sorted.
+fn undenied(
+    sent: Entries<'_>,
+    denied: Hashes<'_>,
+    left: Hashes<'_>,
+    items: Items<'_>,
+) -> Vec<KeyHash> {
+    let mut denied: Vec<_> = denied.iter().collect();
+    denied.sort_unstable();
+    let sent = sent.iter().map(|entry| entry.hash);
+    let sent = sent.filter(|hash| denied.binary_search(hash).is_err());
+    let received = items.iter().map(|write| KeyHash::of(write.key));
+    let mut hashes: Vec<_> = sent.chain(received).chain(left.iter()).collect();
+    hashes.sort_unstable();
+    hashes
 }

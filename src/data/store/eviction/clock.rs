@@ -26,11 +26,13 @@ impl Policy for Clock {
     }
 
     #[inline]
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
         let item = &mut slab[id];
-        if item.state() != REFERENCED {
+        let is_first = item.state() != REFERENCED;
+        if is_first {
             item.set_state(REFERENCED);
         }
+        is_first
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {

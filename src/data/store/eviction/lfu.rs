@@ -13,7 +13,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
-use super::Policy;
+use super::{Heat, Policy};
 
 const COUNTS: usize = 256;
 
@@ -41,6 +41,12 @@ impl Lfu {
         self.occupied[count / 64] |= 1 << (count % 64);
     }
 
+    fn set_count(&mut self, slab: &mut Slab, id: ItemId, count: u8) {
+        self.remove(slab, id);
+        slab[id].set_state(count);
+        self.push(slab, id);
+    }
+
     fn least_used(&self) -> Option<ItemId> {
         let word = self.occupied.iter().position(|&word| word != 0)?;
         self.lists[word * 64 + self.occupied[word].trailing_zeros() as usize].front()
@@ -54,11 +60,18 @@ impl Policy for Lfu {
         self.push(slab, id);
     }
 
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
-        self.remove(slab, id);
-        let item = &mut slab[id];
-        item.set_state(item.state().saturating_add(1));
-        self.push(slab, id);
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
+        let count = slab[id].state();
+        self.set_count(slab, id, count.saturating_add(1));
+        count < u8::MAX
+    }
+
+    fn heat(&self, count: u8) -> Heat {
+        Heat::from_bits(count.max(1).ilog2() as u8)
+    }
+
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        self.set_count(slab, id, slab[id].state().max(1 << heat.bits()));
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {

@@ -3,29 +3,60 @@
 //!
 //! A hit moves the item to the front, which touches up to four items; the victim is at the back.
 //! One scan over more keys than fit flushes the cache.
+//!
+//! An item's state is the epoch of its last use. Co-owners hear of one hit per item and epoch.
 
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
-use super::Policy;
+use super::{Heat, Policy};
+
+/// A full list turns over in this many epochs.
+const EPOCHS: usize = 8;
 
 /// The items, the most recently used first.
 #[derive(Default)]
 pub(in super::super) struct Lru {
     recent: List,
+    epoch: u8,
+    /// Items inserted in this epoch.
+    inserted: usize,
 }
 
 impl Policy for Lru {
     #[inline]
     fn insert(&mut self, slab: &mut Slab, id: ItemId) {
+        self.inserted += 1;
+        if self.inserted * EPOCHS > self.recent.len() {
+            (self.epoch, self.inserted) = (self.epoch.wrapping_add(1), 0);
+        }
+        slab[id].set_state(self.epoch);
         self.recent.push_front(slab, id);
     }
 
     #[inline]
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
         if self.recent.front() != Some(id) {
             self.recent.remove(slab, id);
             self.recent.push_front(slab, id);
+        }
+        let is_first = slab[id].state() != self.epoch;
+        slab[id].set_state(self.epoch);
+        is_first
+    }
+
+    fn heat(&self, epoch: u8) -> Heat {
+        let age = self.epoch.wrapping_sub(epoch);
+        Heat::from_bits(Heat::MAX.bits().saturating_sub(age).max(1))
+    }
+
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        slab[id].set_state(self.epoch.wrapping_sub(Heat::MAX.bits() - heat.bits()));
+        if !heat.is_hot() {
+            self.recent.remove(slab, id);
+            self.recent.push_back(slab, id);
+            // At the back, it has made no other item older.
+            self.inserted = self.inserted.saturating_sub(1);
         }
     }
 

@@ -1,7 +1,8 @@
 //! Eviction policies.
 //!
 //! Each policy orders items through their intrusive links and keeps 8 bits of state in each header.
-//! Only S3-FIFO and LFU allocate, a fixed amount at startup. Each shard evicts independently.
+//! Only S3-FIFO and LFU allocate, a fixed amount at startup. The owners of a partition tell each
+//! other of their hits, so they make much the same choices.
 //!
 //! Every operation is amortised O(1) and bounded. SIEVE, CLOCK and S3-FIFO give used items a second
 //! chance, so a sweep could pass over every item. Instead it stops after [`SWEEP_MAX`] items and
@@ -85,13 +86,55 @@ impl FromStr for EvictionPolicy {
     }
 }
 
+/// How much an item was used, on a scale that all policies share. It travels with the item to
+/// other owners and into snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Heat(u8);
+
+impl Heat {
+    /// A new item, or one from a release that tells no heat.
+    pub const UNKNOWN: Self = Self(0);
+    const MAX: Self = Self(7);
+
+    /// The heat in the three lowest bits.
+    pub fn from_bits(bits: u8) -> Self {
+        Self(bits & Self::MAX.0)
+    }
+
+    /// The inverse of [`Heat::from_bits`].
+    pub fn bits(self) -> u8 {
+        self.0
+    }
+
+    /// Whether a policy that knows only two kinds of item counts this one as used.
+    fn is_hot(self) -> bool {
+        self.0 > Self::MAX.0 / 2
+    }
+}
+
 /// An eviction policy. It tracks only values, never tombstones.
 pub(super) trait Policy {
     /// Adds an unlisted item. Its state is 0 unless it returns after [`Policy::remove`].
     fn insert(&mut self, slab: &mut Slab, id: ItemId);
 
-    /// Records a read or overwrite of a tracked item.
-    fn access(&mut self, slab: &mut Slab, id: ItemId);
+    /// Records a read or overwrite of a tracked item. Returns whether that changed its standing
+    /// enough to tell its other owners.
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool;
+
+    /// The heat of a tracked item with this state. The default suits a state of one bit.
+    fn heat(&self, state: u8) -> Heat {
+        if state == 0 { Heat::UNKNOWN } else { Heat::MAX }
+    }
+
+    /// Gives a tracked item the standing that this heat stands for.
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        if heat.is_hot() {
+            self.access(slab, id);
+        }
+    }
+
+    /// Records that another owner has evicted a tracked item, which is about to be removed.
+    fn evicted_elsewhere(&mut self, _slab: &Slab, _id: ItemId) {}
 
     /// Stops tracking an item, without treating it as evicted.
     fn remove(&mut self, slab: &mut Slab, id: ItemId);
@@ -154,8 +197,21 @@ impl Policy for Evictor {
     }
 
     #[inline]
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
-        dispatch!(self, policy => policy.access(slab, id));
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
+        dispatch!(self, policy => policy.access(slab, id))
+    }
+
+    #[inline]
+    fn heat(&self, state: u8) -> Heat {
+        dispatch!(self, policy => policy.heat(state))
+    }
+
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        dispatch!(self, policy => policy.set_heat(slab, id, heat));
+    }
+
+    fn evicted_elsewhere(&mut self, slab: &Slab, id: ItemId) {
+        dispatch!(self, policy => policy.evicted_elsewhere(slab, id));
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {

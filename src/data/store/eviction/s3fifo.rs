@@ -15,7 +15,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
-use super::{Policy, SWEEP_MAX};
+use super::{Heat, Policy, SWEEP_MAX};
 use crate::hash::KeyHash;
 
 const USES: u8 = 0b011;
@@ -63,6 +63,12 @@ impl S3Fifo {
         self.main.push_back(slab, id);
     }
 
+    fn remember(&mut self, hash: KeyHash) {
+        let items = self.small.len() + self.main.len();
+        self.ghost.fit(main_share(items));
+        self.ghost.remember(hash);
+    }
+
     /// Returns the next candidate, or requeues it if `spare` is set and it was used enough.
     fn next_victim(&mut self, slab: &mut Slab, spare: bool) -> Option<ItemId> {
         if self.small_is_due()
@@ -73,9 +79,7 @@ impl S3Fifo {
                 self.push_main(slab, id, 0);
                 return None;
             }
-            let items = self.small.len() + self.main.len();
-            self.ghost.fit(main_share(items));
-            self.ghost.remember(slab[id].hash());
+            self.remember(slab[id].hash());
             return Some(id);
         }
         let id = self.main.front()?;
@@ -100,11 +104,32 @@ impl Policy for S3Fifo {
     }
 
     #[inline]
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
         let item = &mut slab[id];
         let state = item.state();
-        if state & USES < USES_MAX {
+        let rises = state & USES < USES_MAX;
+        if rises {
             item.set_state(state + 1);
+        }
+        rises
+    }
+
+    fn heat(&self, state: u8) -> Heat {
+        Heat::from_bits(state)
+    }
+
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        if heat > self.heat(slab[id].state()) {
+            self.remove(slab, id);
+            slab[id].set_state(heat.bits());
+            self.queue_of(heat.bits()).push_back(slab, id);
+        }
+    }
+
+    fn evicted_elsewhere(&mut self, slab: &Slab, id: ItemId) {
+        // If the key returns, the owner that evicted it puts it into the main queue. So must we.
+        if slab[id].state() & IN_MAIN == 0 {
+            self.remember(slab[id].hash());
         }
     }
 

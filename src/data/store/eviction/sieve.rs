@@ -29,11 +29,13 @@ impl Policy for Sieve {
     }
 
     #[inline]
-    fn access(&mut self, slab: &mut Slab, id: ItemId) {
+    fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
         let item = &mut slab[id];
-        if item.state() != VISITED {
+        let is_first = item.state() != VISITED;
+        if is_first {
             item.set_state(VISITED);
         }
+        is_first
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {

@@ -1,6 +1,6 @@
 //! Changes a shard's byte limit while it runs.
 
-use super::{ITEM_SHARE, SHARD_BYTES_MAX, Shard};
+use super::{SHARD_BYTES_MAX, Shard};
 
 impl Shard {
     /// Whether [`Shard::resize_step`] has work for this limit.
@@ -15,7 +15,7 @@ impl Shard {
     /// eviction policy's own memory keeps its first size.
     pub fn resize_step(&mut self, bytes_max: usize, steps_max: usize) -> bool {
         let target = bytes_max.clamp(self.bytes_min, SHARD_BYTES_MAX);
-        self.charge_max = target / ITEM_SHARE;
+        self.charge_max = self.charge_max_within(target);
         self.kept.set_shard_bytes(target);
         for _ in 0..steps_max {
             if self.bytes() <= target || !self.free_some() {
@@ -35,6 +35,6 @@ impl Shard {
             self.evacuate(size, None);
             return true;
         }
-        self.evict_one() || self.purge_oldest()
+        self.purge_overdue(false) || self.drop_one()
     }
 }

@@ -267,6 +267,7 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
         value: Some(b"v"),
         attributes: Attributes::NONE,
         expires_at: None,
+        heat: Default::default(),
     });
     let mut frame = vec![FORMAT];
     prepare.encode(&mut frame);
@@ -315,6 +316,7 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
             value: Some(b"v"),
             attributes: Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         })
         .encode(&mut frame);
     }
@@ -346,6 +348,7 @@ fn owners_heed_nothing_that_was_said_to_another_process_or_to_an_older_release()
             value: Some(b"v"),
             attributes: Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         },
         NOW,
     );
@@ -441,6 +444,7 @@ fn a_slow_read_does_not_return_a_write_that_has_yet_to_be_stamped_anew() {
             value: Some(b"v"),
             attributes: Attributes::NONE,
             expires_at: None,
+            heat: Default::default(),
         };
         trio.nodes[node].take_in(KeyHash::of(b"k"), &write, now);
     }

@@ -40,6 +40,15 @@ impl Pair {
         Self { nodes, now: NOW }
     }
 
+    /// The same with floors off, as beside a node of the last release.
+    fn without_floors(items_max: [usize; 2]) -> Self {
+        let nodes = [0, 1].map(|me| {
+            let view = view_where(me, 2, 2, |node| node.protocol = 7);
+            coordinator_of_size(&format!("n{me}"), &view, items_max[usize::from(me)])
+        });
+        Self { nodes, now: NOW }
+    }
+
     /// Has a node hold a key, stamped `at` milliseconds after the beginning.
     fn store(&mut self, node: usize, key: &[u8], at: u64, value: &[u8]) {
         let content = Content::Value {
@@ -481,10 +490,10 @@ fn what_either_has_newer_goes_over_once_each_way() {
 }
 
 #[test]
-fn full_nodes_do_not_fill_each_other_up() {
+fn without_floors_full_nodes_do_not_fill_each_other_up() {
     const ITEMS_MAX: u64 = 1_000;
     const COMMON: u64 = 100;
-    let mut pair = Pair::new(ITEMS_MAX as usize);
+    let mut pair = Pair::without_floors([ITEMS_MAX as usize; 2]);
     for node in [0, 1] {
         for key in 0..ITEMS_MAX {
             // Some keys are the same on both, and half of these newer on either.
@@ -514,9 +523,9 @@ fn full_nodes_do_not_fill_each_other_up() {
 }
 
 #[test]
-fn nodes_that_become_full_meanwhile_evict_nothing() {
+fn without_floors_nodes_that_become_full_meanwhile_evict_nothing() {
     const ITEMS_MAX: u64 = 4_000;
-    let mut pair = Pair::new(ITEMS_MAX as usize);
+    let mut pair = Pair::without_floors([ITEMS_MAX as usize; 2]);
     for node in [0, 1] {
         for key in 0..ITEMS_MAX * 3 / 4 {
             let name = key | (node as u64) << 32;
@@ -535,9 +544,8 @@ fn nodes_that_become_full_meanwhile_evict_nothing() {
 }
 
 #[test]
-fn a_node_that_becomes_full_fetches_no_more() {
-    let mut pair = Pair::new(0);
-    pair.nodes[0] = coordinator_of_size("n0", &view_of(0, 2, 2), 300);
+fn without_floors_a_node_that_becomes_full_fetches_no_more() {
+    let mut pair = Pair::without_floors([300, 0]);
     for key in keys_of_one_partition(500) {
         pair.store(1, &key, 0, &[7; 10 << 10]);
     }
@@ -551,9 +559,8 @@ fn a_node_that_becomes_full_fetches_no_more() {
 }
 
 #[test]
-fn a_node_that_becomes_full_takes_no_more_of_what_it_asked_for() {
-    let mut pair = Pair::new(0);
-    pair.nodes[0] = coordinator_of_size("n0", &view_of(0, 2, 2), 300);
+fn without_floors_a_node_that_becomes_full_takes_no_more_of_what_it_asked_for() {
+    let mut pair = Pair::without_floors([300, 0]);
     for key in keys_of_one_partition(500) {
         pair.store(1, &key, 0, b"v");
     }
@@ -567,6 +574,53 @@ fn a_node_that_becomes_full_takes_no_more_of_what_it_asked_for() {
         "{taken} taken, {left} left"
     );
     assert_eq!(pair.session(1).items, 0);
+}
+
+#[test]
+fn full_nodes_converge_and_then_exchange_nothing() {
+    const ITEMS_MAX: u64 = 1_000;
+    let mut pair = Pair::new(ITEMS_MAX as usize);
+    for node in [0, 1] {
+        for key in 0..ITEMS_MAX {
+            let name = key | (node as u64) << 32;
+            pair.store(node, &name.to_le_bytes(), 0, &[7; 100]);
+        }
+    }
+    // Horizons must pass the tombstones of what was evicted while partitions were copied.
+    for session in 0..12 {
+        pair.session(session % 2);
+    }
+    assert!(pair.in_step());
+    assert!(pair.nodes[0].local().shard().len() > 0);
+    let scanned = pair.keys_scanned();
+    pair.session(0);
+    pair.session(1);
+    assert_eq!(pair.keys_scanned(), scanned);
+}
+
+#[test]
+fn a_full_node_makes_room_for_items_that_were_hot_at_their_source() {
+    for eviction in EvictionPolicy::ALL {
+        let nodes = [0, 1]
+            .map(|me| coordinator_with(&format!("n{me}"), &view_of(me, 2, 2), 1_000, eviction));
+        let mut pair = Pair { nodes, now: NOW };
+        for key in 0..1_000_u64 {
+            pair.store(0, &(key | 1 << 32).to_le_bytes(), 0, b"cold");
+            pair.store(1, &key.to_le_bytes(), 0, b"some are hot");
+        }
+        let hot: Vec<_> = (0..50_u64).map(u64::to_le_bytes).collect();
+        for key in hot.iter().cycle().take(4 * hot.len()) {
+            pair.nodes[1].local_mut().get(KeyHash::of(key), key, NOW);
+        }
+        pair.session(0);
+        // Further writes push out whatever is not known to be hot.
+        for key in 0..300_u64 {
+            pair.store(0, &(key | 2 << 32).to_le_bytes(), 1, b"new");
+        }
+        let shard = pair.nodes[0].local().shard();
+        let has = |key: &&[u8; 8]| shard.peek(KeyHash::of(*key), *key, NOW).is_some();
+        assert_eq!(hot.iter().filter(has).count(), hot.len(), "{eviction}");
+    }
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! How a change weighs denials: the floors that owners report in place of an item.
+//!
+//! A denial above the newest item means that the key is absent, unless that item is a kept value.
+//! Then a quorum decides ([`super::super::disputes`]):
+//!
+//! - If a quorum does not deny the value, no acknowledged write has superseded it, and it stands.
+//! - If a quorum denies it, it was superseded or never acknowledged, and the key is absent.
+//! - Otherwise the operation waits for more owners, and fails when its time is up. If all owners
+//!   have answered, nothing will ever decide. The value is then given up once it is older than any
+//!   lock.
+
+use super::{Best, Call, ChangeWork, Coordinator, Lane, Work};
+use crate::clock::{UnixMs, Version};
+use crate::cluster::message::{Held, PeerOp, WriteOp};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::{LOCK_MS_MAX, Resident};
+
+/// One owner's denial.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Denial {
+    /// The owner's bit.
+    pub(super) owner: u32,
+    pub(super) version: Version,
+    pub(super) sure: bool,
+}
+
+impl ChangeWork {
+    fn deniers(&self, is_meant: impl Fn(&Denial) -> bool) -> u32 {
+        let denials = self.denials.iter().filter(|denial| is_meant(denial));
+        denials.fold(0, |owners, denial| owners | denial.owner)
+    }
+}
+
+impl Coordinator {
+    /// Makes the highest denial the newest item, if it wins. A quorum must have answered. Returns
+    /// false if that does not decide a dispute.
+    pub(super) fn weigh_denials(&mut self, work: &mut ChangeWork, now: UnixMs) -> bool {
+        let Some(highest) = work.denials.iter().map(|denial| denial.version).max() else {
+            return true;
+        };
+        if let Some(newest) = &work.newest {
+            if newest.version > highest {
+                return true;
+            }
+            let deniers = work.deniers(|denial| denial.version >= newest.version);
+            let is_kept = newest.is_kept_value(now) && !planted(Mutation::DenialDropsKept);
+            if is_kept && !work.suffices(deniers) {
+                let stands = work.suffices(work.done & !deniers);
+                let is_old = newest.version.later(LOCK_MS_MAX) < Version::at(now);
+                if stands || !is_old || work.done != work.targets.all() {
+                    return stands;
+                }
+            }
+        }
+        self.collected_bytes -= work.newest_bytes();
+        let denial = Held::of(Resident::denial(highest));
+        work.newest = Some(Best::local(&denial, self.view.me()));
+        work.same = work.deniers(|denial| denial.version == highest && denial.sure);
+        true
+    }
+
+    /// Sends a proven denial to the owners outside the quorum, which may still serve a value.
+    pub(super) fn spread_denial(&mut self, key: &[u8], work: &ChangeWork) {
+        let Some(denial) = work.newest.as_ref().filter(|newest| newest.is_denial()) else {
+            return;
+        };
+        let op = PeerOp::Apply(WriteOp::tombstone(key, denial.resident()));
+        for (_, owner) in work.targets.among(work.targets.all() & !work.same) {
+            if owner != self.view.me() {
+                self.push(owner, Lane::Data, Call::Repair, &op);
+            }
+        }
+    }
+
+    /// Turns a read that has met a dispute into a linearizable one.
+    pub(in super::super) fn read_by_vote(&mut self, slot: usize) {
+        let (batch, index) = self.pending[slot].place;
+        if let Some(hash) = self.with_batch(batch, |_, batch| batch.command(index).hash) {
+            self.renew_call(slot);
+            self.pending[slot].work = Work::Change(Box::new(self.new_change(hash)));
+            self.turns.ready.push(slot);
+        }
+    }
+
+    /// Starts a round that ends a dispute: it writes the verdict under a new version.
+    pub(in super::super) fn start_settling(&mut self, hash: KeyHash, place: (usize, usize)) {
+        let work = ChangeWork {
+            settles: true,
+            ..self.new_change(hash)
+        };
+        let slot = self.next_slot();
+        self.wait(place, Work::Change(Box::new(work)));
+        self.turns.ready.push(slot);
+    }
+
+    /// Whether this core is settling a dispute about the key.
+    pub(in super::super) fn is_settling(&self, hash: KeyHash) -> bool {
+        let settles =
+            |work: &Work| matches!(work, Work::Change(work) if work.settles && work.hash == hash);
+        self.pending.iter().any(|pending| settles(&pending.work))
+    }
+}

@@ -1,0 +1,197 @@
+//! Disputes: one owner has a kept value, such as a lock, and another owner's floor denies it.
+//!
+//! An ordinary value loses to a denial, which at worst causes a miss. For a lock it would cause a
+//! second holder. But the denial may be right: the lock may have been overwritten, and that write
+//! forgotten. Only a quorum can tell (`changes::denials`), so the owner starts a round that rewrites
+//! the value, or deletes it, above all floors.
+//!
+//! A node that copies a partition and hears both sides must not tip the balance, because its former
+//! process may have been on either. It stores a *doubt*, a tombstone with [`Origin::DOUBT`], and
+//! counts towards no quorum for that key until the key is written or the doubt expires.
+
+use std::collections::VecDeque;
+
+use super::{Coordinator, HeldBatch};
+use crate::clock::{Origin, UnixMs};
+use crate::cluster::message::{Answer, Held, Refusal, WriteOp};
+use crate::cluster::promises::Stamp;
+use crate::commands::{Action, Command, Consistency, Fanout};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::{Attributes, LOCK_MS_MAX, Resident, StoredItem};
+
+/// Maximum disputes that wait for the next tick. Anti-entropy finds further ones again.
+const WAITING_MAX: usize = 256;
+
+/// The keys to settle, each with the stamp of its disputed item.
+#[derive(Debug, Default)]
+pub(super) struct Disputes(VecDeque<(Box<[u8]>, Stamp)>);
+
+impl Disputes {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// Whether a denial may not remove this item: it is an unexpired kept value or doubt.
+pub(in crate::cluster) fn is_claim(item: StoredItem<'_>, now: UnixMs) -> bool {
+    let known = item.resident();
+    let claims = match known.tombstone {
+        true => known.origin == Origin::DOUBT,
+        false => item.attributes().is_kept() && !planted(Mutation::DenialDropsKept),
+    };
+    claims && known.is_current(now)
+}
+
+impl Coordinator {
+    /// What this owner tells a coordinator of a key, without the value, and whether that counts
+    /// towards a quorum.
+    pub(in crate::cluster) fn report(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        now: UnixMs,
+    ) -> (Option<Held<'static>>, bool) {
+        let holding = self.sync.holds(hash.partition());
+        let shard = self.local.shard();
+        let Some(item) = shard.entry(hash, key) else {
+            let denial = shard.denial(hash, key);
+            let denial = denial.filter(|_| !planted(Mutation::ReadIgnoresFloor));
+            return (denial.map(Held::of), holding);
+        };
+        let known = item.resident();
+        if known.origin == Origin::DOUBT {
+            let denial = Held::of(Resident::denial(known.version));
+            return (Some(denial), holding && !known.is_current(now));
+        }
+        let mut held = Held::of(known);
+        if !known.tombstone && item.attributes().is_kept() {
+            held.attributes = self.view.known_attributes(Attributes::KEPT);
+        }
+        (Some(held), holding)
+    }
+
+    /// Handles a denial or a doubt that last-writer-wins must not decide. `None` for other writes.
+    #[inline]
+    pub(in crate::cluster) fn take_disputed(
+        &mut self,
+        hash: KeyHash,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> Option<Answer<'static>> {
+        if !matches!(write.origin, Origin::DENIAL | Origin::DOUBT) {
+            return None;
+        }
+        let holds = self.sync.holds(hash.partition());
+        let item = self.local.shard().entry(hash, write.key);
+        let claim = item
+            .filter(|item| is_claim(*item, now))
+            .map(StoredItem::resident);
+        let is_doubt = write.origin == Origin::DOUBT && write.expires_at > Some(now);
+        let Some(claim) = claim else {
+            // A holder knows which side it is on.
+            return (is_doubt && holds).then_some(Answer::Refused(Refusal::Busy));
+        };
+        if claim.version > write.version {
+            return None;
+        }
+        if holds && claim.origin != Origin::DOUBT {
+            self.dispute(write.key, claim);
+        } else if planted(Mutation::NoDoubt) {
+            return None;
+        } else if !planted(Mutation::TrustDoubted) {
+            let version = write.version;
+            self.doubt(hash, write.key, Resident { version, ..claim }, now);
+        }
+        Some(Answer::Refused(Refusal::Busy))
+    }
+
+    /// Stores a doubt if this node is copying a kept value, or a doubt, that it already denies.
+    pub(in crate::cluster) fn doubt_if_denied(
+        &mut self,
+        hash: KeyHash,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) {
+        let claims = match write.value {
+            Some(_) => write.attributes.is_kept(),
+            None => write.origin == Origin::DOUBT,
+        };
+        if claims
+            && write.expires_at.is_none_or(|at| at > now)
+            && !self.sync.holds(hash.partition())
+            && let Some(known) = self.local.known(hash, write.key)
+            && known.origin == Origin::DENIAL
+            && known.version >= write.version
+            && !planted(Mutation::NoDoubt)
+        {
+            let expires_at = write.expires_at;
+            self.doubt(
+                hash,
+                write.key,
+                Resident {
+                    expires_at,
+                    ..known
+                },
+                now,
+            );
+        }
+    }
+
+    /// Stores a doubt at the denial's version, which expires with the value.
+    fn doubt(&mut self, hash: KeyHash, key: &[u8], item: Resident, now: UnixMs) {
+        // A value that outlives every lock is given up then, or its key could be blocked for ever.
+        let latest = UnixMs(now.0 + LOCK_MS_MAX);
+        let doubt = Resident {
+            version: item.version,
+            origin: Origin::DOUBT,
+            tombstone: true,
+            expires_at: Some(item.expires_at.map_or(latest, |at| at.min(latest))),
+        };
+        let write = WriteOp {
+            attributes: Attributes::KEPT,
+            ..WriteOp::tombstone(key, doubt)
+        };
+        self.local.restore(write.for_store(hash), now);
+        if self.sync.holds(hash.partition()) {
+            self.dispute(key, doubt);
+        }
+    }
+
+    fn dispute(&mut self, key: &[u8], item: Resident) {
+        let waiting = &mut self.disputes.0;
+        if waiting.len() < WAITING_MAX && waiting.iter().all(|(other, _)| **other != *key) {
+            waiting.push_back((key.into(), (item.version, item.origin)));
+        }
+    }
+
+    /// Starts a round for each dispute that no write has ended meanwhile.
+    pub(super) fn settle_disputes(&mut self, now: UnixMs) {
+        while let Some((key, stamp)) = self.disputes.0.pop_front() {
+            let command = Command::new(&key, Action::Get, Consistency::Linearizable);
+            let item = self.local.resident(command.hash, &key);
+            let stands = item
+                .is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now));
+            if stands && !self.view.fenced() && !self.is_settling(command.hash) {
+                self.counters.disputes += 1;
+                self.settle(command);
+            }
+        }
+    }
+
+    fn settle(&mut self, command: Command<'_>) {
+        let hash = command.hash;
+        let mut fanout = Fanout::new(self.config.cores);
+        fanout.add(self.config.core, command);
+        let Some(batch) = fanout.take(0) else {
+            return;
+        };
+        let slot = self.batch_slot();
+        self.batches[slot] = Some(HeldBatch {
+            batch,
+            reply_to: None,
+            open: 1,
+        });
+        self.start_settling(hash, (slot, 0));
+    }
+}

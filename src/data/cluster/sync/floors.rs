@@ -1,0 +1,133 @@
+//! Floors in anti-entropy ([`crate::store`]): adopting a peer's floor, and advancing the horizon.
+//!
+//! **Fetch first, then adopt.** A peer's floor denies whatever the peer lacks. This node first
+//! stores all that the peer has. Then it drops what the peer denies and raises its own floor, in one
+//! step. The other order would refuse, and then deny, items that are alive.
+//!
+//! **The horizon.** No owner acknowledges a write more than `ack_window_ms` after its version. A
+//! complete session with a co-owner therefore brings every write that it will ever acknowledge with
+//! a version that much older than the session. The horizon is the lowest such version among all
+//! co-owners, less a margin for cluster times that differ. If they differ by more than the margin, a
+//! write may be lost, but none comes back.
+
+use super::super::coordinator::Coordinator;
+use super::super::coordinator::disputes::is_claim;
+use super::super::message::{WriteOp, leaf_of};
+use super::super::view::NodeIx;
+use crate::clock::{UnixMs, Version};
+use crate::hash::{KeyHash, PartitionId, splitmix64};
+use crate::mutation::{Mutation, planted};
+use crate::store::{Digest, Resident};
+
+/// How far the horizon trails a session, in ack windows: one, and two as the margin.
+const HORIZON_WINDOWS: u64 = 3;
+
+/// A peer's floor, to adopt once its items are stored.
+#[derive(Debug, Default)]
+pub(super) struct PeerFloor {
+    pub(super) floor: Version,
+    /// Bitmask of the leaves that were exchanged. The others were equal.
+    pub(super) leaves: u64,
+    /// The keys in those leaves that the peer does not deny, sorted.
+    pub(super) undenied: Vec<KeyHash>,
+}
+
+impl Coordinator {
+    /// The digest by which replicas compare a partition. It covers the floor.
+    pub(in crate::cluster) fn compared_digest(&self, partition: PartitionId) -> Digest {
+        let shard = self.local.shard();
+        match shard.floor(partition) {
+            Version::ZERO => shard.digest(partition),
+            floor => shard
+                .digest(partition)
+                .with(Digest(splitmix64(floor.get()))),
+        }
+    }
+
+    /// Whether a write is too old to acknowledge: a co-owner's horizon may have passed it.
+    #[inline]
+    pub(in crate::cluster) fn is_late(&self, version: Version, now: UnixMs) -> bool {
+        version.later(self.config.ack_window_ms) < Version::at(now)
+            && self.view.has_floors()
+            && !planted(Mutation::AckLateWrites)
+    }
+
+    /// The horizon that a complete session supports if it starts now.
+    pub(super) fn horizon_of_session(&self, now: UnixMs) -> Option<Version> {
+        let lag_ms = HORIZON_WINDOWS * self.config.ack_window_ms;
+        let horizon = Version::at(UnixMs(now.0.saturating_sub(lag_ms)));
+        self.view.has_floors().then_some(horizon)
+    }
+
+    /// Advances the horizons of the partitions shared with `node`, after a complete session.
+    pub(super) fn advance_horizons(&mut self, node: NodeIx) {
+        for partition in self.own_partitions() {
+            let is_shared =
+                self.view.takes(self.view.me(), partition) && self.view.takes(node, partition);
+            if !is_shared || !self.sync.holds(partition) {
+                continue;
+            }
+            let supported = self.view.co_owners(partition).map(|owner| {
+                let owner = if planted(Mutation::HorizonFromOnePeer) {
+                    node
+                } else {
+                    owner
+                };
+                self.sync.sessions.get(owner.index())?.horizon
+            });
+            if let Some(Some(horizon)) = supported.min() {
+                self.local.shard_mut().set_horizon(partition, Some(horizon));
+            }
+        }
+    }
+
+    /// Tells the shard whether this node holds a partition, and whether it is the only owner.
+    pub(in crate::cluster) fn follow_holding(&mut self, partition: PartitionId) {
+        let is_alone = self.view.owns(partition) && self.view.co_owners(partition).next().is_none();
+        let shard = self.local.shard_mut();
+        let horizon = match shard.horizon(partition) {
+            _ if !self.sync.holds(partition) => None,
+            _ if is_alone => Some(Version::MAX),
+            None | Some(Version::MAX) => Some(Version::ZERO),
+            known => known,
+        };
+        shard.set_horizon(partition, horizon);
+    }
+
+    /// Drops what a peer denies, and raises the floor to the peer's.
+    pub(super) fn adopt_floor(&mut self, partition: PartitionId, peer: &PeerFloor, now: UnixMs) {
+        let is_ignored = planted(Mutation::FloorNotInherited) && !self.sync.holds(partition);
+        if peer.floor == Version::ZERO
+            || !peer.floor.is_credible(now)
+            || !self.view.has_floors()
+            || self.sync.retired.contains(partition)
+            || is_ignored
+        {
+            return;
+        }
+        let mut claims = Vec::new();
+        if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
+            let shard = self.local.shard_mut();
+            shard.adopt_floor(partition, peer.floor, |item| {
+                let hash = KeyHash::of(item.key());
+                let is_denied = peer.leaves & 1 << leaf_of(hash) != 0
+                    && peer.undenied.binary_search(&hash).is_err();
+                if is_denied && is_claim(item, now) {
+                    claims.push(item.key().to_vec());
+                    return false;
+                }
+                is_denied
+            });
+        }
+        self.local.raise_floor(partition, peer.floor);
+        self.deny(&claims, peer.floor, now);
+    }
+
+    /// Applies a peer's denial to each of these keys.
+    pub(in crate::cluster) fn deny(&mut self, keys: &[Vec<u8>], floor: Version, now: UnixMs) {
+        for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
+            let denial = WriteOp::tombstone(key, Resident::denial(floor));
+            self.take_in(KeyHash::of(key), &denial, now);
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! How items leave a shard without letting older ones return. See [`super::super::floors`].
+//!
+//! An item that is evicted, has expired or is one tombstone too many goes one of two ways:
+//!
+//! - It is *forgotten*: freed, and its partition's floor rises to its version.
+//! - It becomes an *overdue tombstone*, if raising the floor could deny a write that this owner has
+//!   yet to receive. Overdue tombstones are forgotten when the horizon passes them, or when memory
+//!   is needed.
+//!
+//! A partition that is still being copied has missed nearly everything. Its overdue tombstones
+//! therefore outlast values, up to 1/[`OVERDUE_SHARE`] of the shard.
+
+use super::super::attributes::Attributes;
+use super::super::digest::Digest;
+use super::super::eviction::Policy;
+use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
+use super::super::list::List;
+use super::super::slab::Slab;
+use super::super::timing_wheel::Step;
+use super::Shard;
+use crate::clock::{Origin, UnixMs, Version};
+use crate::hash::{KeyHash, PartitionId};
+use crate::mutation::{Mutation, planted};
+
+/// Overdue tombstones of partitions that are being copied may use 1/N of a shard.
+const OVERDUE_SHARE: usize = 8;
+
+/// The eviction state of an overdue tombstone. Other tombstones have state 0.
+const OVERDUE: u8 = 1;
+
+/// The overdue tombstones, about the oldest first. They are not in the timing wheel.
+#[derive(Default)]
+pub(super) struct Overdue {
+    list: List,
+    bytes: usize,
+    /// How many have not been checked since a horizon last advanced.
+    unchecked: usize,
+}
+
+impl Overdue {
+    #[inline]
+    pub(super) fn contains(slab: &Slab, id: ItemId) -> bool {
+        slab[id].is_tombstone() && slab[id].state() == OVERDUE
+    }
+
+    fn has_unchecked(&self) -> bool {
+        self.unchecked > 0
+    }
+
+    fn insert(&mut self, slab: &mut Slab, id: ItemId) {
+        slab[id].set_state(OVERDUE);
+        self.bytes += slab.item(id).charge();
+        self.list.push_back(slab, id);
+    }
+
+    pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
+        self.bytes -= slab.item(id).charge();
+        self.list.remove(slab, id);
+    }
+
+    pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
+        self.list.moved(slab, id);
+    }
+
+    fn move_to_back(&mut self, slab: &mut Slab, id: ItemId) {
+        self.list.remove(slab, id);
+        self.list.push_back(slab, id);
+    }
+}
+
+impl Shard {
+    /// Turns floors on or off. Without them, items leave no trace.
+    pub fn enable_floors(&mut self, enabled: bool) {
+        if self.floors.enabled != enabled {
+            self.floors.enabled = enabled;
+            self.overdue.unchecked = self.overdue.list.len();
+        }
+    }
+
+    /// The floor of one of this core's partitions.
+    #[inline]
+    pub fn floor(&self, partition: PartitionId) -> Version {
+        self.floors.floor(partition)
+    }
+
+    /// The horizon of one of this core's partitions; `None` while it is not held.
+    pub fn horizon(&self, partition: PartitionId) -> Option<Version> {
+        self.floors.horizon(partition)
+    }
+
+    /// Records up to which version a partition has every acknowledged write.
+    pub fn set_horizon(&mut self, partition: PartitionId, horizon: Option<Version>) {
+        if horizon > self.floors.horizon(partition) {
+            self.overdue.unchecked = self.overdue.list.len();
+        }
+        self.floors.set_horizon(partition, horizon);
+    }
+
+    /// Raises a partition's floor. Its items stay.
+    pub fn raise_floor(&mut self, partition: PartitionId, floor: Version) {
+        self.floors.raise(partition, floor);
+    }
+
+    /// Discards a partition's floor and horizon, which describe another history than its cluster's.
+    pub fn reset_floor(&mut self, partition: PartitionId) {
+        self.floors.reset(partition);
+    }
+
+    /// Adopts a peer's floor: raises the local one, and frees the items up to it that `is_denied`.
+    pub fn adopt_floor(
+        &mut self,
+        partition: PartitionId,
+        floor: Version,
+        mut is_denied: impl FnMut(StoredItem<'_>) -> bool,
+    ) {
+        let ids = self.partitions.ids(partition);
+        let covered = ids.filter(|&id| self.slab[id].version() <= floor);
+        let denied = covered.filter(|&id| self.stored(id).is_some_and(&mut is_denied));
+        let denied: Vec<_> = denied.collect();
+        for &id in &denied {
+            self.note_denied(id);
+            self.remove(id);
+        }
+        self.floors.raise(partition, floor);
+        self.tidy(denied.len());
+    }
+
+    /// Records that a value is about to go because another owner has forgotten it.
+    pub(super) fn note_denied(&mut self, id: ItemId) {
+        let item = &self.slab[id];
+        if !item.is_tombstone() && !item.is_kept() {
+            self.stats.denied += 1;
+            self.policy.evicted_elsewhere(&self.slab, id);
+        }
+    }
+
+    /// What an absent key counts as; `None` if the floor says nothing about it.
+    pub fn denial(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
+        let floor = self.floors.floor(hash.partition());
+        (floor > Version::ZERO && self.keeps(key, floor)).then(|| Resident::denial(floor))
+    }
+
+    /// The number of overdue tombstones.
+    pub fn overdue_tombstones(&self) -> usize {
+        self.overdue.list.len()
+    }
+
+    /// Gives up an expired item or a surplus tombstone, which is in no list and not in the wheel.
+    pub(super) fn retire(&mut self, id: ItemId) {
+        // In a full shard, a lone overdue tombstone would make way for the next write.
+        let is_pressed = self.overdue.list.is_empty() && self.is_full();
+        let origin = self.slab.item(id).origin();
+        self.give_up(
+            id,
+            origin,
+            is_pressed || planted(Mutation::ForgetBeforeHorizon),
+        );
+    }
+
+    /// Gives up an evicted value, which is in no list and not in the wheel.
+    pub(super) fn retire_evicted(&mut self, id: ItemId) {
+        // Other owners have the value under its own origin, so its tombstone must outrank that.
+        self.give_up(id, Origin::DENIAL, true);
+    }
+
+    fn give_up(&mut self, id: ItemId, origin: Origin, is_pressed: bool) {
+        let hash = self.slab[id].hash();
+        let is_held = self.floors.horizon(hash.partition()).is_some();
+        let must_go = is_pressed && (is_held || planted(Mutation::UnheldRaisesFloor));
+        match must_go || self.is_covered(hash, id) {
+            true => self.forget_for_good(hash, id),
+            false => self.make_overdue(hash, id, origin),
+        }
+    }
+
+    fn is_covered(&self, hash: KeyHash, id: ItemId) -> bool {
+        !self.floors.enabled
+            || self
+                .floors
+                .covers(hash.partition(), self.slab[id].version())
+    }
+
+    /// Frees an item that is in no list and not in the wheel, and raises its floor.
+    pub(super) fn forget_for_good(&mut self, hash: KeyHash, id: ItemId) {
+        if self.floors.enabled && !planted(Mutation::ForgetWithoutFloor) {
+            self.floors.raise(hash.partition(), self.slab[id].version());
+        }
+        self.forget(hash, id);
+    }
+
+    /// May exceed the byte limit by a page, but moves no other item.
+    fn make_overdue(&mut self, hash: KeyHash, old_id: ItemId, origin: Origin) {
+        let old = self.slab.item(old_id);
+        if old.is_tombstone() {
+            return self.overdue.insert(&mut self.slab, old_id);
+        }
+        let (key, version) = (old.key().to_vec(), old.version());
+        let tombstone = NewItem {
+            key: &key,
+            version,
+            origin,
+            expires_at: match origin {
+                Origin::DENIAL => Some(version.stamped_at()),
+                _ => old.expires_at(),
+            },
+            attributes: Attributes::NONE,
+            kept: false,
+            body: Body::Tombstone,
+        };
+        let digest = Digest::of(hash, version, origin, true);
+        self.partitions
+            .replaced(hash.partition(), old.digest(hash), digest);
+        self.permits.revoke(old_id);
+        let (id, value) = self.slab.replace(old_id, &tombstone);
+        if id != old_id {
+            self.partitions.moved(hash, old_id, id);
+        }
+        if let Some(value) = value {
+            self.let_go(value);
+        }
+        self.overdue.insert(&mut self.slab, id);
+    }
+
+    /// Checks one overdue tombstone against its horizon. Returns false if none is left to check.
+    fn check_overdue(&mut self) -> bool {
+        let Some(id) = self
+            .overdue
+            .list
+            .front()
+            .filter(|_| self.overdue.unchecked > 0)
+        else {
+            self.overdue.unchecked = 0;
+            return false;
+        };
+        self.overdue.unchecked -= 1;
+        let hash = self.slab[id].hash();
+        if self.is_covered(hash, id) {
+            self.overdue.remove(&mut self.slab, id);
+            self.forget_for_good(hash, id);
+            self.tidy(1);
+        } else {
+            self.overdue.move_to_back(&mut self.slab, id);
+        }
+        true
+    }
+
+    /// Forgets the oldest overdue tombstone to free memory. Unless `is_last_resort`, spares one
+    /// whose partition is being copied. Returns whether it forgot one.
+    pub(super) fn purge_overdue(&mut self, is_last_resort: bool) -> bool {
+        let Some(id) = self.overdue.list.front() else {
+            return false;
+        };
+        let hash = self.slab[id].hash();
+        let is_spared = self.floors.horizon(hash.partition()).is_none()
+            && self.overdue.bytes <= self.bytes_max / OVERDUE_SHARE;
+        if is_spared && !is_last_resort {
+            self.overdue.move_to_back(&mut self.slab, id);
+            return false;
+        }
+        self.overdue.remove(&mut self.slab, id);
+        self.forget_for_good(hash, id);
+        true
+    }
+
+    /// Removes expired items and overdue tombstones, in at most `steps_max` small steps.
+    ///
+    /// Returns whether there is more to do at `now`.
+    pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
+        for _ in 0..steps_max {
+            match self.wheel.step(&mut self.slab, now) {
+                Step::Due(id) => self.expire(id, now),
+                Step::Moved => {}
+                Step::Idle if self.check_overdue() => {}
+                Step::Idle => return false,
+            }
+        }
+        self.has_expired(now)
+    }
+
+    /// Whether [`Shard::reap`] would have something to do at `now`.
+    pub fn has_expired(&self, now: UnixMs) -> bool {
+        self.wheel.has_work(now) || self.overdue.has_unchecked()
+    }
+
+    /// Removes an expired item that has already left the wheel.
+    fn expire(&mut self, id: ItemId, now: UnixMs) {
+        let item = self.slab.item(id);
+        let known = item.resident();
+        match known.tombstone {
+            true => self.stats.tombstones_expired += 1,
+            false => self.stats.expired += 1,
+        }
+        let kept_key = (item.is_kept() && !known.tombstone).then(|| item.key().to_vec());
+        self.unlist(id);
+        if let Some(key) = kept_key {
+            // A released lock stays on record as long as a delete; see [`super::super::kept`].
+            self.forget(KeyHash::of(&key), id);
+            let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
+            self.bury(&key, known, expires_at, true, now);
+        } else {
+            self.retire(id);
+            self.make_room(self.items_max, &mut ItemId::default());
+        }
+        self.tidy(1);
+    }
+}

@@ -1,0 +1,70 @@
+//! What a shard tells its co-owners about reads, so that all of them evict the same items.
+//!
+//! A hit is noted if it changes the item's standing with the eviction policy. The hits of a hot item
+//! soon change nothing, so a sample of all reads is noted too.
+
+use super::super::eviction::{Heat, Policy};
+use super::super::item::ItemId;
+use super::Shard;
+use crate::hash::KeyHash;
+
+/// Maximum hits noted between two calls of [`Shard::take_hits`]. Further ones are dropped.
+const HITS_MAX: usize = 1 << 14;
+
+impl Shard {
+    /// Starts or stops noting hits for co-owners.
+    pub fn share_hits(&mut self, shares: bool) {
+        let hits = self.hits.take();
+        self.hits = shares.then(|| hits.unwrap_or_else(|| Vec::with_capacity(HITS_MAX)));
+    }
+
+    /// Notes a hit for the key's co-owners.
+    #[inline]
+    pub fn note_hit(&mut self, hash: KeyHash) {
+        match &mut self.hits {
+            Some(hits) if hits.len() < HITS_MAX => hits.push(hash),
+            Some(_) => self.stats.hits_unshared += 1,
+            None => {}
+        }
+    }
+
+    /// Whether any hit was noted since the last [`Shard::take_hits`].
+    #[inline]
+    pub fn has_hits(&self) -> bool {
+        self.hits.as_ref().is_some_and(|hits| !hits.is_empty())
+    }
+
+    /// Takes the noted hits, the oldest first.
+    pub fn take_hits(&mut self) -> impl Iterator<Item = KeyHash> {
+        self.hits.iter_mut().flat_map(|hits| hits.drain(..))
+    }
+
+    /// Counts a hit on another owner as a use of the local item.
+    pub fn touch(&mut self, hash: KeyHash) {
+        let found = self.partitions.with_hash(&self.slab, hash).next();
+        if let Some(id) = found.filter(|&id| self.is_evictable(id)) {
+            self.policy.access(&mut self.slab, id);
+        }
+    }
+
+    /// Gives a transferred item the standing that it had at its source.
+    pub fn set_heat(&mut self, hash: KeyHash, key: &[u8], heat: Heat) {
+        if heat != Heat::UNKNOWN
+            && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
+            && self.is_evictable(id)
+        {
+            self.policy.set_heat(&mut self.slab, id, heat);
+        }
+    }
+
+    pub(super) fn heat(&self, id: ItemId) -> Heat {
+        match self.is_evictable(id) {
+            true => self.policy.heat(self.slab[id].state()),
+            false => Heat::UNKNOWN,
+        }
+    }
+
+    fn is_evictable(&self, id: ItemId) -> bool {
+        !self.slab[id].is_tombstone() && !self.slab[id].is_kept()
+    }
+}
