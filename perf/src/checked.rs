@@ -58,6 +58,18 @@ pub struct Workload {
     pub seed: u64,
 }
 
+/// Clients that check their answers while a driver plants faults.
+pub trait Load {
+    /// How many findings there are so far.
+    fn findings(&self) -> u64;
+
+    /// Whether new requests may go to a node, as a load balancer decides it.
+    fn set_in_service(&self, node: usize, in_service: bool);
+
+    /// Ends the load, then reads every key and says what was found.
+    fn finish(self: Box<Self>) -> io::Result<Report>;
+}
+
 /// Clients at work; stopped when dropped.
 pub struct Clients {
     shared: Arc<Shared>,
@@ -116,6 +128,20 @@ impl Clients {
     }
 }
 
+impl Load for Clients {
+    fn findings(&self) -> u64 {
+        Clients::findings(self)
+    }
+
+    fn set_in_service(&self, node: usize, in_service: bool) {
+        Clients::set_in_service(self, node, in_service);
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<Report> {
+        Clients::finish(*self)
+    }
+}
+
 impl Drop for Clients {
     fn drop(&mut self) {
         self.shared.over.store(true, Ordering::Relaxed);
@@ -134,6 +160,8 @@ pub enum Kind {
     Resurrected,
     /// Neither of two nodes did what was asked.
     Failed,
+    /// A lock was granted while another client held it.
+    SecondHolder,
 }
 
 /// One broken promise. A key is found lost or resurrected once.
@@ -153,6 +181,8 @@ pub struct Report {
     pub requests: u64,
     /// How many of them were asked for a second time.
     pub retries: u64,
+    /// Requests that failed and were not repeated, where that breaks no promise.
+    pub errors: u64,
     /// Keys that were only read from some time on, a write of them being open.
     pub keys_frozen: usize,
     /// How long each took, the second attempt included.
@@ -167,7 +197,8 @@ impl Report {
         self.findings.iter().filter(|one| one.kind == kind).count()
     }
 
-    fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
+        self.errors += other.errors;
         self.requests += other.requests;
         self.retries += other.retries;
         self.keys_frozen += other.keys_frozen;
@@ -183,6 +214,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "| requests | {} |\n|---|---|", self.requests)?;
         writeln!(f, "| asked of a second node | {} |", self.retries)?;
+        writeln!(f, "| not answered, and not repeated | {} |", self.errors)?;
         for (what, share) in [("p50", 0.5), ("p99", 0.99), ("max", 1.0)] {
             let place = (self.took.len().saturating_sub(1) as f64 * share) as usize;
             let took = self.took.get(place).copied().unwrap_or_default();
@@ -193,7 +225,12 @@ impl fmt::Display for Report {
             "| keys left alone, a write being open | {} |",
             self.keys_frozen
         )?;
-        for kind in [Kind::Failed, Kind::Lost, Kind::Resurrected] {
+        for kind in [
+            Kind::Failed,
+            Kind::Lost,
+            Kind::Resurrected,
+            Kind::SecondHolder,
+        ] {
             writeln!(f, "| {kind:?} | {} |", self.count(kind))?;
         }
         for Finding { at, kind, what } in self.findings.iter().take(SHOWN_MAX) {

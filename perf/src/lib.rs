@@ -1,8 +1,10 @@
 //! What the measuring program shares with the tests of the node: servers, a client, and a load that
 //! checks its answers. perf/README.md tells what is measured.
 
+pub mod cache_client;
 pub mod chance;
 pub mod checked;
+pub mod checked_full;
 pub mod http;
 pub mod servers;
 

@@ -10,6 +10,8 @@ mod conditional;
 mod copy;
 mod cores;
 mod floor;
+mod full;
+mod fullness;
 mod hop;
 mod large_answers;
 mod load;
@@ -73,6 +75,7 @@ enum Command {
     Stampede,
     AtRest(at_rest::Options),
     Memory(memory::Options),
+    Full(full::Options),
     RollingRestart(rolling_restart::Options),
     Snapshot(snapshot::Options),
     Copy(copy::Options),
@@ -124,6 +127,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Stampede => stampede::run(targets),
         Command::AtRest(options) => at_rest::run(&options, targets),
         Command::Memory(options) => memory::run(&options, targets),
+        Command::Full(options) => full::run(&options, targets),
         Command::RollingRestart(options) => rolling_restart::run(&options, targets),
         Command::Snapshot(options) => snapshot::run(&options, targets),
         Command::Copy(options) => copy::run(&options, targets),

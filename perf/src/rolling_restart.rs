@@ -6,17 +6,21 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hypercache_perf::checked::{Clients, Workload};
+use hypercache_perf::checked::Workload;
 use hypercache_perf::http::{Client, PATIENCE, request};
 use hypercache_perf::servers::{Cluster, EVERY_CPU, id, this_build};
 
 use crate::cases::timed;
+use crate::fullness::Fullness;
 use crate::report::{Table, Targets};
 
 const NODES: usize = 5;
 
 /// How long the load runs before the first restart and after the last one.
 const CALM: Duration = Duration::from_secs(2);
+
+/// How long the load takes to turn a full cluster over.
+const FILLING: Duration = Duration::from_secs(15);
 
 /// How often to ask whether something has come about.
 const POLL: Duration = Duration::from_millis(50);
@@ -37,11 +41,15 @@ pub struct Options {
     /// The older release that the nodes run at first
     #[arg(long)]
     from: Option<PathBuf>,
+    #[command(flatten)]
+    fullness: Fullness,
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let first = options.from.clone().unwrap_or(this_build()?);
-    let mut cluster = Cluster::new(NODES, EVERY_CPU, &[])?.launch_all(&first)?;
+    let mut cluster = Cluster::new(NODES, EVERY_CPU, &[])?;
+    options.fullness.prepare(&mut cluster);
+    let mut cluster = cluster.launch_all(&first)?;
     let workload = Workload {
         keys: options.keys,
         written: options.keys / 10,
@@ -50,8 +58,8 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         patience: Duration::from_secs(5),
         seed: 7,
     };
-    let clients = Clients::start(workload, &cluster.targets(), NODES)?;
-    sleep(CALM);
+    let clients = options.fullness.start(workload, &cluster)?;
+    sleep(if options.fullness.full { FILLING } else { CALM });
     let (mut table, began) = (Table::default(), Instant::now());
     for node in 0..NODES {
         table.push(&id(node), "to drain, s", timed(|| cluster.stop(node))?);
@@ -74,10 +82,11 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     }
     sleep(CALM);
     let report = clients.finish()?;
+    options.fullness.verify(&cluster)?;
     print!("{table}\n{report}");
     targets.at_most("the whole restart, s", took, RESTART_MAX);
     // Few keys give no rate, and in an update it depends on the older release that sends them.
-    if options.keys >= 1_000_000 && options.from.is_none() {
+    if options.keys >= 1_000_000 && options.from.is_none() && !options.fullness.full {
         let rates = (0..NODES).map(|node| table.get(&id(node), "items/s").median());
         let slowest = rates.fold(f64::INFINITY, f64::min);
         targets.at_least("the slowest node, items/s", slowest, ITEMS_MIN);

@@ -27,6 +27,10 @@ pub(crate) const READY_MAX: Duration = Duration::from_secs(300);
 /// connections: a node that starts again finds its own free.
 const PORTS: [u16; 3] = [18080, 18081, 17946];
 
+/// Where nodes serve Redis and memcached, if [`Cluster::all_protocols`] is set.
+const REDIS_PORT: u16 = 16379;
+const MEMCACHED_PORT: u16 = 11311;
+
 /// Every CPU there is.
 pub const EVERY_CPU: &[usize] = &[];
 
@@ -77,6 +81,8 @@ pub struct Addresses {
     pub api: String,
     pub management: String,
     pub peers: String,
+    pub redis: String,
+    pub memcached: String,
 }
 
 impl Addresses {
@@ -86,7 +92,14 @@ impl Addresses {
             api,
             management,
             peers,
+            redis: format!("{host}:{REDIS_PORT}"),
+            memcached: format!("{host}:{MEMCACHED_PORT}"),
         }
+    }
+
+    /// The address for each of [`Protocol::ALL`](crate::cache_client::Protocol::ALL).
+    pub fn client_ports(&self) -> [String; 3] {
+        [&self.api, &self.redis, &self.memcached].map(String::clone)
     }
 }
 
@@ -97,6 +110,8 @@ pub struct Cluster {
     pub nodes: Vec<Option<Process>>,
     /// The environment of servers that start from now on.
     pub env: Vec<(String, String)>,
+    /// Whether nodes that start from now on serve Redis and memcached too.
+    pub all_protocols: bool,
     cpus: &'static [usize],
     /// Keeps others off the addresses.
     _claim: TcpListener,
@@ -120,6 +135,7 @@ impl Cluster {
             addresses: addresses.collect(),
             nodes: (0..count).map(|_| None).collect(),
             env: defaults.chain(settings.iter().map(variable)).collect(),
+            all_protocols: false,
             cpus,
             _claim,
         })
@@ -145,6 +161,11 @@ impl Cluster {
             .env("HYPERCACHE_API_ADDR", &own.api)
             .env("HYPERCACHE_MGMT_ADDR", &own.management)
             .env("HYPERCACHE_DIST_ADDR", &own.peers);
+        if self.all_protocols {
+            command
+                .env("HYPERCACHE_REDIS_ADDR", &own.redis)
+                .env("HYPERCACHE_MEMCACHED_ADDR", &own.memcached);
+        }
         if self.addresses.len() > 1 {
             let all = self.addresses.iter().enumerate();
             let seeds = all.map(|(node, at)| format!("{}@{}", id(node), at.peers));
@@ -259,7 +280,7 @@ pub fn claim_network() -> io::Result<(String, TcpListener)> {
 }
 
 /// Waits until something holds.
-fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+pub fn await_that(what: &str, mut holds: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
     let deadline = Instant::now() + READY_MAX;
     while !holds()? {
         if Instant::now() >= deadline {

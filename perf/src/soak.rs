@@ -16,10 +16,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hypercache_perf::chance::Random;
-use hypercache_perf::checked::{Clients, Workload};
+use hypercache_perf::checked::{Load, Workload};
 use hypercache_perf::servers::{Cluster, EVERY_CPU, id, resident_bytes, this_build};
 use rustix::process::Signal;
 
+use crate::fullness::Fullness;
 use crate::report::Targets;
 use crate::wall_clocks::WallClocks;
 
@@ -48,6 +49,8 @@ pub struct Options {
     /// Chooses the same faults again
     #[arg(long, env = "HC_SOAK_SEED")]
     seed: Option<u64>,
+    #[command(flatten)]
+    fullness: Fullness,
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
@@ -60,6 +63,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let mut cluster = Cluster::new(NODES, EVERY_CPU, &[("PIN_CORES", "false")])?;
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     cluster.env.extend(clocks.env().map(owned));
+    options.fullness.prepare(&mut cluster);
     let mut cluster = cluster.launch_all(&this_build()?)?;
     let workload = Workload {
         keys: options.keys,
@@ -69,13 +73,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         patience: Duration::from_secs(2),
         seed,
     };
-    let clients = Clients::start(workload, &cluster.targets(), NODES)?;
+    let clients = options.fullness.start(workload, &cluster)?;
     let whole = Duration::from_secs(options.seconds);
     let (began, mut random) = (Instant::now(), Random::new(seed));
     let eldest = cluster.pids()[ELDEST];
     let (mut early, mut faults) = (resident_bytes(eldest)?, 0);
     while began.elapsed() < whole && clients.findings() == 0 {
-        disturb(&mut cluster, &clocks, &clients, &mut random, began)?;
+        disturb(&mut cluster, &clocks, &*clients, &mut random, began)?;
         if began.elapsed() < whole / 5 {
             early = early.max(resident_bytes(eldest)?);
         }
@@ -83,6 +87,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     }
     let grown = resident_bytes(eldest)? as f64 / early as f64;
     let report = clients.finish()?;
+    options.fullness.verify(&cluster)?;
     print!("\n{faults} faults in {:.0?}\n\n{report}", began.elapsed());
     targets.at_most("promises broken", report.findings.len() as f64, 0.0);
     let what = "memory of the first node at the end, to the most in the first fifth";
@@ -95,7 +100,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 fn disturb(
     cluster: &mut Cluster,
     clocks: &WallClocks,
-    clients: &Clients,
+    clients: &dyn Load,
     random: &mut Random,
     began: Instant,
 ) -> io::Result<()> {

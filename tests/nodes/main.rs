@@ -15,6 +15,7 @@ mod cluster;
 mod cluster_history;
 mod commands;
 mod conditional;
+mod full;
 mod hop;
 mod hostile;
 mod http_api;

@@ -1,0 +1,194 @@
+//! What replication costs a full cache: its hit ratio beside one node with the same effective memory,
+//! how many of the hottest keys survive restarts and a lost node, and what idle replicas exchange.
+//!
+//! Clients read keys by Zipf's law and store what they miss. Nodes are limited by item count, so the
+//! effective memory is exact.
+
+use std::io;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
+use hypercache_perf::chance::{Random, Zipf};
+use hypercache_perf::fail;
+use hypercache_perf::http::PATIENCE;
+use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
+
+use crate::report::{Table, Targets};
+
+const NODES: usize = 5;
+const REPLICAS: usize = 3;
+const KEYS: usize = 200_000;
+const ITEMS_PER_NODE: usize = 10_000;
+const SKEW: f64 = 0.9;
+/// Reads that a client sends together.
+const BATCH: usize = 32;
+const HOTTEST: usize = 1_000;
+
+/// Five pods in three zones: the last one owns every partition.
+const ZONES: [&str; NODES] = ["a", "b", "a", "b", "c"];
+
+/// More than two default sync intervals.
+const AT_REST: Duration = Duration::from_secs(26);
+
+const HITS: &str = "hits, %";
+
+/// Measures the hit ratio of five full nodes, and how many hot keys survive faults
+#[derive(clap::Args)]
+pub struct Options {
+    /// Reads that are counted, after as many to warm up
+    #[arg(default_value_t = 1_000_000)]
+    reads: usize,
+}
+
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    let mut table = Table::default();
+    let mut measure = |row: &str, cluster: &Cluster, nodes: usize| {
+        let hits = hit_ratio(cluster, nodes, options.reads)?;
+        table.push(row, HITS, hits);
+        io::Result::Ok(hits)
+    };
+    let effective = NODES * ITEMS_PER_NODE / REPLICAS;
+    let alone = measure(
+        "one node, same effective memory",
+        &start(&[""], effective)?,
+        1,
+    )?;
+    measure(
+        "one node, memory of one pod",
+        &start(&[""], ITEMS_PER_NODE)?,
+        1,
+    )?;
+    measure(
+        "five pods in three zones",
+        &start(&ZONES, ITEMS_PER_NODE)?,
+        NODES,
+    )?;
+    let even = measure(
+        "five nodes, even load",
+        &start(&[""; NODES], ITEMS_PER_NODE)?,
+        NODES,
+    )?;
+    let mut cluster = start(&[""; NODES], ITEMS_PER_NODE)?;
+    let skewed = measure("five nodes, all load through one", &cluster, 1)?;
+    print!("{table}");
+    targets.at_most("points lost under even load", alone - even, 1.0);
+    targets.at_most("points lost through one node", alone - skewed, 1.0);
+
+    sleep(AT_REST);
+    let exchanged = || io::Result::Ok(cluster.total("dist_sync_keys_scanned_total")?);
+    let before = exchanged()?;
+    sleep(AT_REST);
+    targets.at_most(
+        "keys that idle replicas compare",
+        exchanged()? - before,
+        0.0,
+    );
+
+    let hottest = cached_hottest(&cluster)?;
+    targets.at_least("hottest keys cached at rest, %", share(hottest), 99.0);
+    for node in 0..NODES {
+        cluster.stop(node)?;
+        cluster.launch(node)?;
+    }
+    targets.at_least(
+        "after a rolling restart, %",
+        share(cached_hottest(&cluster)?),
+        99.0,
+    );
+    lose_last_node(&mut cluster)?;
+    targets.at_least(
+        "after a node was lost for good, %",
+        share(cached_hottest(&cluster)?),
+        99.0,
+    );
+    Ok(())
+}
+
+/// Starts one node in each of these zones.
+fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
+    let items = items.to_string();
+    let settings = [
+        ("CAPACITY", &*items),
+        ("PIN_CORES", "false"),
+        ("DEAD_GRACE", "15s"),
+    ];
+    let mut cluster = Cluster::new(zones.len(), EVERY_CPU, &settings)?;
+    cluster.all_protocols = true;
+    for (node, zone) in zones.iter().enumerate() {
+        cluster.spawn(
+            node,
+            Command::new(this_build()?).env("HYPERCACHE_ZONE", zone),
+        )?;
+    }
+    cluster.await_ready()?;
+    await_rebalance(&cluster, 0.0)?;
+    Ok(cluster)
+}
+
+/// Kills the last node, and waits until the others have taken over its partitions.
+fn lose_last_node(cluster: &mut Cluster) -> io::Result<()> {
+    let epoch = cluster.metric(0, "dist_roster_epoch")?;
+    cluster.nodes.pop();
+    cluster.addresses.pop();
+    await_rebalance(cluster, epoch + 1.0)
+}
+
+/// Waits until all nodes have reached this epoch, and no rebalance is running.
+fn await_rebalance(cluster: &Cluster, epoch: f64) -> io::Result<()> {
+    await_that("the owners are settled", || {
+        let has_begun = cluster.total("dist_roster_epoch")? >= epoch * cluster.nodes.len() as f64;
+        Ok(has_begun && cluster.total("dist_roster_changing")? == 0.0)
+    })
+}
+
+fn connect(cluster: &Cluster, node: usize) -> io::Result<CacheClient> {
+    CacheClient::connect(Protocol::Redis, &cluster.addresses[node].redis, PATIENCE)
+}
+
+fn key(rank: usize) -> String {
+    format!("key{rank}")
+}
+
+/// The percentage of hits with clients on the first `nodes` nodes.
+fn hit_ratio(cluster: &Cluster, nodes: usize, reads: usize) -> io::Result<f64> {
+    let clients = (0..nodes).map(|node| connect(cluster, node));
+    let mut clients = clients.collect::<io::Result<Vec<_>>>()?;
+    let (zipf, mut random) = (Zipf::new(SKEW, KEYS), Random::new(1));
+    let (batches, mut misses) = (reads / BATCH, 0);
+    for batch in 0..2 * batches {
+        let client = &mut clients[batch % nodes];
+        let keys: Vec<String> = (0..BATCH).map(|_| key(zipf.draw(&mut random))).collect();
+        let replies = client.ask_for_all(&keys, Request::Get)?;
+        let missed = keys
+            .iter()
+            .zip(replies)
+            .filter(|(_, reply)| !matches!(reply, Reply::Value(_)));
+        let missed: Vec<&String> = missed.map(|(key, _)| key).collect();
+        let stored = client.ask_for_all(&missed, Request::Set("value", None))?;
+        if let Some(failed) = stored.iter().find(|reply| **reply != Reply::Done) {
+            return fail(format!("a SET: {failed:?}"));
+        }
+        misses += if batch < batches { 0 } else { missed.len() };
+    }
+    Ok(100.0 - 100.0 * misses as f64 / (batches * BATCH) as f64)
+}
+
+/// How many of the hottest keys the node serves that has the fewest.
+fn cached_hottest(cluster: &Cluster) -> io::Result<usize> {
+    let keys: Vec<String> = (0..HOTTEST).map(key).collect();
+    let mut fewest = HOTTEST;
+    for node in 0..cluster.nodes.len() {
+        let replies = connect(cluster, node)?.ask_for_all(&keys, Request::Get)?;
+        let hits = replies
+            .iter()
+            .filter(|reply| matches!(reply, Reply::Value(_)));
+        fewest = fewest.min(hits.count());
+    }
+    Ok(fewest)
+}
+
+fn share(keys: usize) -> f64 {
+    100.0 * keys as f64 / HOTTEST as f64
+}

@@ -1,0 +1,346 @@
+//! Clusters whose memory is full, at default consistency and through all three protocols.
+
+use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
+
+use crate::support::cluster::{API, Cluster, until};
+use crate::support::files::Folder;
+use crate::support::node::{GUARD, Node};
+
+const REDIS: u16 = 16379;
+const MEMCACHED: u16 = 11311;
+
+/// Items that a node has room for.
+const CAPACITY: usize = 2_000;
+
+/// A cluster whose nodes serve all protocols.
+struct Nodes {
+    cluster: Cluster,
+    fillers: usize,
+}
+
+impl Nodes {
+    fn start(count: usize, env: &[(&str, &str)]) -> Self {
+        let capacity = CAPACITY.to_string();
+        let env = [&[("HYPERCACHE_CAPACITY", &*capacity)], env].concat();
+        let cluster = Cluster::prepare(count, &env);
+        let mut nodes = Self {
+            cluster,
+            fillers: 0,
+        };
+        (0..count).for_each(|node| nodes.launch(node));
+        nodes.cluster.settle();
+        nodes
+    }
+
+    fn full(count: usize, env: &[(&str, &str)]) -> Self {
+        let mut nodes = Self::start(count, env);
+        nodes.fill(count * CAPACITY / 2);
+        nodes
+    }
+
+    fn launch(&mut self, node: usize) {
+        let [redis, memcached] = [REDIS, MEMCACHED].map(|port| self.cluster.address(node, port));
+        let env = [
+            ("HYPERCACHE_REDIS_ADDR", &*redis),
+            ("HYPERCACHE_MEMCACHED_ADDR", &*memcached),
+        ];
+        self.cluster.launch_with(node, &env);
+    }
+
+    fn stop(&mut self, node: usize) {
+        let mut stopped = self.cluster.take(node);
+        stopped.signal(libc::SIGTERM);
+        assert!(stopped.wait().success());
+    }
+
+    fn ask(
+        &self,
+        node: usize,
+        protocol: Protocol,
+        keys: &[String],
+        request: Request<'_>,
+    ) -> Vec<Reply> {
+        let port = match protocol {
+            Protocol::Http => API,
+            Protocol::Redis => REDIS,
+            Protocol::Memcached => MEMCACHED,
+        };
+        let address = self.cluster.address(node, port);
+        let mut client = CacheClient::connect(protocol, &address, GUARD).unwrap();
+        client.ask_for_all(keys, request).unwrap()
+    }
+
+    /// Makes a write for each key, and returns how many were made.
+    fn write(
+        &self,
+        node: usize,
+        protocol: Protocol,
+        keys: &[String],
+        request: Request<'_>,
+    ) -> usize {
+        let replies = self.ask(node, protocol, keys, request);
+        let error = replies
+            .iter()
+            .find(|reply| matches!(reply, Reply::Error(_)));
+        assert_eq!(error, None);
+        replies
+            .iter()
+            .filter(|reply| **reply == Reply::Done)
+            .count()
+    }
+
+    fn set(&self, keys: &[String], value: &str) {
+        self.write(0, Protocol::Redis, keys, Request::Set(value, None));
+    }
+
+    fn hits(&self, node: usize, keys: &[String]) -> usize {
+        let replies = self.ask(node, Protocol::Redis, keys, Request::Get);
+        replies
+            .iter()
+            .filter(|reply| matches!(reply, Reply::Value(_)))
+            .count()
+    }
+
+    /// Writes new keys through the first node.
+    fn fill(&mut self, count: usize) {
+        self.fillers += 1;
+        self.set(&keys(&format!("filler{}-", self.fillers), count), "filler");
+    }
+
+    /// Stores keys and reads them through the first node only, while the cache turns over twice.
+    fn make_hot(&mut self, keys: &[String]) {
+        self.set(keys, "100");
+        for _ in 0..20 * self.cluster.count().max(3) / 3 {
+            self.hits(0, keys);
+            self.hits(0, keys);
+            self.fill(CAPACITY / 10);
+        }
+        let evicted = || self.cluster.node(0).metric("evicted_items_total");
+        until("the cache has turned over", || evicted() > CAPACITY as u64);
+    }
+
+    fn await_gone(&self, keys: &[String]) {
+        for node in self.cluster.running() {
+            until("no node serves them", || self.hits(node, keys) == 0);
+        }
+    }
+
+    /// Runs `meanwhile` while the last node is frozen and known to be dead.
+    fn without_last(&self, meanwhile: impl FnOnce()) {
+        let last = self.cluster.count() - 1;
+        self.cluster.node(last).signal(libc::SIGSTOP);
+        (0..last).for_each(|node| self.cluster.await_state(node, last, "dead"));
+        meanwhile();
+        self.cluster.node(last).signal(libc::SIGCONT);
+        self.cluster.settle();
+    }
+}
+
+fn keys(prefix: &str, count: usize) -> Vec<String> {
+    (0..count).map(|key| format!("{prefix}{key}")).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_read_through_one_node_stay_on_all_under_every_policy() {
+    for policy in ["s3fifo", "sieve", "lru", "lfu", "clock"] {
+        let mut nodes = Nodes::full(3, &[("HYPERCACHE_EVICTION", policy)]);
+        let hot = keys("hot", 100);
+        nodes.make_hot(&hot);
+        let hits = [0, 1, 2].map(|node| nodes.hits(node, &hot));
+        assert_eq!(hits, [100; 3], "{policy}");
+    }
+}
+
+#[test]
+fn a_delete_through_any_protocol_reaches_the_node_that_serves_the_key() {
+    let mut nodes = Nodes::full(3, &[]);
+    let hot = keys("hot", 90);
+    nodes.make_hot(&hot);
+    for (protocol, keys) in Protocol::ALL.into_iter().zip(hot.chunks(30)) {
+        nodes.write(1, protocol, keys, Request::Delete);
+    }
+    nodes.await_gone(&hot);
+}
+
+#[test]
+fn a_counter_that_is_read_through_one_node_counts_on_through_another() {
+    let mut nodes = Nodes::full(3, &[]);
+    let counters = keys("counter", 100);
+    nodes.make_hot(&counters);
+    let mut client = nodes.cluster.connect(1);
+    for key in &counters {
+        let counted = client.post(&format!("/v1/cache/{key}/add"), "");
+        assert_eq!(counted.json()["value"], 101, "{counted:?}");
+    }
+}
+
+/// Hints would hide whether anti-entropy is enough.
+const NO_HINTS: (&str, &str) = ("HYPERCACHE_HINT_TTL", "1ms");
+
+#[test]
+#[ignore = "slow"]
+fn values_stay_gone_whose_replacements_expired_while_a_node_was_frozen() {
+    let nodes = Nodes::start(3, &[NO_HINTS]);
+    let all = keys("key", 1_000);
+    nodes.set(&all, "old");
+    until("all have them", || nodes.hits(2, &all) == all.len());
+    nodes.without_last(|| {
+        nodes.write(0, Protocol::Redis, &all, Request::Set("new", Some(1)));
+        let expired = |node| nodes.cluster.node(node).metric("expired_items_total");
+        until("they are reaped", || expired(0) + expired(1) == 2_000);
+    });
+    nodes.await_gone(&all);
+}
+
+#[test]
+#[ignore = "slow"]
+fn deletes_beyond_the_tombstone_limit_reach_a_node_that_was_frozen() {
+    let nodes = Nodes::start(3, &[NO_HINTS, ("HYPERCACHE_TOMBSTONES", "100")]);
+    let all = keys("key", 1_000);
+    nodes.set(&all, "old");
+    until("all have them", || nodes.hits(2, &all) == all.len());
+    nodes.without_last(|| {
+        assert_eq!(
+            nodes.write(0, Protocol::Redis, &all, Request::Delete),
+            1_000
+        )
+    });
+    nodes.await_gone(&all);
+}
+
+#[test]
+#[ignore = "slow"]
+fn hot_keys_survive_a_restart_of_the_node_that_serves_them() {
+    let mut nodes = Nodes::full(3, &[]);
+    let hot = keys("hot", 100);
+    nodes.make_hot(&hot);
+    nodes.stop(0);
+    nodes.launch(0);
+    nodes.cluster.settle();
+    // They have come back as hot keys, which one turnover does not evict.
+    nodes.fill(CAPACITY);
+    assert_eq!(nodes.hits(0, &hot), hot.len());
+}
+
+#[test]
+#[ignore = "slow"]
+fn hot_keys_get_their_replicas_back_when_a_full_cluster_shrinks() {
+    let mut nodes = Nodes::full(5, &[("HYPERCACHE_DEAD_GRACE", "2s")]);
+    let hot = keys("hot", 100);
+    nodes.make_hot(&hot);
+    for node in [4, 3] {
+        let epoch = nodes.cluster.metric(0, "RosterEpoch");
+        nodes.cluster.kill(node);
+        for node in nodes.cluster.running() {
+            until("the others take over", || {
+                nodes.cluster.metric(node, "RosterEpoch") > epoch
+            });
+        }
+    }
+    // Each of the three now owns every key, and answers from its own memory.
+    assert_eq!([0, 1, 2].map(|node| nodes.hits(node, &hot)), [100; 3]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn hot_keys_are_still_hot_after_a_restart_from_a_snapshot() {
+    let folder = Folder::new();
+    let mut nodes = Nodes::full(1, &[("HYPERCACHE_SNAPSHOT_DIR", &folder.path(""))]);
+    nodes.fill(CAPACITY);
+    let hot = keys("hot", 100);
+    nodes.make_hot(&hot);
+    nodes.stop(0);
+    nodes.launch(0);
+    nodes.fill(2 * CAPACITY);
+    assert_eq!(nodes.hits(0, &hot), hot.len());
+}
+
+#[test]
+fn locks_of_every_protocol_have_one_holder_beside_long_lived_keys() {
+    const DAY: u32 = 86_400;
+    let mut nodes = Nodes::full(3, &[]);
+    nodes.write(
+        0,
+        Protocol::Redis,
+        &keys("idempotency", 500),
+        Request::Add("1", DAY),
+    );
+    let locks = keys("lock", 60);
+    let take = |nodes: &Nodes, node| -> usize {
+        let shares = Protocol::ALL.into_iter().zip(locks.chunks(20));
+        shares
+            .map(|(protocol, locks)| nodes.write(node, protocol, locks, Request::Add("mine", 600)))
+            .sum()
+    };
+    assert_eq!(take(&nodes, 0), locks.len());
+    nodes.fill(2 * CAPACITY);
+    assert_eq!(take(&nodes, 1), 0);
+}
+
+#[test]
+fn a_lock_stays_protected_when_it_gets_its_expiry_later_or_is_extended() {
+    let node = Node::start(&[("HYPERCACHE_CAPACITY", "200")]);
+    let mut client = node.connect();
+    let absent = "If-None-Match: *\r\n";
+    // These use up the room for locks without an expiry.
+    for key in 0..20 {
+        client.request("PUT", &format!("/v1/cache/fill{key}"), absent, b"");
+    }
+    client.request("PUT", "/v1/cache/later", absent, b"mine");
+    client.request("PATCH", "/v1/cache/later?ttl=30s", "", b"");
+    let taken = client.request("PUT", "/v1/cache/extended?ttl=30s", absent, b"mine");
+    let unchanged = format!("If-Match: {}\r\n", taken.header("ETag").unwrap());
+    client.request("PUT", "/v1/cache/extended?ttl=50s", &unchanged, b"mine");
+    for key in 0..1_000 {
+        client.put(&format!("/v1/cache/{key}"), b"");
+    }
+    for lock in ["later", "extended"] {
+        assert_eq!(
+            client.get(&format!("/v1/cache/{lock}")).status,
+            200,
+            "{lock}"
+        );
+    }
+}
+
+#[test]
+fn locks_without_room_are_stored_and_counted() {
+    let nodes = Nodes::start(3, &[]);
+    let locks = keys("lock", CAPACITY / 4);
+    assert_eq!(
+        nodes.write(0, Protocol::Memcached, &locks, Request::Add("mine", 30)),
+        locks.len()
+    );
+    let metric = |name| nodes.cluster.node(0).metric(name);
+    until("each is kept or counted", || {
+        metric("kept_items") + metric("unkept_items_total") == locks.len() as u64
+    });
+    assert!(metric("unkept_items_total") > 0);
+}
+
+#[test]
+fn locks_without_room_are_refused_on_request() {
+    let nodes = Nodes::start(3, &[("HYPERCACHE_REFUSE_UNKEPT_LOCKS", "true")]);
+    nodes.ask(
+        0,
+        Protocol::Redis,
+        &keys("lock", CAPACITY / 4),
+        Request::Add("mine", 30),
+    );
+    let one_more = keys("another", 1);
+    for protocol in Protocol::ALL {
+        let replies = nodes.ask(1, protocol, &one_more, Request::Add("mine", 30));
+        let names_setting = |error: &String| error.contains("HYPERCACHE_REFUSE_UNKEPT_LOCKS");
+        assert!(
+            matches!(&replies[0], Reply::Error(error) if names_setting(error)),
+            "{replies:?}"
+        );
+    }
+    assert_eq!(nodes.hits(1, &one_more), 0);
+    // A value that fills the cache for good is no lock.
+    assert_eq!(
+        nodes.write(1, Protocol::Memcached, &one_more, Request::Add("value", 0)),
+        1
+    );
+}
