@@ -161,6 +161,7 @@ REFUSED = {
     "auth.token.value=two words": ["auth.token.value", "without spaces"],
     "auth.oidc.issuer=https://id.example": ["auth.oidc.audience", "both or neither"],
     "auth.oidc.issuer=http://id.example,auth.oidc.audience=a": ["http://id.example", "allowHttp=true"],
+    "auth.token.value=x,auth.policy.existingSecret=p": ["cannot be used together", "auth.peerToken"],
     "auth.oidc.kubernetes=true": ["auth.oidc.issuer", "auth.policy.existingSecret"],
     "image.registry=https://mirror.example": ["registry", "pattern"],
     "cluster.heartbeat=0.5ms": ["cluster.heartbeat=0.5ms", "1ms to 24h"],

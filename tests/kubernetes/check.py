@@ -50,7 +50,6 @@ OPTIONAL = [
     "networkPolicy.clients[0].podSelector.matchLabels.tier=web",
     "networkPolicy.monitoring[0].namespaceSelector.matchLabels.team=monitoring",
     "grafanaDashboard.enabled=true",
-    "auth.token.value=of-the-operator",
     "auth.peerToken.existingSecret=peers",
     "auth.policy.existingSecret=policy",
     "tls.client.existingSecret=client-tls",
@@ -139,8 +138,8 @@ def has_no_unknown_fields(site):
     site.make_namespace(RESTRICTED)
     options = [word for value in OPTIONAL for word in ("--set", value)]
     documents = list(manifests(site.template(*options)))
-    # The seven, the NetworkPolicy, the dashboard and the pod of `helm test`.
-    expect("number of objects", len(documents), len(DEFAULT) + 4)
+    # The six, the NetworkPolicy, the dashboard and the pod of `helm test`.
+    expect("number of objects", len(documents), len(DEFAULT) + 3)
     expect_strict(site, documents)
     site.install(*options)
     site.expect_pods(5)

@@ -109,8 +109,10 @@ def takes_service_account_tokens(site):
     oidc = set_values(auth__oidc__issuer="https://kubernetes.default.svc", auth__oidc__audience="hypercache")
     # As on OpenShift, the user is not that of the image.
     user = set_values(podSecurityContext__runAsUser=1000680000, podSecurityContext__fsGroup=1000680000)
-    site.install(*TRIAL, *oidc, *user, *set_values(auth__oidc__kubernetes="true", auth__policy__existingSecret="policy"))
-    secret = {"metadata": {"name": "policy"}, "stringData": {"policy.yaml": json.dumps({"oidc_identities": policy})}}
+    auth = set_values(auth__token__value="", auth__policy__existingSecret="auth", auth__peerToken__existingSecret="auth")
+    site.install(*TRIAL, *oidc, *user, *auth, *set_values(auth__oidc__kubernetes="true"))
+    files = {"policy.yaml": json.dumps({"oidc_identities": policy}), "token": TOKEN}
+    secret = {"metadata": {"name": "auth"}, "stringData": files}
     site.server.post(f"/api/v1/namespaces/{site.namespace}/secrets", secret)
     site.server.post(accounts, {"metadata": {"name": "cart"}})
     site.await_rollout(3)

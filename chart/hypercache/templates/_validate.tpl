@@ -128,6 +128,9 @@
 {{- if and (eq $token.from "environment") (regexMatch "[\r\n]" $value) -}}
 {{- fail "auth.token.value has several tokens, but an environment variable holds only one: set auth.token.from=file" -}}
 {{- end -}}
+{{- if and (or $token.value $token.existingSecret) .Values.auth.policy.existingSecret -}}
+{{- fail "auth.token and auth.policy.existingSecret cannot be used together: list the token in the policy file, and set auth.peerToken.existingSecret for the peers" -}}
+{{- end -}}
 {{- $oidc := .Values.auth.oidc -}}
 {{- if ne (empty $oidc.issuer) (empty $oidc.audience) -}}
 {{- fail "auth.oidc.issuer and auth.oidc.audience depend on each other: set both or neither" -}}
@@ -143,7 +146,7 @@
 {{- $asked := or $token.value $token.existingSecret $oidc.issuer .Values.auth.policy.existingSecret -}}
 {{- $known := or $token.value $token.existingSecret .Values.auth.peerToken.existingSecret .Values.tls.peer.existingSecret -}}
 {{- if and $asked (not $known) -}}
-{{- fail "clients must authenticate, but the peer port would be open to everyone: set auth.peerToken.existingSecret, auth.token or tls.peer.existingSecret" -}}
+{{- fail "clients must authenticate, but the peer port would be open to everyone: set auth.peerToken.existingSecret or tls.peer.existingSecret" -}}
 {{- end -}}
 {{- end }}
 
