@@ -85,7 +85,7 @@ class ControlPlane:
             FOLDER.mkdir()
             self.url = f"https://{HOST}:6443"
             self.make_credentials()
-            self.tls = ssl.create_default_context(cafile=FOLDER / "tls.crt")
+            self.tls = ssl.create_default_context(cafile=FOLDER / "ca.crt")
             self.start_etcd()
             self.start_apiserver()
             self.start_controllers()
@@ -99,9 +99,12 @@ class ControlPlane:
         self.stack.close()
 
     def make_credentials(self):
-        tls = ["-keyout", "tls.key", "-out", "tls.crt", "-days", "2", "-subj", "/CN=kube-apiserver"]
+        new = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
         for arguments in [
-            ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", *tls]
+            [*new, "-keyout", "ca.key", "-out", "ca.crt", "-subj", "/CN=kubernetes"]
+            + ["-addext", "keyUsage=keyCertSign"],
+            [*new, "-keyout", "tls.key", "-out", "tls.crt", "-subj", "/CN=kube-apiserver"]
+            + ["-CA", "ca.crt", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
             + ["-addext", f"subjectAltName=IP:{HOST},IP:10.96.0.1,DNS:kubernetes.default.svc"],
             ["genrsa", "-out", "accounts.key", "2048"],
         ]:
@@ -117,7 +120,7 @@ class ControlPlane:
 
     def connection_of(self, user):
         # JSON is YAML.
-        cluster = {"server": self.url, "certificate-authority": str(FOLDER / "tls.crt")}
+        cluster = {"server": self.url, "certificate-authority": str(FOLDER / "ca.crt")}
         return json.dumps(
             {
                 "apiVersion": "v1",
@@ -206,7 +209,7 @@ class ControlPlane:
             "--leader-elect=false",
             "--use-service-account-credentials",
             "--service-account-private-key-file=accounts.key",
-            "--root-ca-file=tls.crt",
+            "--root-ca-file=ca.crt",
             "--horizontal-pod-autoscaler-sync-period=2s",
         )
 
