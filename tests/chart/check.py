@@ -766,7 +766,7 @@ class Chart(unittest.TestCase):
         self.assertGreater(len(given), 2)
 
     def test_the_version_is_that_of_the_node(self):
-        version = subprocess.run([NODE, "--version"], capture_output=True, text=True).stdout.split()[-1]
+        version = subprocess.run([NODE, "--version"], capture_output=True, text=True).stdout.split()[1]
         chart = helm.yaml.safe_load((CHART / "Chart.yaml").read_text())
         self.assertEqual(version, chart["appVersion"])
         self.assertTrue(self.defaults.container["image"].endswith(f":{version}"))
