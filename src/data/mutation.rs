@@ -1,5 +1,5 @@
 //! Faults that are planted, one at a time, to check that tests catch them. The simulation calls
-//! [`plant`]. Tests with real processes set the environment variable `PLANTED_FAULT` to a fault
+//! `plant`. Tests with real processes set the environment variable `PLANTED_FAULT` to a fault
 //! from `BY_CHANCE` or `OF_CHANGES`.
 //!
 //! Without the feature `mutations`, which no release has, [`planted`] is always

@@ -14,7 +14,7 @@
 //! | [`place`] | what the arguments name |
 //! | [`feed`] | cuts what is read into batches, at the allowed rate |
 //! | [`fetch`], [`store`] | read and write the items of an HTTP server |
-//! | [`redis`], [`file`] | Redis as a source; backup files |
+//! | [`redis`], [`mod@file`] | Redis as a source; backup files |
 //! | [`report`] | progress, skipped keys and the summary |
 
 mod feed;

@@ -67,7 +67,7 @@ pub struct Node {
     pub holding: bool,
     /// Whether it is going to leave, or has said goodbye.
     pub draining: bool,
-    /// The [`PROTOCOL`](super::membership::PROTOCOL) of its release.
+    /// The [`PROTOCOL`] of its release.
     pub protocol: u8,
     /// Where it runs.
     pub zone: Zone,
