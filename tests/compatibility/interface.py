@@ -37,6 +37,10 @@ def command_line(binary):
     for names in re.findall(r"^  (-[-\w]+(?:, [-\w]+)?)", text, re.MULTILINE):
         for name in names.split(", "):
             yield f"{'flag' if name.startswith('-') else 'setting'} {name}"
+    for command in re.findall(r"^  ([a-z]+)  +\S", text, re.MULTILINE):
+        yield f"command hypercache {command}"
+        for flag in set(re.findall(r"^ +(?:-\w, )?(--[-\w]+)", help_text(binary, command), re.MULTILINE)):
+            yield f"command hypercache {command} {flag}"
 
 
 def accepted_defaults(binary):

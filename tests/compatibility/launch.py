@@ -16,8 +16,8 @@ from nodes import GUARD_S, dies_with_us
 HOST = "127.0.0.1"
 
 
-def help_text(binary):
-    return subprocess.run([binary, "--help"], capture_output=True, text=True, check=True).stdout
+def help_text(binary, *command):
+    return subprocess.run([binary, *command, "--help"], capture_output=True, text=True, check=True).stdout
 
 
 def until(what, holds):

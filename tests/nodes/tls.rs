@@ -488,7 +488,10 @@ fn idle_connections_take_no_more_than_100_mib_for_10_000() {
 #[test]
 fn handshakes_beyond_the_setting_are_refused() {
     let setup = Setup::new();
-    let node = setup.start(&[("API", PAIR)], &[ONE_CORE, ("HYPERCACHE_HANDSHAKES", "1")]);
+    let node = setup.start(
+        &[("API", PAIR)],
+        &[ONE_CORE, ("HYPERCACHE_HANDSHAKES", "1")],
+    );
     // Says hello and no more, so its handshake stays in progress once it is answered.
     let greet = || {
         let config = client_config(&setup.authority, None, &TLS13);
@@ -496,7 +499,8 @@ fn handshakes_beyond_the_setting_are_refused() {
         let mut stream = TcpStream::connect(&node.api).unwrap();
         session.write_tls(&mut stream).unwrap();
         let mut record_type = [0];
-        let is_answered = io::Read::read_exact(&mut stream, &mut record_type).is_ok() && record_type == [22];
+        let is_answered =
+            io::Read::read_exact(&mut stream, &mut record_type).is_ok() && record_type == [22];
         (stream, is_answered)
     };
     let (_stalled, is_answered) = greet();
