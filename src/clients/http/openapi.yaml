@@ -389,7 +389,7 @@ paths:
       parameters:
         - { name: cursor, in: query, description: The first partition., schema: { type: integer, minimum: 0, default: 0 } }
         - { name: partitions, in: query, description: How many partitions to scan., schema: { type: integer, minimum: 1, default: 16 } }
-        - { name: match, in: query, description: A pattern as in Redis., schema: { type: string, maxLength: 256, default: "*" } }
+        - { name: match, in: query, description: A pattern as in Redis. At most 1024 bytes., schema: { type: string, default: "*" } }
         - { name: namespace, in: query, description: All namespaces if absent., schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" } }
       responses:
         "200":
