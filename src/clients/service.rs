@@ -65,12 +65,32 @@ pub trait KeyService: Service {
     /// The counters of every core on this node.
     fn counters(&self) -> &[Arc<CoreCounters>];
 
+    /// The position of this connection's core among [`counters`](Self::counters).
+    fn core_index(&self) -> usize {
+        0
+    }
+
+    /// What the process uses. This reads files in `/proc`, so it is only for monitors.
+    fn usage(&self) -> Usage {
+        Usage::default()
+    }
+
     /// For speed only: prefetches the guessed keys of upcoming requests.
     fn prefetch_keys<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
         pipeline: &mut Pipeline<Self::Format>,
     );
+}
+
+/// The resources of the node's process.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// The limit for items.
+    pub memory_limit_bytes: u64,
+    pub resident_bytes: u64,
+    pub user_cpu: Duration,
+    pub system_cpu: Duration,
 }
 
 /// A request that takes more than one command.

@@ -58,7 +58,8 @@ pub use self::orphans::{adopts_orphans, reap_orphans};
 use self::pending::Phase;
 pub use self::pending::dropped_pending_io;
 pub use self::process::{
-    ProcessUsage, Throttling, process_usage, random, thread_cpu, thread_waited, throttling,
+    ProcessUsage, Throttling, cpu_and_memory_usage, process_usage, random, thread_cpu,
+    thread_waited, throttling,
 };
 pub use self::read_ahead::PIPELINE_TOO_LONG;
 pub use self::resolve::resolve;

@@ -15,6 +15,8 @@ pub struct ProcessUsage {
     pub virtual_bytes: u64,
     /// Of all threads.
     pub cpu_ms: u64,
+    /// The part of it in the kernel.
+    pub system_ms: u64,
     pub threads: u64,
     pub open_descriptors: u64,
     pub descriptors_max: u64,
@@ -40,6 +42,11 @@ pub fn process_usage() -> ProcessUsage {
     usage.started_s = *STARTED_S.get_or_init(|| usage.started_s);
     usage.descriptors_max = limit.current.unwrap_or(u64::MAX);
     usage
+}
+
+/// Like [`process_usage`], without the descriptors, which can take long to count.
+pub fn cpu_and_memory_usage() -> ProcessUsage {
+    read(&cgroup::real_files)
 }
 
 /// Since version 6.2 the kernel tells without listing them.
@@ -106,6 +113,7 @@ pub(super) fn read(files: Files<'_>) -> ProcessUsage {
         resident_bytes,
         virtual_bytes,
         cpu_ms: (user + system) * 1000 / TICKS_PER_SECOND,
+        system_ms: system * 1000 / TICKS_PER_SECOND,
         threads,
         started_s: booted_s(files).map_or(0, |booted| booted + started / TICKS_PER_SECOND),
         ..ProcessUsage::default()

@@ -28,6 +28,7 @@
 use std::cell::{Cell, RefCell};
 use std::future::ready;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
@@ -35,6 +36,7 @@ use super::{ApiError, Pipeline, Responses};
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX};
 use crate::http;
 use crate::runtime::{self, Transport, Wait, Watch};
+use crate::telemetry::counters::CoreCounters;
 
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -177,14 +179,26 @@ pub struct Shared<F> {
     pub budget: Rc<CoreBudget>,
     /// Responses with a value that was no longer fresh.
     pub stale: Cell<u64>,
+    /// Where traffic is counted.
+    counters: Arc<CoreCounters>,
     /// Pipelines for the next connections. The one that was used last is on top, and in the caches.
     #[allow(clippy::vec_box, reason = "a connection holds its pipeline in a box")]
     pipelines: RefCell<Vec<Box<Pipeline<F>>>>,
 }
 
 impl<F: Format> Shared<F> {
+    /// For a listener whose traffic is not that of clients.
     pub fn new(limits: Limits, budget: Rc<CoreBudget>) -> Rc<Self> {
+        Self::counting(limits, budget, &Arc::default())
+    }
+
+    pub fn counting(
+        limits: Limits,
+        budget: Rc<CoreBudget>,
+        counters: &Arc<CoreCounters>,
+    ) -> Rc<Self> {
         Rc::new(Self {
+            counters: Arc::clone(counters),
             limits: Rc::new(limits),
             budget,
             stale: Cell::default(),
@@ -251,7 +265,10 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         let (stream, watch) = (&mut self.stream, &self.watch);
         let read = self.input.read(stream, watch, &mut self.budget, parsed);
         let error = match read.await {
-            Read::More => None,
+            Read::More(bytes) => {
+                self.shared.counters.received_bytes.add(bytes as u64);
+                None
+            }
             Read::End if self.watch.expired() == Some(Wait::Request) => {
                 Some(ApiError::request_timeout())
             }
@@ -403,6 +420,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         }
         let stale = &self.shared.stale;
         stale.set(stale.get() + std::mem::take(&mut responses.stale));
+        self.shared.counters.protocols.take(&mut responses.events);
         if self.is_gone {
             responses.clear(PIPELINE_BYTES_KEPT);
         } else if !responses.is_empty() {
@@ -414,6 +432,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// False when the client is gone or too slow.
     async fn send(&mut self, responses: &mut Responses) -> bool {
         self.watch.wait_for(Wait::Write);
+        self.shared.counters.sent_bytes.add(responses.len() as u64);
         let written = if responses.has_shared() {
             let segments = responses.take_segments();
             self.stream.write_vectored_all(segments).await.0

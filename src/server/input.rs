@@ -21,7 +21,8 @@ const INPUT_BYTES_KEPT: usize = 256 << 10;
 const INPUT_GROWTH_MAX: usize = 256 << 10;
 
 pub(super) enum Read {
-    More,
+    /// So many bytes have arrived.
+    More(usize),
     /// The stream has ended.
     End,
     /// Memory is over budget.
@@ -131,7 +132,7 @@ impl Input {
         let (read, buffer) = stream.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;
         match read {
-            Ok(count) if count > 0 => Read::More,
+            Ok(count) if count > 0 => Read::More(count),
             Err(error) if error.kind() == PIPELINE_TOO_LONG => Read::PipelineTooLong,
             _ => Read::End,
         }

@@ -20,6 +20,7 @@ use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::Segment;
 use crate::store::ValueView;
 use crate::telemetry::latency::{Operation, Tally};
+use crate::telemetry::protocols::Events;
 use crate::telemetry::trace::{self, ActiveSpan};
 
 /// With so many bytes of responses, a pipeline is written before more requests are handled. While
@@ -90,6 +91,8 @@ pub struct Responses {
     pub over_budget: u64,
     /// Responses with a value that was no longer fresh.
     pub stale: u64,
+    /// What else is counted of the responses.
+    pub events: Events,
     /// The status of the last response.
     pub status: u16,
     /// Whether the client is known to have only one request in flight, so that it would retry no other.
@@ -117,6 +120,7 @@ impl Default for Responses {
             room: usize::MAX,
             over_budget: 0,
             stale: 0,
+            events: Events::default(),
             status: 0,
             is_for_lone_request: false,
             bytes: Vec::new(),
@@ -401,6 +405,7 @@ impl<F: Format> Pipeline<F> {
             responses.is_for_lone_request = between.is_for_lone_request;
             responses.over_budget = std::mem::take(&mut between.over_budget);
             responses.stale = std::mem::take(&mut between.stale);
+            std::mem::swap(&mut responses.events, &mut between.events);
             Cursor::default()
         });
         while let Some(next) = waiting.get_mut(cursor.waiting) {

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::histogram::Histogram;
 use super::latency::Latencies;
+use super::protocols::ProtocolCounters;
+use super::slow_log::SlowLog;
 use super::work::WorkCounters;
 
 /// Declares a structure of counters and, as its `METRICS`, what they are to operators:
@@ -117,6 +119,8 @@ counters! {
     connections_expired_idle: Counter "Client connections closed by the idle timeout";
     connections_expired_request: Counter "Client connections closed by the read timeout during an incomplete request";
     connections_expired_write: Counter "Client connections closed because the client did not read its responses in time";
+    received_bytes = "client_received": Counter "Bytes received from clients, after decryption" in BYTES;
+    sent_bytes = "client_sent": Counter "Bytes sent to clients, before encryption" in BYTES;
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
     requests_over_budget = "requests_crowded": Counter "Client requests refused because requests in flight were over the memory budget";
     batches_sent: Counter "Batches of operations sent to other cores";
@@ -127,6 +131,7 @@ counters! {
     peer_connections_displaced: Counter "Idle peer connections closed to make room for new ones";
     peer_unauthorized: Counter "Peer requests refused because they had no valid peer token";
     items: Gauge "Items stored";
+    expiring = "expiring_items": Gauge "Items stored with a TTL";
     bytes = "store": Gauge "Memory used by the store, overhead included" in BYTES;
     tombstones: Gauge "Tombstones stored";
     kept = "kept_items": Gauge "Items protected from eviction";
@@ -156,6 +161,10 @@ counters! {
         pub evictions: Histogram,
         /// How long it worked in one piece.
         pub work: WorkCounters,
+        /// What `INFO` and `stats` report beyond these.
+        pub protocols: ProtocolCounters,
+        /// The latest slow requests.
+        pub slow_log: SlowLog,
     }
 }
 

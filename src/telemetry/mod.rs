@@ -39,6 +39,8 @@ pub mod logs;
 pub mod metric;
 pub mod otlp;
 pub mod prometheus;
+pub mod protocols;
+pub mod slow_log;
 pub mod snapshot;
 pub mod table;
 pub mod trace;

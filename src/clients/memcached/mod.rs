@@ -48,6 +48,7 @@ use crate::server::connection::Limits;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::store::{NewAttributes, PREFETCHED_MAX};
 use crate::telemetry::latency::Operation;
+use crate::telemetry::protocols::{Event, MemcachedResult};
 use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
@@ -360,7 +361,10 @@ fn respond(
         // Ignored: `HYPERCACHE_LOG_LEVEL` sets the log level.
         Other::Verbosity => push_line(out, "OK"),
         // `Job::Flush` writes the reply.
-        Other::FlushAll => {}
+        Other::FlushAll => pipeline
+            .responses
+            .events
+            .add(Event::memcached(MemcachedResult::Flush)),
         Other::Stats(of) => stats::write(of, service, context, out),
         Other::Quit => pipeline.closes = true,
     }

@@ -3,6 +3,7 @@
 use super::cas;
 use super::prefetch;
 use super::request::Verb;
+use super::stats;
 use super::style::{Meta, Place, Style, push_key};
 use crate::clock::UnixMs;
 use crate::commands::{Found, LeaseToken, Outcome};
@@ -95,6 +96,9 @@ impl Format for MemcachedFormat {
         let (_, key) = namespace::split(key);
         if self.verb == Verb::Refuse {
             return self.line(TOO_LARGE, responses);
+        }
+        if self.is_conditional {
+            stats::count(self.verb, &outcome, responses);
         }
         match outcome {
             Outcome::Found(found) => {

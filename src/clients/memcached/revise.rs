@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use super::cas::{self, Touch};
 use super::render::MemcachedFormat;
+use super::request::Verb;
+use super::stats;
 use super::style::Style;
 use crate::clients::update::Shared;
 use crate::clock::{Origin, UnixMs};
@@ -96,6 +98,11 @@ impl Replier for Revise {
         responses: &mut Responses,
         context: &Context<'_>,
     ) {
+        let verb = match self.revision {
+            Revision::Touch(_) => Verb::Touch,
+            Revision::Add(..) => self.format.verb,
+        };
+        stats::count(verb, &outcome, responses);
         let decided = self.decided.get();
         let outcome = match (&*decided, outcome) {
             (Some(item), Outcome::Stored(version)) => Outcome::Found(Found {

@@ -265,6 +265,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         session.authorization = Some(shown.into());
     }
+    let counters = service.counters().get(service.core_index());
+    let counters = counters.map(|core| &core.protocols.commands[table::position(command)]);
+    let timed = counters.and_then(|counters| Some((counters, counters.count()?, service.uptime())));
     let job = service.with_cluster(state, pipeline, |cluster, pipeline, context| {
         // A WATCH has to fail by itself, so that its EXEC aborts.
         let needs_cluster = command.uses_data() && !command.is_never_queued;
@@ -281,11 +284,16 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             context,
             budget,
             uptime: &|| service.uptime(),
+            usage: &|| service.usage(),
             counters: service.counters(),
         };
         call.answer()
-    })?;
-    Ok(match job {
+    });
+    if let Some((counters, weight, began)) = timed {
+        let took = service.uptime().saturating_sub(began);
+        counters.nanos.add(took.as_nanos() as u64 * weight);
+    }
+    Ok(match job? {
         None => Handled::Done(length),
         // Refused here, the connection stays open, and a transaction goes on to its end.
         Some(job) if !budget.may_grow(job.weight()) => return Err(ApiError::over_budget().into()),

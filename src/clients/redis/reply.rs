@@ -6,6 +6,7 @@ use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
 use crate::server::{ApiError, Responses};
 use crate::store::ValueView;
+use crate::telemetry::protocols::Event;
 
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -117,9 +118,15 @@ impl Error {
     #[cold]
     pub fn answer(&self, responses: &mut Responses) {
         match responses.is_for_lone_request {
-            true => self.write_with_code(&mut responses.bytes),
-            false => self.write(&mut responses.bytes),
+            true => self.answer_with_code(responses),
+            false => self.without_retry().answer_with_code(responses),
         }
+    }
+
+    /// Writes and counts the reply to a request, as [`Error::write_with_code`] does.
+    pub fn answer_with_code(&self, responses: &mut Responses) {
+        responses.events.add(Event::redis_error(self.code));
+        self.write_with_code(&mut responses.bytes);
     }
 
     /// Writes the error so that no client retries by itself.

@@ -1,7 +1,8 @@
 //! The supported commands, one row each.
 
 use super::commands::{
-    connection, expiry, hashes, keys, leases, numbers, scripts, server, strings, transactions,
+    connection, expiry, hashes, keys, leases, monitoring, numbers, scripts, server, strings,
+    transactions,
 };
 use super::execution::command::Combine::{AllOk, Array, Count};
 use super::execution::command::Group::{
@@ -15,6 +16,7 @@ use super::execution::command::Run::{self, Handler, OnEachKey, OnKey, ReadModify
 use super::execution::{Command, Table};
 use super::reply::Error;
 use crate::auth::Scope::{Admin, Read, Write};
+use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
 
 /// The table, as execution sees it.
 pub static TABLE: Table = Table {
@@ -101,7 +103,7 @@ const COMMANDS: &[Command] = &[
         "Adds to an integer. A missing key counts as 0.").needs(Write, One),
     row(Numbers, "incrbyfloat key number", ReadModifyWrite(numbers::incrbyfloat),
         "Adds to a decimal number. A missing key counts as 0.").needs(Write, One),
-    row(Server, "info [section ...]", Handler(server::info),
+    row(Server, "info [section ...]", Handler(monitoring::info),
         "Returns statistics of the connected node.").needs(Read, NoKeys),
     row(Keys, "keys pattern", Handler(keys::keys),
         "Returns all keys that match a pattern.").needs(Read, Database),
@@ -157,6 +159,8 @@ const COMMANDS: &[Command] = &[
         "Stores a value if the key is missing.").needs(Write, One),
     row(Strings, "setrange key offset value", ReadModifyWrite(strings::setrange),
         "Overwrites a value from an offset on.").needs(Write, One),
+    row(Server, "slowlog subcommand [count]", Handler(monitoring::slowlog),
+        "Returns or resets the slow requests of the connected node (GET, LEN, RESET).").needs(Admin, NoKeys),
     row(Strings, "strlen key", OnKey(strings::strlen),
         "Returns a value's length in bytes.").needs(Read, One),
     row(Strings, "substr key start end", OnKey(strings::getrange),
@@ -217,13 +221,24 @@ const fn word(name: &[u8]) -> u128 {
 pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
     match WORDS.binary_search(&word(name)) {
         // Trailing zero bytes do not change the packed name, so compare the length too.
-        Ok(index) if COMMANDS[index].name.len() == name.len() => Ok(&COMMANDS[index]),
+        Ok(index) if COMMANDS[index].name.len() == name.len() => Ok(&TABLE.commands[index]),
         _ => Err(unknown(name)),
     }
 }
 
+/// The position in the table of a command that [`find`] returned.
+#[inline]
+pub fn position(command: &Command) -> usize {
+    const { assert!(COMMANDS.len() <= REDIS_COMMANDS_MAX) };
+    TABLE.commands.element_offset(command).unwrap_or(0)
+}
+
 #[cold]
 fn unknown(name: &[u8]) -> Error {
+    if let Some(advice) = monitoring::equivalent(name) {
+        let name = name.escape_ascii();
+        return Error::new(format!("unknown command '{name}': {advice}"));
+    }
     let name = name[..name.len().min(64)].escape_ascii();
     Error::new(format!(
         "unknown command '{name}': this cache stores only strings; see COMMAND LIST"

@@ -871,6 +871,11 @@ impl Shard {
         near(self.len, self.items_max) || near(self.bytes(), self.bytes_max)
     }
 
+    /// The number of values with a TTL.
+    pub fn expiring(&self) -> usize {
+        self.wheel.len().saturating_sub(self.tombstones())
+    }
+
     /// The number of values kept from eviction.
     pub fn kept(&self) -> usize {
         self.kept.len()

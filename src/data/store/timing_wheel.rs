@@ -58,6 +58,11 @@ struct Slot {
 }
 
 impl Wheel {
+    /// How many items are scheduled.
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
     pub(super) fn new() -> Self {
         Self {
             current: 0,

@@ -83,6 +83,10 @@ impl Core {
             stream.keep_alive();
         }
         let watch = self.deadlines.watch(stream.aborter());
+        // At once, because a monitor's first request asks for it.
+        self.counters
+            .connections_open
+            .set(self.deadlines.open() as u64);
         self.serve(protocol, stream, watch, false);
     }
 

@@ -10,7 +10,7 @@ use super::other_cores::ConnectionState;
 use crate::auth::{Identity, Scope};
 use crate::budget::ConnectionBudget;
 use crate::clients::requests::{KeyProtocol, Requests};
-use crate::clients::service::{Answer, Job, KeyService, Keys, Step};
+use crate::clients::service::{Answer, Job, KeyService, Keys, Step, Usage};
 use crate::cluster::Coordinator;
 use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
@@ -165,6 +165,21 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
 
     fn counters(&self) -> &[Arc<CoreCounters>] {
         &self.core.node.counters
+    }
+
+    #[inline]
+    fn core_index(&self) -> usize {
+        self.core.id.index()
+    }
+
+    fn usage(&self) -> Usage {
+        let process = runtime::cpu_and_memory_usage();
+        Usage {
+            memory_limit_bytes: self.core.node.memory.items.get(),
+            resident_bytes: process.resident_bytes,
+            user_cpu: Duration::from_millis(process.cpu_ms.saturating_sub(process.system_ms)),
+            system_cpu: Duration::from_millis(process.system_ms),
+        }
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {

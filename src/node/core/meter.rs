@@ -23,6 +23,7 @@ use crate::server::pipeline::Format;
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::{Operation, RECORDS};
+use crate::telemetry::slow_log::SlowRequest;
 use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 
@@ -280,10 +281,17 @@ impl Meter {
         took: u64,
     ) {
         self.counters.slow_requests.add(requests);
+        let subject = pipeline.measured.subject;
+        self.counters.slow_log.record(SlowRequest {
+            ended: runtime::wall_time(),
+            duration_us: took / 1000,
+            operation,
+            via,
+            partition: subject.map(|subject| subject.partition),
+        });
         let Some(left_out) = self.slow_logs.borrow_mut().take(Instant::now()) else {
             return;
         };
-        let subject = pipeline.measured.subject;
         tracing::warn!(
             core = self.core.index(),
             operation = operation.name(),

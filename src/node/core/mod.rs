@@ -197,9 +197,17 @@ impl Core {
             copy_budget: CopyBudget::of(Arc::clone(&node.buffers)),
             over_budget: Credits::new(1),
 
-            clients: Shared::new(limits::clients(settings), Rc::clone(&client_budget)),
-            redis: Shared::new(limits::clients(settings), Rc::clone(&client_budget)),
-            memcached: Shared::new(limits::clients(settings), client_budget),
+            clients: Shared::counting(
+                limits::clients(settings),
+                Rc::clone(&client_budget),
+                &counters,
+            ),
+            redis: Shared::counting(
+                limits::clients(settings),
+                Rc::clone(&client_budget),
+                &counters,
+            ),
+            memcached: Shared::counting(limits::clients(settings), client_budget, &counters),
             deadlines: Deadlines::new(timeouts),
             over_limit: accept::over_limit_deadlines(timeouts),
             handshakes: Handshakes::new(handshakes_max),

@@ -237,6 +237,7 @@ impl Core {
             .handshakes_refused
             .set(clients.refused + peers.refused);
         counters.items.set(shard.len() as u64);
+        counters.expiring.set(shard.expiring() as u64);
         counters.bytes.set(shard.touched_bytes() as u64);
         counters.tombstones.set(shard.tombstones() as u64);
         counters.kept.set(shard.kept() as u64);

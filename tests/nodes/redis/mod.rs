@@ -4,6 +4,7 @@ mod client;
 mod connections;
 mod errors;
 mod many_keys;
+mod monitoring;
 mod pipelines;
 mod scripts;
 mod transactions;

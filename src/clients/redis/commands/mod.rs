@@ -5,6 +5,7 @@ pub mod expiry;
 pub mod hashes;
 pub mod keys;
 pub mod leases;
+pub mod monitoring;
 pub mod numbers;
 pub mod scripts;
 pub mod server;

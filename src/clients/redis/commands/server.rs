@@ -9,7 +9,7 @@ use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_pair, push_word,
 };
 use crate::namespace::Namespace;
-use crate::telemetry::counters::{CoreCounters, LocalCounter};
+use crate::telemetry::slow_log::SLOW_LOG_MAX;
 
 /// The Redis version reported to clients, which use it to choose their commands.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -60,67 +60,6 @@ pub fn acl(call: Call<'_, '_>) -> Called {
     Ok(None)
 }
 
-/// INFO, with the field names that Redis monitors expect.
-pub fn info(call: Call<'_, '_>) -> Called {
-    let settings = call.context.settings;
-    let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
-        call.counters.iter().map(|core| cell(core).get()).sum()
-    };
-    let uptime_s = (call.uptime)().as_secs();
-    let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
-    let accepted = sum(|core| &core.connections_accepted);
-    let refused = sum(|core| &core.connections_refused);
-    let lines: &[&str] = &[
-        "# Server",
-        &format!("redis_version:{REDIS_VERSION}"),
-        "redis_mode:standalone",
-        &format!("arch_bits:{}", usize::BITS),
-        &format!("process_id:{}", std::process::id()),
-        &format!("uptime_in_seconds:{uptime_s}"),
-        &format!("uptime_in_days:{}", uptime_s / (24 * 60 * 60)),
-        concat!("hypercache_version:", env!("CARGO_PKG_VERSION")),
-        &format!("hypercache_node:{}", settings.node_id),
-        "# Clients",
-        &format!("connected_clients:{}", sum(|core| &core.connections_open)),
-        &format!("maxclients:{}", settings.connections),
-        // There is no BLPOP or the like. `redis-cli --stat` needs the field.
-        "blocked_clients:0",
-        "# Memory",
-        &format!("used_memory:{}", sum(|core| &core.bytes)),
-        &format!("maxmemory_policy:{}", settings.eviction),
-        "# Persistence",
-        "loading:0",
-        "# Stats",
-        &format!("total_connections_received:{accepted}"),
-        &format!("rejected_connections:{refused}"),
-        &format!("total_commands_processed:{}", sum(|core| &core.requests)),
-        &format!("expired_keys:{}", sum(|core| &core.expired)),
-        &format!("evicted_keys:{}", sum(|core| &core.evicted)),
-        &format!("keyspace_hits:{}", sum(|core| &core.hits)),
-        &format!("keyspace_misses:{misses}"),
-        "# Replication",
-        "role:master",
-        "connected_slaves:0",
-        "# Cluster",
-        "cluster_enabled:0",
-        "# Keyspace",
-        // `db0` counts this node's items in all databases. An `avg_ttl` of 0 means unknown.
-        &format!("db0:keys={},avg_ttl=0", sum(|core| &core.items)),
-    ];
-    let is_named = |group: &str| {
-        let mut names = call.args.from(1);
-        names.any(|name| name.eq_ignore_ascii_case(group.as_bytes()))
-    };
-    let is_all = call.args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
-    let text: String = lines
-        .chunk_by(|_, next| !next.starts_with('#'))
-        .filter(|section| is_all || is_named(section[0].trim_start_matches("# ")))
-        .map(|section| section.join("\r\n") + "\r\n\r\n")
-        .collect();
-    push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
-    Ok(None)
-}
-
 /// CONFIG
 pub fn config(call: Call<'_, '_>) -> Called {
     if !call.args.get(1).eq_ignore_ascii_case(b"GET") || call.args.len() < 3 {
@@ -138,12 +77,20 @@ pub fn config(call: Call<'_, '_>) -> Called {
         true => settings.idle_timeout.as_secs(),
         false => 0,
     };
+    // In Redis 0 logs every request, and a negative time none.
+    let slow_us = match settings.slow_request.is_zero() {
+        true => -1,
+        false => settings.slow_request.as_micros() as i64,
+    };
     let parameters = [
         ("appendonly", "no".to_owned()),
         ("databases", DATABASES.to_string()),
         ("maxclients", settings.connections.to_string()),
+        ("maxmemory", (call.usage)().memory_limit_bytes.to_string()),
         ("maxmemory-policy", settings.eviction.to_string()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", slow_us.to_string()),
+        ("slowlog-max-len", SLOW_LOG_MAX.to_string()),
         ("timeout", timeout_s.to_string()),
     ];
     let is_asked = |name: &str| filters.iter().any(|filter| filter.matches(name.as_bytes()));

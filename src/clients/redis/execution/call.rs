@@ -13,6 +13,7 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
+use crate::clients::service::Usage;
 use crate::clients::update::{self, Update};
 use crate::clients::{execute, write_level};
 use crate::cluster::Coordinator;
@@ -37,6 +38,8 @@ pub struct Call<'a, 'c> {
     pub budget: &'a ConnectionBudget,
     /// How long the node has been running.
     pub uptime: &'a dyn Fn() -> Duration,
+    /// What the process uses.
+    pub usage: &'a dyn Fn() -> Usage,
     /// The counters of every core on this node.
     pub counters: &'a [Arc<CoreCounters>],
 }

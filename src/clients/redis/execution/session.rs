@@ -54,7 +54,7 @@ impl Session {
     ) -> bool {
         self.is_loading |= !context.view.joined();
         if self.is_loading {
-            Error::joining().write_with_code(&mut pipeline.responses.bytes);
+            Error::joining().answer_with_code(&mut pipeline.responses);
         }
         self.is_loading
     }

@@ -1,0 +1,203 @@
+//! Commands that monitors send: INFO and SLOWLOG.
+
+use super::server::REDIS_VERSION;
+use crate::clients::redis::execution::{Call, Called};
+use crate::clients::redis::parser::integer;
+use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
+use crate::telemetry::counters::{CoreCounters, LocalCounter};
+use crate::telemetry::protocols::{Event, REDIS_ERROR_CODES};
+use crate::telemetry::slow_log::{SlowLog, SlowRequest};
+
+/// How many entries SLOWLOG GET returns without a count.
+const SLOW_ENTRIES_DEFAULT: i64 = 10;
+
+/// INFO, with the field names that Redis monitors expect.
+pub fn info(call: Call<'_, '_>) -> Called {
+    let settings = call.context.settings;
+    let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
+        call.counters.iter().map(|core| cell(core).get()).sum()
+    };
+    let usage = (call.usage)();
+    let uptime_s = (call.uptime)().as_secs();
+    let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
+    let accepted = sum(|core| &core.connections_accepted);
+    let refused = sum(|core| &core.connections_refused);
+    let (keys, expiring) = (sum(|core| &core.items), sum(|core| &core.expiring));
+    let errors = errors(&call);
+    let error_replies: u64 = errors.iter().map(|(_, count)| count).sum();
+    let lines: &[&str] = &[
+        "# Server",
+        &format!("redis_version:{REDIS_VERSION}"),
+        "redis_mode:standalone",
+        &format!("arch_bits:{}", usize::BITS),
+        &format!("process_id:{}", std::process::id()),
+        &format!("uptime_in_seconds:{uptime_s}"),
+        &format!("uptime_in_days:{}", uptime_s / (24 * 60 * 60)),
+        concat!("hypercache_version:", env!("CARGO_PKG_VERSION")),
+        &format!("hypercache_node:{}", settings.node_id),
+        "# Clients",
+        &format!("connected_clients:{}", sum(|core| &core.connections_open)),
+        &format!("maxclients:{}", settings.connections),
+        // There is no BLPOP or the like. `redis-cli --stat` needs the field.
+        "blocked_clients:0",
+        "# Memory",
+        &format!("used_memory:{}", sum(|core| &core.bytes)),
+        &format!("used_memory_rss:{}", usage.resident_bytes),
+        &format!("maxmemory:{}", usage.memory_limit_bytes),
+        &format!("maxmemory_policy:{}", settings.eviction),
+        "# Persistence",
+        "loading:0",
+        "# Stats",
+        &format!("total_connections_received:{accepted}"),
+        &format!("rejected_connections:{refused}"),
+        &format!("total_commands_processed:{}", sum(|core| &core.requests)),
+        &format!("total_net_input_bytes:{}", sum(|core| &core.received_bytes)),
+        &format!("total_net_output_bytes:{}", sum(|core| &core.sent_bytes)),
+        &format!("total_error_replies:{error_replies}"),
+        &format!("expired_keys:{}", sum(|core| &core.expired)),
+        &format!("evicted_keys:{}", sum(|core| &core.evicted)),
+        &format!("keyspace_hits:{}", sum(|core| &core.hits)),
+        &format!("keyspace_misses:{misses}"),
+        "# Replication",
+        "role:master",
+        "connected_slaves:0",
+        "# CPU",
+        &format!("used_cpu_sys:{:.6}", usage.system_cpu.as_secs_f64()),
+        &format!("used_cpu_user:{:.6}", usage.user_cpu.as_secs_f64()),
+        "# Cluster",
+        "cluster_enabled:0",
+        "# Keyspace",
+        // `db0` counts this node's items in all databases. An `avg_ttl` of 0 means unknown.
+        &format!("db0:keys={keys},expires={expiring},avg_ttl=0"),
+    ];
+    let is_named = |group: &str| {
+        let mut names = call.args.from(1);
+        names.any(|name| name.eq_ignore_ascii_case(group.as_bytes()))
+    };
+    let is_all = is_named("all") || is_named("everything");
+    let is_default = is_all || call.args.len() == 1 || is_named("default");
+    let mut text: String = lines
+        .chunk_by(|_, next| !next.starts_with('#'))
+        .filter(|section| is_default || is_named(section[0].trim_start_matches("# ")))
+        .map(|section| section.join("\r\n") + "\r\n\r\n")
+        .collect();
+    if is_all || is_named("commandstats") {
+        text += &format!("# Commandstats\r\n{}\r\n", command_lines(&call));
+    }
+    if is_default || is_named("errorstats") {
+        let line = |(code, count): &(&str, u64)| format!("errorstat_{code}:count={count}\r\n");
+        text += &format!(
+            "# Errorstats\r\n{}\r\n",
+            String::from_iter(errors.iter().map(line))
+        );
+    }
+    push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
+    Ok(None)
+}
+
+/// The error codes that were sent, and how often.
+fn errors(call: &Call<'_, '_>) -> Vec<(&'static str, u64)> {
+    let count = |code| {
+        let of_core = |core: &CoreCounters| core.protocols.event(Event::redis_error(code)).get();
+        call.counters.iter().map(|core| of_core(core)).sum()
+    };
+    let counts = REDIS_ERROR_CODES
+        .into_iter()
+        .map(|code| (code, count(code)));
+    counts.filter(|&(_, count)| count > 0).collect()
+}
+
+/// A line for each command that was called.
+fn command_lines(call: &Call<'_, '_>) -> String {
+    let mut lines = String::new();
+    for (position, command) in call.table.commands.iter().enumerate() {
+        let cores = call
+            .counters
+            .iter()
+            .map(|core| &core.protocols.commands[position]);
+        let calls: u64 = cores.clone().map(|core| core.calls.get()).sum();
+        let usec = cores.map(|core| core.nanos.get()).sum::<u64>() / 1000;
+        if calls > 0 {
+            let (name, each) = (command.name, usec as f64 / calls as f64);
+            lines +=
+                &format!("cmdstat_{name}:calls={calls},usec={usec},usec_per_call={each:.2}\r\n");
+        }
+    }
+    lines
+}
+
+/// SLOWLOG
+pub fn slowlog(call: Call<'_, '_>) -> Called {
+    let logs = call.counters.iter().map(|core| &core.slow_log);
+    let out = &mut call.pipeline.responses.bytes;
+    match (
+        call.args.get(1).to_ascii_uppercase().as_slice(),
+        call.args.len(),
+    ) {
+        (b"LEN", 2) => push_integer(out, SlowLog::latest(logs).len() as i64),
+        (b"RESET", 2) => {
+            logs.for_each(SlowLog::reset);
+            return call.ok();
+        }
+        (b"GET", 2 | 3) => {
+            let count = call.args.from(2).next().map(integer).transpose()?;
+            let mut entries = SlowLog::latest(logs);
+            match count.unwrap_or(SLOW_ENTRIES_DEFAULT) {
+                -1 => {}
+                ..-1 => return Err(Error::new("count should be greater than or equal to -1")),
+                count => entries.truncate(count as usize),
+            }
+            push_array(out, entries.len());
+            for (id, request) in entries {
+                push_slow_request(out, id, request);
+            }
+        }
+        _ => return Err(Error::new("SLOWLOG supports GET [count], LEN and RESET")),
+    }
+    Ok(None)
+}
+
+fn push_slow_request(out: &mut Vec<u8>, id: u64, request: SlowRequest) {
+    push_array(out, 6);
+    for number in [id, request.ended.0 / 1000, request.duration_us] {
+        push_integer(out, number as i64);
+    }
+    let mut words = vec![
+        request.operation.name().to_owned(),
+        format!("via={}", request.via.name()),
+    ];
+    words.extend(
+        request
+            .partition
+            .map(|partition| format!("partition={}", partition.index())),
+    );
+    push_array(out, words.len());
+    words
+        .iter()
+        .for_each(|word| push_bulk(out, word.as_bytes()));
+    // The client's address and name are not recorded.
+    push_bulk(out, b"");
+    push_bulk(out, b"");
+}
+
+/// What to use in place of an administrative command of Redis that has no counterpart here.
+pub fn equivalent(name: &[u8]) -> Option<&'static str> {
+    if name.len() > "bgrewriteaof".len() {
+        return None;
+    }
+    Some(match name.to_ascii_lowercase().as_slice() {
+        b"save" | b"bgsave" | b"bgrewriteaof" | b"lastsave" => {
+            "with HYPERCACHE_SNAPSHOT_DIR, a node saves its items when it shuts down"
+        }
+        b"cluster" | b"sentinel" | b"role" => {
+            "every node serves all keys; see GET /cluster/members on the management port"
+        }
+        b"replicaof" | b"slaveof" | b"failover" | b"sync" | b"psync" => {
+            "nodes replicate on their own; set HYPERCACHE_SEEDS to join a cluster"
+        }
+        b"latency" => "use SLOWLOG, or GET /metrics on the management port",
+        b"monitor" => "use INFO commandstats, or GET /debug/hotkeys on the management port",
+        b"shutdown" => "send the process SIGTERM, and it hands its data over",
+        _ => return None,
+    })
+}

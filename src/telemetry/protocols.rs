@@ -1,0 +1,142 @@
+//! Counters that only Redis's `INFO` and memcached's `stats` report, for those servers' monitors.
+
+use super::counters::LocalCounter;
+
+/// The most commands that the Redis table may have.
+pub const REDIS_COMMANDS_MAX: usize = 256;
+
+/// The codes of Redis errors that are counted apart. Any other counts as the first.
+pub const REDIS_ERROR_CODES: [&str; 13] = [
+    "ERR",
+    "EXECABORT",
+    "LOADING",
+    "NOAUTH",
+    "NOPERM",
+    "NOPROTO",
+    "NOREPLICAS",
+    "NOSCRIPT",
+    "READONLY",
+    "TRYAGAIN",
+    "UNKNOWN",
+    "WRONGPASS",
+    "WRONGTYPE",
+];
+
+/// One call of a command in so many is timed: reading the clock costs a good part of a GET.
+const TIMED_ONCE_IN: u64 = 64;
+
+named_enum! {
+    /// The result of a memcached command, by its name in `stats`.
+    pub enum MemcachedResult {
+        CasHit = "cas_hits",
+        CasMiss = "cas_misses",
+        CasBadValue = "cas_badval",
+        DeleteHit = "delete_hits",
+        DeleteMiss = "delete_misses",
+        IncrementHit = "incr_hits",
+        IncrementMiss = "incr_misses",
+        DecrementHit = "decr_hits",
+        DecrementMiss = "decr_misses",
+        TouchHit = "touch_hits",
+        TouchMiss = "touch_misses",
+        Flush = "cmd_flush",
+    }
+}
+
+const EVENTS: usize = REDIS_ERROR_CODES.len() + MemcachedResult::ALL.len();
+
+/// Something that is counted as its reply is written.
+#[derive(Clone, Copy, Debug)]
+pub struct Event(usize);
+
+impl Event {
+    pub fn redis_error(code: &str) -> Self {
+        let index = REDIS_ERROR_CODES.iter().position(|known| *known == code);
+        Self(index.unwrap_or(0))
+    }
+
+    pub fn memcached(result: MemcachedResult) -> Self {
+        Self(REDIS_ERROR_CODES.len() + result as usize)
+    }
+}
+
+/// The events of replies that are not sent yet.
+#[derive(Debug, Default)]
+pub struct Events {
+    counts: [u32; EVENTS],
+    has_any: bool,
+}
+
+impl Events {
+    #[inline]
+    pub fn add(&mut self, event: Event) {
+        self.counts[event.0] += 1;
+        self.has_any = true;
+    }
+}
+
+/// The calls of one Redis command.
+#[derive(Debug, Default)]
+pub struct CommandCounters {
+    pub calls: LocalCounter,
+    /// An estimate of their time on the connection's core.
+    pub nanos: LocalCounter,
+}
+
+impl CommandCounters {
+    /// Counts a call. If it is to be timed, returns how many calls its time stands for.
+    #[inline]
+    pub fn count(&self) -> Option<u64> {
+        self.calls.add(1);
+        match self.calls.get() {
+            ..=TIMED_ONCE_IN => Some(1),
+            calls => calls.is_multiple_of(TIMED_ONCE_IN).then_some(TIMED_ONCE_IN),
+        }
+    }
+}
+
+/// The counters of one core.
+#[derive(Debug)]
+pub struct ProtocolCounters {
+    /// By position in the table of Redis commands.
+    pub commands: [CommandCounters; REDIS_COMMANDS_MAX],
+    events: [LocalCounter; EVENTS],
+}
+
+impl Default for ProtocolCounters {
+    fn default() -> Self {
+        Self {
+            commands: std::array::from_fn(|_| CommandCounters::default()),
+            events: Default::default(),
+        }
+    }
+}
+
+impl ProtocolCounters {
+    /// Moves pending events into the counters.
+    #[inline]
+    pub fn take(&self, events: &mut Events) {
+        if events.has_any {
+            let counts = std::mem::take(events).counts;
+            for (counter, count) in self.events.iter().zip(counts) {
+                counter.add(count.into());
+            }
+        }
+    }
+
+    pub fn event(&self, event: Event) -> &LocalCounter {
+        &self.events[event.0]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timed_calls_stand_for_all_calls() {
+        let command = CommandCounters::default();
+        let weights = (0..10 * TIMED_ONCE_IN).filter_map(|_| command.count());
+        assert_eq!(weights.sum::<u64>(), command.calls.get());
+    }
+}

@@ -1,0 +1,96 @@
+"""Run by ./run, which starts the cluster: the exporters report what clients did."""
+
+import contextlib
+import os
+import socket
+import subprocess
+import time
+import unittest
+import urllib.request
+
+GUARD_SECONDS = 60
+
+
+def exchange(address, request, end):
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), GUARD_SECONDS) as connection:
+        connection.sendall(request.encode())
+        reply = b""
+        while not reply.endswith(end.encode()):
+            received = connection.recv(4096)
+            assert received, reply
+            reply += received
+    return reply.decode()
+
+
+@contextlib.contextmanager
+def exporter(*command):
+    """Yields a function that scrapes until its argument holds for the series."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        address = f"127.0.0.1:{free.getsockname()[1]}"
+
+    def scrape(is_current):
+        deadline, series = time.monotonic() + GUARD_SECONDS, None
+        while time.monotonic() < deadline:
+            with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/metrics") as page:
+                lines = [line for line in page.read().decode().splitlines() if not line.startswith("#")]
+                series = {name: float(value) for name, _, value in (line.rpartition(" ") for line in lines)}
+                if is_current(series):
+                    return series
+            time.sleep(0.05)
+        raise AssertionError(f"the exporter still reports {series}")
+
+    with subprocess.Popen([*command, f"--web.listen-address={address}"], stderr=subprocess.DEVNULL) as process:
+        try:
+            yield scrape
+        finally:
+            process.kill()
+
+
+class Exporters(unittest.TestCase):
+    def expect(self, series, exact, positive):
+        self.assertEqual(exact, {name: series.get(name) for name in exact})
+        for name in positive:
+            self.assertGreater(series.get(name, 0), 0, name)
+
+    def test_redis_exporter(self):
+        node = os.environ["REDIS"].split()[0]
+        requests = ["FLUSHALL", "SET a 1 EX 600", "SET b 1", "GET a", "GET b", "GET c", "NO", "PING", ""]
+        exchange(node, "\r\n".join(requests), "+PONG\r\n")
+        with exporter("prometheus-redis-exporter", f"--redis.addr=redis://{node}") as scrape:
+            series = scrape(lambda series: series.get('redis_db_keys_expiring{db="db0"}') == 1)
+        exact = {
+            "redis_up": 1,
+            'redis_commands_total{cmd="get"}': 3,
+            'redis_commands_total{cmd="set"}': 2,
+        }
+        positive = [
+            'redis_commands_duration_seconds_total{cmd="get"}',
+            'redis_errors_total{err="ERR"}',
+            "redis_config_maxmemory",
+            "redis_connected_clients",
+            "redis_memory_max_bytes",
+            "redis_memory_used_rss_bytes",
+            "redis_net_input_bytes_total",
+            "redis_net_output_bytes_total",
+        ]
+        self.expect(series, exact, positive)
+        self.assertIn("redis_slowlog_length", series)
+        self.assertGreater(series["redis_cpu_user_seconds_total"] + series["redis_cpu_sys_seconds_total"], 0)
+
+    def test_memcached_exporter(self):
+        node = os.environ["MEMCACHED"].split()[1]
+        cas = exchange(node, "set m 0 0 1\r\n1\r\ngets m\r\n", "END\r\n").splitlines()[1].split()[-1]
+        swaps = "".join(f"cas {key} 0 0 1 {cas}\r\n2\r\n" for key in ["m", "m", "m", "none"])
+        exchange(node, swaps + "incr m 1\r\ndelete m\r\ndelete m\r\nmn\r\n", "MN\r\n")
+        with exporter("memcached_exporter", f"--memcached.address={node}") as scrape:
+            series = scrape(lambda series: "memcached_up" in series)
+        counts = {("cas", "hit"): 1, ("cas", "badval"): 2, ("cas", "miss"): 1}
+        counts |= {("incr", "hit"): 1, ("delete", "hit"): 1, ("delete", "miss"): 1}
+        exact = {f'memcached_commands_total{{command="{of}",status="{how}"}}': n for (of, how), n in counts.items()}
+        positive = ["current_connections", "limit_bytes", "max_connections", "read_bytes_total", "written_bytes_total"]
+        self.expect(series, exact | {"memcached_up": 1}, [f"memcached_{name}" for name in positive])
+
+
+if __name__ == "__main__":
+    unittest.main()

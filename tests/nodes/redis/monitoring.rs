@@ -1,0 +1,131 @@
+//! What monitors learn from INFO, SLOWLOG and memcached's `stats`. tests/clients/exporters runs the
+//! real exporters.
+
+use super::client::{Client, LISTENS};
+use crate::support::cluster::until;
+use crate::support::files::Folder;
+use crate::support::node::{self, Node};
+
+fn field(client: &mut Client, name: &str) -> Option<String> {
+    let info = client.ask("INFO all");
+    let mut lines = info.lines().filter_map(|line| line.split_once(':'));
+    let line = lines.find(|(field, _)| *field == name);
+    line.map(|(_, value)| value.to_owned())
+}
+
+#[test]
+fn info_counts_the_commands_and_errors_of_all_connections() {
+    let node = Node::start(&[LISTENS]);
+    for _ in 0..8 {
+        let mut client = Client::of(&node);
+        for line in ["SET a text", "GET a", "GET b", "INCR a", "EVALSHA 00 1 a"] {
+            client.ask(line);
+        }
+    }
+    let mut client = Client::of(&node);
+    for (name, begins) in [
+        ("cmdstat_get", "calls=16,usec="),
+        ("cmdstat_incr", "calls=8,usec="),
+        ("errorstat_ERR", "count=8"),
+        ("errorstat_NOSCRIPT", "count=8"),
+        ("total_error_replies", "16"),
+        ("maxmemory", "268435456"),
+    ] {
+        let value = field(&mut client, name).unwrap_or_default();
+        assert!(value.starts_with(begins), "{name}: {value}");
+    }
+    assert_eq!(field(&mut client, "cmdstat_del"), None);
+    assert!(!client.ask("INFO").contains("cmdstat_"), "only on request");
+}
+
+#[test]
+fn info_counts_values_with_a_ttl_but_no_tombstones() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for line in [
+        "SET a 1 EX 600",
+        "SET b 1",
+        "SET c 1 EX 600",
+        "DEL c",
+        "SET d 1",
+    ] {
+        client.ask(line);
+    }
+    until("the cores have counted", || {
+        field(&mut client, "db0").unwrap() == "keys=3,expires=1,avg_ttl=0"
+    });
+}
+
+#[test]
+fn the_first_request_of_a_monitor_sees_its_own_connection_and_bytes() {
+    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let mut client = node::Client::connect(node.serving["memcached"].as_str().unwrap());
+    client.send("stats\r\n");
+    let lines = std::iter::repeat_with(|| client.line()).take_while(|line| line != "END");
+    let lines = Vec::from_iter(lines);
+    for stat in [
+        "curr_connections 1",
+        "bytes_read 7",
+        "limit_maxbytes 268435456",
+        "cas_hits 0",
+    ] {
+        assert!(lines.contains(&format!("STAT {stat}")), "{stat}: {lines:?}");
+    }
+}
+
+#[test]
+fn the_slow_log_names_operations_and_no_keys() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_SLOW_REQUEST", "1ns")]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("SLOWLOG GET"), "[]");
+    for _ in 0..300 {
+        client.ask("SET secret 1");
+    }
+    client.ask("GET secret");
+    assert_eq!(client.ask("SLOWLOG LEN"), "128");
+    let two = client.ask("SLOWLOG GET 2");
+    let operations = two.split('[').filter_map(|part| part.split_once(" via="));
+    let operations = Vec::from_iter(operations.map(|(operation, _)| operation));
+    assert_eq!(operations, ["get", "put"], "{two}");
+    assert!(!client.ask("SLOWLOG GET -1").contains("secret"));
+    for wrong in [
+        "SLOWLOG GET -2",
+        "SLOWLOG GET x",
+        "SLOWLOG LEN 1",
+        "SLOWLOG NO",
+    ] {
+        assert!(client.ask(wrong).starts_with("-ERR"), "{wrong}");
+    }
+    assert_eq!(client.ask("SLOWLOG RESET"), "OK");
+    assert_eq!(client.ask("SLOWLOG LEN"), "0");
+}
+
+#[test]
+fn the_slow_log_needs_the_admin_scope() {
+    let folder = Folder::new();
+    let policy = folder.file(
+        "policy.yaml",
+        "tokens: [{id: a, token: t, scopes: [read, write]}]",
+    );
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("AUTH t"), "OK");
+    assert!(client.ask("SLOWLOG LEN").starts_with("-NOPERM"));
+}
+
+#[test]
+fn an_unsupported_admin_command_names_its_equivalent() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for (line, equivalent) in [
+        ("BGSAVE", "HYPERCACHE_SNAPSHOT_DIR"),
+        ("cluster nodes", "/cluster/members"),
+        ("LATENCY LATEST", "SLOWLOG"),
+    ] {
+        let reply = client.ask(line);
+        assert!(
+            reply.starts_with("-ERR unknown command") && reply.contains(equivalent),
+            "{reply}"
+        );
+    }
+}
