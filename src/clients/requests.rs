@@ -93,6 +93,23 @@ impl<P> Requests<P> {
     }
 }
 
+/// Settles the span of a request that was just handled.
+#[cold]
+fn after_traced<S: KeyService>(
+    handled: &Handled<S::Job>,
+    service: &S,
+    pipeline: &mut Pipeline<S::Format>,
+) {
+    pipeline.fanout.context = None;
+    match handled {
+        Handled::Done(_) => service.end_span(pipeline),
+        // It ends with the job.
+        Handled::Job(..) => {}
+        // The request is handled again, and sampled again.
+        Handled::Part(_) | Handled::Not(_) => pipeline.measured.recording = None,
+    }
+}
+
 impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
     /// Handles requests until one is incomplete or the pipeline is full.
     #[inline]
@@ -123,6 +140,9 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             let result = self
                 .protocol
                 .handle(received, handled, service, state, budget, pipeline);
+            if pipeline.fanout.context.is_some() {
+                after_traced(&result, service, pipeline);
+            }
             match result {
                 Handled::Done(length) => self.consume(input, length),
                 Handled::Job(length, job) => {

@@ -27,6 +27,7 @@ use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::trace;
 
 /// The services that a data core provides to non-HTTP protocols.
 pub trait KeyService: Service {
@@ -55,6 +56,17 @@ pub trait KeyService: Service {
         pipeline: &mut Pipeline<Self::Format>,
         handle: impl FnOnce(&mut Coordinator, &mut Pipeline<Self::Format>, &Context<'_>) -> R,
     ) -> R;
+
+    /// Begins the span of the request that is being handled, if it is sampled.
+    fn begin_span(
+        &self,
+        _pipeline: &mut Pipeline<Self::Format>,
+        _describe: impl FnOnce() -> trace::Request,
+    ) {
+    }
+
+    /// Ends that span, unless its response waits for another core.
+    fn end_span(&self, _pipeline: &mut Pipeline<Self::Format>) {}
 
     /// Asked between requests: whether the connection is to close after the responses so far.
     fn closes_connections(&self) -> bool;

@@ -19,7 +19,7 @@ use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::Segment;
 use crate::store::ValueView;
-use crate::telemetry::latency::{Operation, Tally};
+use crate::telemetry::latency::{Operation, Tally, Via};
 use crate::telemetry::protocols::Events;
 use crate::telemetry::trace::{self, ActiveSpan};
 
@@ -41,6 +41,12 @@ pub trait Format: Copy {
     /// For speed only: what looks like the key of the request at the start of `received`.
     #[inline]
     fn first_key(_received: &[u8]) -> Option<&[u8]> {
+        None
+    }
+
+    /// For traces: the code of a reply that is an error. It is from a fixed list, because the text of an
+    /// error may quote a key.
+    fn error_code(_reply: &[u8]) -> Option<&'static str> {
         None
     }
 
@@ -294,9 +300,22 @@ impl Measured {
 pub struct Recorded {
     pub begun: ActiveSpan,
     pub request: trace::Request,
+    /// Where its response begins in [`Responses::bytes`].
+    pub response_at: usize,
 }
 
 impl Recorded {
+    /// Notes how the request was answered, right after its response was written.
+    #[cold]
+    pub fn note_response<F: Format>(&mut self, via: Via, responses: &Responses) {
+        self.request.via = via;
+        self.request.status = responses.status;
+        self.request.error = responses
+            .bytes
+            .get(self.response_at..)
+            .and_then(F::error_code);
+    }
+
     /// Notes the lengths of key and value.
     #[cold]
     pub fn note(&mut self, key: &[u8], format: impl Format, outcome: &Outcome<ValueView<'_>>) {
@@ -426,14 +445,14 @@ impl<F: Format> Pipeline<F> {
             let (key, outcome) = outcome.unwrap_or((&[], nothing));
             if let Some(recording) = &mut next.recording {
                 recording.note(key, next.format, &outcome);
+                recording.response_at = responses.bytes.len();
             }
             match repliers.pop_front_if(|(index, _)| *index + 1 == cursor.waiting) {
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),
             }
             if let Some(mut recording) = next.recording.take() {
-                recording.request.via = via;
-                recording.request.status = responses.status;
+                recording.note_response::<F>(via, responses);
                 measured.answered.push(*recording);
             }
         }

@@ -466,8 +466,7 @@ settings! {
         /// Whether the idle timeout also applies to Redis and memcached clients.
         pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
         /// What the standard `OTEL_` variables ask for.
-        pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)))
-            .map_err(|error| SettingsError(error.to_string()))?;
+        pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)));
         /// The value of each setting that is no secret, by its variable.
         pub effective: Vec<(&'static str, String)> = given.effective();
         /// Logged when the node starts.

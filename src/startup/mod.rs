@@ -52,7 +52,7 @@ impl From<String> for StartError {
 /// Checks the files that the settings name. Returns the warnings that a node would start with.
 pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
     let credentials = Loader::load(settings)?;
-    Exporter::prepare(&settings.telemetry, &Arc::default())?;
+    Exporter::prepare(&settings.telemetry, &Arc::default());
     let warnings = settings.warnings.iter();
     let warnings = warnings.chain(&credentials.security.warnings).cloned();
     Ok(warnings.chain(snapshot::check(settings)?).collect())
@@ -68,7 +68,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
         tracing::warn!("{warning}");
     }
     let export_counters = Arc::default();
-    let (exporter, tracing) = Exporter::prepare(&settings.telemetry, &export_counters)?;
+    let (exporter, tracing) = Exporter::prepare(&settings.telemetry, &export_counters);
 
     let plan = config::plan_cores(&settings)?;
     let cores = CoreCount::new(plan.cpus.len())

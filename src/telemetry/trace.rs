@@ -71,8 +71,16 @@ pub enum Subject {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    Http { is_encrypted: bool },
+    Redis { database: Option<u32> },
+    Memcached,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its method, or `_OTHER`.
+    pub protocol: Protocol,
+    /// Its method or command, or `_OTHER`.
     pub method: &'static str,
     /// The pattern that its path matches; empty if none does.
     pub route: &'static str,
@@ -81,9 +89,28 @@ pub struct Request {
     pub via: Via,
     /// The status of its answer; 0 where that is not known.
     pub status: u16,
+    /// The code of a Redis or memcached error reply.
+    pub error: Option<&'static str>,
     pub key_bytes: Option<u64>,
     /// Of the value that was written or read.
     pub value_bytes: Option<u64>,
+}
+
+impl Request {
+    /// A request that has not been handled yet.
+    pub fn new(protocol: Protocol, method: &'static str) -> Self {
+        Self {
+            protocol,
+            method,
+            route: "",
+            operation: None,
+            via: Via::Local,
+            status: 0,
+            error: None,
+            key_bytes: None,
+            value_bytes: None,
+        }
+    }
 }
 
 /// Operations on their way to another node and back.

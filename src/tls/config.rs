@@ -249,6 +249,18 @@ pub fn subject_cn(cert_der: &[u8]) -> Option<String> {
     CertificateNames::of(cert_der).common_name
 }
 
+/// Checks a client's CAs, and its certificate and key, as far as it has them.
+pub fn check_client_files(
+    ca_pem: Option<&[u8]>,
+    identity: Option<(&[u8], &[u8])>,
+) -> Result<(), ConfigError> {
+    ca_pem.map(roots).transpose()?;
+    identity
+        .map(|(certificate, key)| certified_key(certificate, key))
+        .transpose()?;
+    Ok(())
+}
+
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }

@@ -17,6 +17,9 @@ use crate::support::collector::{Collector, attribute};
 use crate::support::files;
 use crate::support::node::{self, Client, Node, command};
 
+mod commands;
+mod transports;
+
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";
 
@@ -310,11 +313,12 @@ fn a_request_is_a_part_of_the_callers_trace() {
         assert_eq!(hex(&span.parent_span_id), PARENT);
         assert_eq!(span.kind, SpanKind::Server as i32);
         assert!(span.end_time_unix_nano >= span.start_time_unix_nano);
-        assert!(span.status.is_none());
+        assert_eq!(span.status.clone().unwrap_or_default().code, 0, "unset");
     }
     let put = only(&spans, "PUT /v1/cache/{key}");
     for (name, value) in [
         ("http.request.method", "PUT"),
+        ("url.scheme", "http"),
         ("http.route", "/v1/cache/{key}"),
         ("http.response.status_code", "200"),
         ("hypercache.operation", "put"),
@@ -801,25 +805,26 @@ fn a_full_batch_is_sent_before_its_time() {
 // Settings.
 
 #[test]
-fn a_variable_that_cannot_be_meant_stops_the_start_in_one_line() {
-    for (name, value) in [
-        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
-        ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "collector:4318"),
-        ("OTEL_TRACES_SAMPLER_ARG", "2"),
-        ("OTEL_EXPORTER_OTLP_CERTIFICATE", "/nowhere/ca.pem"),
-    ] {
-        for check in [false, true] {
-            let mut command = command(&[(ENDPOINT, "http://127.0.0.1:9"), (name, value)]);
-            if check {
-                command.arg("--check-config");
-            }
-            let output = run(command);
-            assert!(!output.status.success(), "{name}");
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert_eq!(said.lines().count(), 1, "{said}");
-            assert!(said.contains(&format!("{name}={value}: ")), "{said}");
-        }
-    }
+fn no_value_of_any_variable_stops_the_start() {
+    let collector = Collector::start();
+    let endpoint = collector.endpoint();
+    let variables = hypercache::telemetry::otlp::config::VARIABLES.iter();
+    let mut nonsense: Vec<_> = variables
+        .map(|variable| (variable.name, "no sense"))
+        .collect();
+    nonsense.extend(env(&endpoint, &[]));
+    assert!(
+        run({
+            let mut check = command(&nonsense);
+            check.arg("--check-config");
+            check
+        })
+        .status
+        .success()
+    );
+    let node = Node::start(&nonsense);
+    assert!(node.has_logged("OTEL_TRACES_SAMPLER=no sense: expected always_on"));
+    collector.metrics_until("metrics arrive all the same", |_| true);
 }
 
 #[test]
@@ -850,13 +855,9 @@ fn what_the_headers_hold_is_not_told() {
             .any(|part| part == SECRET.as_bytes())
     );
 
-    let output = run(command(&[
-        (HEADERS, SECRET),
-        (ENDPOINT, "http://127.0.0.1:9"),
-    ]));
-    assert!(!output.status.success());
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains(HEADERS) && !said.contains(SECRET), "{said}");
+    let key = ("OTEL_EXPORTER_OTLP_CERTIFICATE", SECRET);
+    let node = Node::start(&[(HEADERS, SECRET), key, (ENDPOINT, "https://127.0.0.1:9")]);
+    assert!(node.has_logged(HEADERS) && node.has_logged(key.0) && !node.has_logged(SECRET));
 }
 
 #[test]
@@ -887,7 +888,11 @@ fn the_page_lists_every_variable_with_its_default_and_every_attribute() {
         .iter()
         .flat_map(|source| source.split('"').skip(1).step_by(2));
     let attributes: Vec<&str> = literals
-        .filter(|text| text.starts_with("hypercache.") || text.starts_with("http."))
+        .filter(|text| {
+            ["hypercache.", "http.", "url.", "db.", "error."]
+                .iter()
+                .any(|it| text.starts_with(it))
+        })
         .collect();
     assert!(attributes.len() > 15, "{attributes:?}");
     for attribute in attributes {

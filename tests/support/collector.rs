@@ -1,5 +1,5 @@
 //! An OpenTelemetry collector on a loopback address, as far as exporters can tell: it takes
-//! OTLP over HTTP, reads it by the official definitions, and misbehaves on demand.
+//! OTLP over HTTP or gRPC, reads it by the official definitions, and misbehaves on demand.
 
 #![allow(
     dead_code,
@@ -27,6 +27,8 @@ use rustls::ServerConfig;
 
 use super::opened::opened;
 
+mod grpc;
+
 include!("guard.rs");
 
 /// A request that has arrived whole.
@@ -34,6 +36,7 @@ include!("guard.rs");
 pub struct Received {
     pub path: String,
     pub head: String,
+    /// Without gRPC's framing, and decompressed.
     pub body: Vec<u8>,
     pub answered: u16,
 }
@@ -44,6 +47,10 @@ impl Received {
             let (field, value) = line.split_once(':')?;
             field.eq_ignore_ascii_case(name).then_some(value.trim())
         })
+    }
+
+    fn is_of(&self, http_path: &str, grpc_service: &str) -> bool {
+        self.path.ends_with(http_path) || self.path.ends_with(&format!(".{grpc_service}/Export"))
     }
 
     /// The metrics in it, by which it is known that it is well formed.
@@ -79,6 +86,7 @@ struct State {
     /// So many spans of each request are rejected.
     rejects: i64,
     hangs: bool,
+    speaks_grpc: bool,
     ended: bool,
 }
 
@@ -99,6 +107,18 @@ impl Collector {
     /// One over https.
     pub fn over_tls(config: ServerConfig) -> Self {
         Self::with(Some(Arc::new(config)), State::default())
+    }
+
+    /// One that speaks gRPC. Its answers are 200 or the status code of gRPC.
+    pub fn over_grpc(mut tls: Option<ServerConfig>) -> Self {
+        if let Some(tls) = &mut tls {
+            tls.alpn_protocols = vec![b"h2".to_vec()];
+        }
+        let state = State {
+            speaks_grpc: true,
+            ..State::default()
+        };
+        Self::with(tls.map(Arc::new), state)
     }
 
     fn with(tls: Option<Arc<ServerConfig>>, state: State) -> Self {
@@ -214,7 +234,7 @@ impl Drop for Collector {
 
 fn spans_of(received: &[Received]) -> Vec<Span> {
     let taken = received.iter().filter(|one| one.answered == 200);
-    let taken = taken.filter(|one| one.path.ends_with("/traces"));
+    let taken = taken.filter(|one| one.is_of("/traces", "TraceService"));
     taken
         .flat_map(|one| one.traces().resource_spans)
         .flat_map(|resource| resource.scope_spans)
@@ -222,8 +242,8 @@ fn spans_of(received: &[Received]) -> Vec<Span> {
         .collect()
 }
 
-fn metrics_of(received: &Received) -> Option<Vec<Metric>> {
-    let taken = received.answered == 200 && received.path.ends_with("/metrics");
+pub fn metrics_of(received: &Received) -> Option<Vec<Metric>> {
+    let taken = received.answered == 200 && received.is_of("/metrics", "MetricsService");
     taken.then(|| {
         let resources = received.metrics().resource_metrics.into_iter();
         let scopes = resources.flat_map(|resource| resource.scope_metrics);
@@ -263,7 +283,17 @@ impl Shared {
 
     /// One connection, until the exporter closes it.
     fn serve(&self, stream: TcpStream) {
-        self.answer_all(opened(stream, self.tls.as_ref(), GUARD));
+        if !self.state().speaks_grpc {
+            return self.answer_all(opened(stream, self.tls.as_ref(), GUARD));
+        }
+        grpc::serve(stream, self.tls.clone(), |mut request| {
+            let mut state = self.state();
+            let (status, _) = state.answers.pop_front().unwrap_or((200, String::new()));
+            request.answered = status;
+            state.received.push(request);
+            self.changed.notify_all();
+            if status == 200 { 0 } else { status }
+        });
     }
 
     fn answer_all(&self, mut stream: impl Read + Write) {
@@ -334,5 +364,16 @@ fn read(stream: &mut impl Read) -> Option<Received> {
             _ => return None,
         }
     }
+    if request.header("Content-Encoding") == Some("gzip") {
+        request.body = gunzip(&request.body);
+    }
     Some(request)
+}
+
+fn gunzip(bytes: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    flate2::read::GzDecoder::new(bytes)
+        .read_to_end(&mut plain)
+        .expect("gzip");
+    plain
 }

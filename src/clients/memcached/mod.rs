@@ -49,6 +49,7 @@ use crate::server::{ApiError, Context, Pipeline};
 use crate::store::{NewAttributes, PREFETCHED_MAX};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols::{Event, MemcachedResult};
+use crate::telemetry::trace;
 use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
@@ -128,6 +129,9 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Ok(parsed) => parsed,
             Err(why) => return self.unparsed(why, received, service, state, pipeline),
         };
+        service.begin_span(pipeline, || {
+            trace::Request::new(trace::Protocol::Memcached, self.parser.command(received))
+        });
         // Authorize first, so that an unauthorized client cannot make the node buffer a value.
         let shown = self.authorization.as_deref();
         let is_within = |caller: &Identity, scope| parsed.is_within(caller, scope);

@@ -113,6 +113,24 @@ impl Parser {
         })
     }
 
+    /// For traces: the command of the request that was just parsed from `received`.
+    pub fn command(&self, received: &[u8]) -> &'static str {
+        const COMMANDS: &str = "get gets gat gats set add replace append prepend cas delete incr decr touch \
+                                mg ms md ma me mn flush_all stats version verbosity quit";
+        if let Some(Retrieval { with_cas, exptime }) = self.rest {
+            return [["get", "gets"], ["gat", "gats"]][usize::from(exptime.is_some())]
+                [usize::from(with_cas)];
+        }
+        let word = received
+            .trim_ascii_start()
+            .split(u8::is_ascii_whitespace)
+            .next();
+        let mut commands = COMMANDS.split(' ');
+        commands
+            .find(|name| Some(name.as_bytes()) == word)
+            .unwrap_or("_OTHER")
+    }
+
     /// Parses the next key of a retrieval line.
     #[inline]
     fn retrieve<'a>(

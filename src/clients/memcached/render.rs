@@ -65,6 +65,11 @@ impl Recache {
 }
 
 impl Format for MemcachedFormat {
+    fn error_code(reply: &[u8]) -> Option<&'static str> {
+        let mut codes = ["ERROR", "CLIENT_ERROR", "SERVER_ERROR"].into_iter();
+        codes.find(|code| reply.starts_with(code.as_bytes()))
+    }
+
     #[inline]
     fn operation(self) -> Operation {
         match self.verb {

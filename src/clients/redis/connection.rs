@@ -30,6 +30,7 @@ use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
+use crate::telemetry::trace;
 
 /// The size limit for commands that need no scope, and for buffering before authorization.
 const OPEN_BYTES_MAX: usize = 16 << 10;
@@ -222,6 +223,12 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     }
 }
 
+#[cold]
+fn traced(session: &Session, name: &'static str) -> trace::Request {
+    let database = session.database.name().parse().ok();
+    trace::Request::new(trace::Protocol::Redis { database }, name)
+}
+
 /// Authorizes a request, then runs or queues it.
 #[inline]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
@@ -236,6 +243,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     budget: &ConnectionBudget,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Result<Handled<Job>, Error> {
+    service.begin_span(pipeline, || traced(session, command.name));
     if let Some(next) = authorize(service, state, command, args, session)? {
         return Ok(Handled::Not(next));
     }
@@ -252,6 +260,8 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     if session.queues(command, args, budget)? {
+        // It gets its span when EXEC runs it.
+        pipeline.measured.recording = None;
         pipeline.responses.bytes.extend_from_slice(b"+QUEUED\r\n");
         return Ok(Handled::Done(length));
     }
@@ -361,7 +371,10 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 Err(error) => session.refuse(&error, pipeline),
             }
         }
-        Turn::Run(commit) => return Handled::Job(0, Job::Transaction(commit)),
+        Turn::Run(commit) => {
+            service.begin_span(pipeline, || traced(session, "batch"));
+            return Handled::Job(0, Job::Transaction(commit));
+        }
         // Counts the request.
         Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
         Turn::Done => session.exec = None,

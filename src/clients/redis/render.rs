@@ -62,6 +62,34 @@ pub enum Reply {
 const ITEM_OVERHEAD: usize = 30;
 
 impl Format for RedisFormat {
+    fn error_code(reply: &[u8]) -> Option<&'static str> {
+        const CODES: &[&str] = &[
+            "ERR",
+            "EXECABORT",
+            "LOADING",
+            "NOAUTH",
+            "NOPERM",
+            "NOPROTO",
+            "NOREPLICAS",
+            "NOSCRIPT",
+            "OOM",
+            "TRYAGAIN",
+            "UNKNOWN",
+            "WRONGPASS",
+            "WRONGTYPE",
+        ];
+        let word = reply
+            .strip_prefix(b"-")?
+            .split(u8::is_ascii_whitespace)
+            .next()?;
+        Some(
+            CODES
+                .iter()
+                .find(|code| code.as_bytes() == word)
+                .unwrap_or(&"_OTHER"),
+        )
+    }
+
     #[inline]
     fn operation(self) -> Operation {
         match self.reply {

@@ -154,7 +154,7 @@ impl HttpService for Core {
         self.respond_error(error, request.form, pipeline);
         // Without its `traceparent`: callers that are refused do not decide what is traced.
         if let Some(begun) = self.tracer.begin_request(None) {
-            pipeline.measured.recording = Some(spans::recorded(begun, request));
+            pipeline.measured.recording = Some(spans::recorded(self, begun, request));
             self.end_recording(pipeline, Via::Local);
         }
     }

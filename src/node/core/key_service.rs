@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Core;
 use super::other_cores::ConnectionState;
+use super::{Core, spans};
 use crate::auth::{Identity, Scope};
 use crate::budget::ConnectionBudget;
 use crate::clients::requests::{KeyProtocol, Requests};
@@ -20,6 +20,7 @@ use crate::server::http::AccessDecision;
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::trace;
 use crate::telemetry::work::Work;
 
 /// After so many steps, a job lets the core's other tasks run before each further one.
@@ -77,6 +78,10 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
         let core = &self.core;
         pipeline.measured.subject = None;
         let (started, mut now) = core.meter.now();
+        if let Some(recording) = &mut pipeline.measured.recording {
+            recording.response_at = pipeline.responses.bytes.len();
+            pipeline.fanout.context = Some(recording.begun.context);
+        }
         let mut answer = None;
         let mut furthest = Via::Local;
         let mut collected = ConnectionBudget::new(Rc::clone(&core.clients.budget));
@@ -114,6 +119,8 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
         pipeline.fanout.reset();
         core.meter
             .done(pipeline, job.operation(), furthest, started);
+        pipeline.fanout.context = None;
+        core.end_recording(pipeline, furthest);
     }
 }
 
@@ -148,6 +155,17 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
         let handled = self.core.with_cluster(state, pipeline, handle);
         self.core.count_lent();
         handled
+    }
+
+    #[inline]
+    fn begin_span(&self, pipeline: &mut Pipeline<F>, describe: impl FnOnce() -> trace::Request) {
+        if let Some(begun) = self.core.tracer.begin_root() {
+            spans::record_command(begun, describe(), pipeline);
+        }
+    }
+
+    fn end_span(&self, pipeline: &mut Pipeline<F>) {
+        self.core.end_recording(pipeline, Via::Local);
     }
 
     /// A draining node sends each client away once. One that comes back has nowhere else to go,

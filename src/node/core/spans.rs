@@ -14,6 +14,7 @@ use crate::cluster::coordinator::{Lane, Travelling};
 use crate::cluster::{NodeIx, View};
 use crate::commands::Via;
 use crate::http::Method;
+use crate::node::access::ListenerKind;
 use crate::server::Pipeline;
 use crate::server::http::Form;
 use crate::server::pipeline::{Format, Recorded};
@@ -39,7 +40,7 @@ impl Core {
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<(Job, Form)> {
-        pipeline.measured.recording = Some(recorded(begun, &request));
+        pipeline.measured.recording = Some(recorded(self, begun, &request));
         pipeline.fanout.context = Some(begun.context);
         let job = self.respond(state, request, pipeline);
         pipeline.fanout.context = None;
@@ -53,8 +54,7 @@ impl Core {
     /// cores.
     pub(super) fn end_recording<F: Format>(&self, pipeline: &mut Pipeline<F>, via: Via) {
         if let Some(mut recorded) = pipeline.measured.recording.take() {
-            recorded.request.via = via;
-            recorded.request.status = pipeline.responses.status;
+            recorded.note_response::<F>(via, &pipeline.responses);
             self.end_request(&recorded);
         }
     }
@@ -67,7 +67,7 @@ impl Core {
     }
 
     fn end_request(&self, recorded: &Recorded) {
-        let failed = recorded.request.status >= 500;
+        let failed = recorded.request.status >= 500 || recorded.request.error.is_some();
         let subject = Subject::Request(recorded.request);
         self.tracer.end(&recorded.begun, subject, failed);
     }
@@ -180,24 +180,41 @@ fn name_of(view: &View, node: NodeIx) -> Option<Arc<str>> {
 
 /// The span of a request, with what its head tells.
 #[cold]
-pub(super) fn recorded(begun: ActiveSpan, request: &Request<'_>) -> Recorded {
+pub(super) fn recorded(core: &Core, begun: ActiveSpan, request: &Request<'_>) -> Recorded {
     let operation = match request.route {
         Route::Found(endpoint, _) => kind_of(endpoint.operation),
         Route::WrongMethod(_) | Route::Unknown => None,
     };
+    let method = match request.head.method {
+        Method::Other => "_OTHER",
+        method => method.name(),
+    };
+    let is_encrypted = core.access.security().tls(ListenerKind::Client).is_some();
     let request = trace::Request {
-        method: match request.head.method {
-            Method::Other => "_OTHER",
-            method => method.name(),
-        },
         route: request.route.path(),
         operation,
-        via: Via::Local,
-        status: 0,
-        key_bytes: None,
-        value_bytes: None,
+        ..trace::Request::new(trace::Protocol::Http { is_encrypted }, method)
     };
-    Recorded { begun, request }
+    Recorded {
+        begun,
+        request,
+        response_at: 0,
+    }
+}
+
+/// Begins the span of a Redis or memcached command.
+#[cold]
+pub(super) fn record_command<F>(
+    begun: ActiveSpan,
+    request: trace::Request,
+    pipeline: &mut Pipeline<F>,
+) {
+    pipeline.fanout.context = Some(begun.context);
+    pipeline.measured.recording = Some(Recorded {
+        begun,
+        request,
+        response_at: pipeline.responses.bytes.len(),
+    });
 }
 
 fn kind_of(operation: Asked) -> Option<Operation> {

@@ -1,30 +1,29 @@
-//! Sends requests to a collector, and reads its responses (OTLP 1.x, section "OTLP/HTTP").
+//! Sends exports to one collector, over the configured protocol.
 //!
-//! The collector may be slow, gone or hostile: requests time out, and the size of responses is limited.
+//! The TLS files are read before each export, so renewed certificates need no restart. While they
+//! cannot be used, exports fail: nothing is sent with less security than was asked for.
 
-use std::fmt;
 use std::time::Duration;
 
-use ureq::http::HeaderMap;
-use ureq::http::header::{CONTENT_TYPE, RETRY_AFTER};
-use ureq::{Agent, Error};
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::trace::SpanData;
 
-use super::config::Target;
-use super::protobuf;
-use crate::tls::blocking;
-
-/// The largest response that is read. It only says how much was rejected.
-const ANSWER_BYTES_MAX: u64 = 64 << 10;
+use super::config::{Protocol, Target, TlsFile};
+use super::{grpc, http};
+use crate::tls::config::check_client_files;
 
 /// The longest that a collector may have us wait.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
-pub struct Client {
-    agent: Agent,
-    target: Target,
+/// What one export carries.
+#[derive(Clone)]
+pub enum Payload {
+    Spans(Vec<SpanData>),
+    Metrics(ExportMetricsServiceRequest),
 }
 
-/// What became of a request; reasons stay the same as long as the cause does.
+/// What became of an export; reasons stay the same as long as the cause does.
 #[derive(Debug)]
 pub enum Answer {
     /// The collector has it, except for so many items that it rejected for this reason.
@@ -35,88 +34,106 @@ pub enum Answer {
     Later(String, Option<Duration>),
 }
 
+impl Answer {
+    pub(super) fn accepted(rejected: i64, reason: String) -> Self {
+        Self::Accepted(u64::try_from(rejected).unwrap_or(0), reason)
+    }
+}
+
+/// The contents of a target's TLS files.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct Pems {
+    /// `None` to trust the public CAs.
+    pub(super) ca: Option<Vec<u8>>,
+    /// The client's certificate and key.
+    pub(super) identity: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Pems {
+    /// An error names the variables but not their values, which may be keys given by mistake.
+    pub(super) fn read(target: &Target) -> Result<Self, String> {
+        let mut pems = Self::default();
+        if !target.is_encrypted() {
+            return Ok(pems);
+        }
+        let read = |(variable, path): &TlsFile| {
+            std::fs::read(path).map_err(|error| format!("{variable}: cannot be read: {error}"))
+        };
+        if let Some(file) = &target.certificate {
+            pems.ca = Some(read(file)?);
+            check_client_files(pems.ca.as_deref(), None)
+                .map_err(|error| format!("{}: {error}", file.0))?;
+        }
+        if let Some((certificate, key)) = &target.identity {
+            pems.identity = Some((read(certificate)?, read(key)?));
+            check_client_files(None, pems.identity())
+                .map_err(|error| format!("{}, {}: {error}", certificate.0, key.0))?;
+        }
+        Ok(pems)
+    }
+
+    pub(super) fn identity(&self) -> Option<(&[u8], &[u8])> {
+        let (certificate, key) = self.identity.as_ref()?;
+        Some((certificate, key))
+    }
+}
+
+enum Connection {
+    Http(http::Connection),
+    Grpc(grpc::Connection),
+}
+
+pub struct Client {
+    target: Target,
+    resource: Resource,
+    /// With the files that it was made from.
+    connection: Option<(Pems, Connection)>,
+}
+
 impl Client {
-    pub fn new(target: &Target) -> Result<Self, String> {
-        let client = match &target.certificate {
-            None => blocking::client(None).ok_or("no certificates to trust")?,
-            Some((variable, path)) => {
-                let cannot = |error: &dyn fmt::Display| {
-                    format!("{variable}={}: cannot be used: {error}", path.display())
-                };
-                let pem = std::fs::read(path).map_err(|error| cannot(&error))?;
-                blocking::client(Some(&pem)).ok_or_else(|| cannot(&"not certificates in PEM"))?
-            }
-        };
-        let version = env!("CARGO_PKG_VERSION");
-        let user_agent = format!("OTel-OTLP-Exporter-Rust/{version} hypercache");
-        Ok(Self {
-            agent: client.user_agent(user_agent).build().new_agent(),
-            target: target.clone(),
-        })
-    }
-
-    /// Where it sends to, without the path, which may hold a secret.
-    pub fn authority(&self) -> String {
-        let url = &self.target.url;
-        let (scheme, authority) = (url.scheme_str(), url.authority());
-        let authority = authority.map_or("", |authority| authority.as_str());
-        format!("{}://{authority}", scheme.unwrap_or_default())
-    }
-
-    /// Sends a message and waits for the response, until the timeout of the target or `most` has passed.
-    pub fn send(&self, message: &[u8], most: Duration) -> Answer {
-        let request = self.agent.post(&self.target.url);
-        let mut request = request.header(CONTENT_TYPE, "application/x-protobuf");
-        for (name, value) in &self.target.headers {
-            request = request.header(name, value);
-        }
-        let timeout = Some(self.target.timeout.min(most));
-        let request = request.config().timeout_global(timeout).build();
-        let mut answer = match request.send(message) {
-            Ok(answer) => answer,
-            Err(error) => return Answer::Later(reason(&error), None),
-        };
-        let status = answer.status().as_u16();
-        let reason = format!("it answers {status}");
-        match status {
-            200..=299 => {
-                let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX);
-                // What cannot be read says nothing: the status was good.
-                let body = body.read_to_vec().unwrap_or_default();
-                let (rejected, reason) = partial_success(&body).unwrap_or_default();
-                Answer::Accepted(rejected, reason.to_owned())
-            }
-            429 | 502 | 503 | 504 => Answer::Later(reason, retry_after(answer.headers())),
-            _ => Answer::Refused(reason),
+    pub fn new(target: Target, resource: Resource) -> Self {
+        Self {
+            target,
+            resource,
+            connection: None,
         }
     }
-}
 
-/// How many items were rejected, and why. The response has the same fields for metrics as for spans.
-fn partial_success(response: &[u8]) -> Option<(u64, &str)> {
-    let (_, partial) = protobuf::read(response, 1)?;
-    let (rejected, _) = protobuf::read(partial, 1)?;
-    let (_, reason) = protobuf::read(partial, 2)?;
-    let rejected = u64::try_from(rejected.cast_signed()).unwrap_or(0);
-    Some((rejected, str::from_utf8(reason).ok()?))
-}
-
-/// Seconds to wait, where it says so.
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    let seconds = Duration::from_secs(seconds.trim().parse().ok()?);
-    Some(seconds.min(RETRY_AFTER_MAX))
-}
-
-/// Why there is no answer.
-fn reason(error: &Error) -> String {
-    if let Some(why) = blocking::tls_failure(error) {
-        return format!("TLS: {why}");
+    pub fn target(&self) -> &Target {
+        &self.target
     }
-    match error {
-        Error::Timeout(_) => "the request timed out".to_owned(),
-        // Without the words that would repeat where it comes from.
-        Error::Io(error) => error.to_string(),
-        error => error.to_string(),
+
+    pub fn resource(&self) -> &Resource {
+        &self.resource
     }
+
+    /// Exports and waits for the response, until the timeout of the target or `most` has passed.
+    pub fn send(&mut self, payload: Payload, most: Duration) -> Answer {
+        let timeout = self.target.timeout.min(most);
+        match self.connect() {
+            Ok(Connection::Http(connection)) => connection.send(payload, timeout),
+            Ok(Connection::Grpc(connection)) => connection.send(payload, timeout),
+            Err(reason) => Answer::Later(reason, None),
+        }
+    }
+
+    fn connect(&mut self) -> Result<&Connection, String> {
+        let (target, resource) = (&self.target, &self.resource);
+        let pems = Pems::read(target)?;
+        let connection = match self.connection.take() {
+            Some((before, connection)) if before == pems => connection,
+            _ => match target.protocol {
+                Protocol::Http => Connection::Http(http::Connection::new(target, &pems, resource)?),
+                Protocol::Grpc => Connection::Grpc(grpc::Connection::new(target, &pems, resource)?),
+            },
+        };
+        Ok(&self.connection.insert((pems, connection)).1)
+    }
+}
+
+pub(super) fn user_agent() -> String {
+    format!(
+        "OTel-OTLP-Exporter-Rust/{} hypercache",
+        env!("CARGO_PKG_VERSION")
+    )
 }

@@ -21,10 +21,11 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::client::{Answer, Client};
-use super::config::Config;
-use super::protobuf::Message;
-use super::{metrics, request, resource, spans};
+use opentelemetry_proto::tonic::metrics::v1::Metric;
+
+use super::client::{Answer, Client, Payload, Pems};
+use super::config::{Config, Target};
+use super::{metrics, resource, spans};
 use crate::runtime::process_usage;
 use crate::telemetry::counters::ExportCounters;
 use crate::telemetry::snapshot::Sources;
@@ -35,58 +36,65 @@ use crate::telemetry::trace::{Spans, Tracing, unix_ns};
 pub const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// How often a batch of spans is sent at most.
-const TRIES: u32 = 5;
+pub(super) const TRIES: u32 = 5;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(500);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(500);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The most characters of a collector's message that are logged.
 const WORDS_MAX: usize = 200;
 
 /// An exporter that does not run yet.
 pub struct Exporter {
-    metrics: Option<Client>,
-    spans: Option<(Client, Spans)>,
+    spans: Option<Spans>,
     counters: Arc<ExportCounters>,
     config: Config,
 }
 
 impl Exporter {
-    /// Prepares what the configuration asks for. Returns no exporter if nothing is to be exported.
-    pub fn prepare(
-        config: &Config,
-        counters: &Arc<ExportCounters>,
-    ) -> Result<(Option<Self>, Tracing), String> {
-        let metrics = config.metrics.as_ref().map(Client::new).transpose()?;
-        let client = config.traces.as_ref().map(Client::new).transpose()?;
+    /// Prepares what the configuration asks for, and logs what is wrong with it. Returns no exporter
+    /// if nothing is to be exported.
+    pub fn prepare(config: &Config, counters: &Arc<ExportCounters>) -> (Option<Self>, Tracing) {
+        let targets = config.traces.iter().chain(&config.metrics);
+        let mut unusable: Vec<_> = targets
+            .filter_map(|target| Pems::read(target).err())
+            .collect();
+        unusable.dedup();
+        for problem in &config.warnings {
+            tracing::warn!(problem, "ignoring an OpenTelemetry variable");
+        }
+        for problem in unusable {
+            tracing::warn!(
+                problem,
+                "telemetry is not exported until its TLS files can be used"
+            );
+        }
         let (mut tracing, mut spans) = (Tracing::off(), None);
-        if let Some(client) = client {
+        if config.traces.is_some() {
             let (queue, batch) = (config.spans_queue, config.spans_batch);
             let (on, taken) = Tracing::new(config.sampler, queue, batch, Arc::clone(counters));
-            (tracing, spans) = (on, Some((client, taken)));
+            (tracing, spans) = (on, Some(taken));
         }
         let exporter = (!config.is_off()).then(|| Self {
-            metrics,
             spans,
             counters: Arc::clone(counters),
             config: config.clone(),
         });
-        Ok((exporter, tracing))
+        (exporter, tracing)
     }
 
     pub fn start(self, sources: Arc<Sources>) -> io::Result<Handle> {
         tracing::info!(
-            metrics = self.metrics.as_ref().map(Client::authority),
-            traces = self.spans.as_ref().map(|(client, _)| client.authority()),
+            metrics = self.config.metrics.as_ref().map(Target::authority),
+            traces = self.config.traces.as_ref().map(Target::authority),
             "telemetry export enabled"
         );
         let resource = resource(&sources.facts.node_id, &self.config.attributes);
         let ended = Arc::new(AtomicBool::new(false));
-        let signal = |what, client, source, interval| Signal {
+        let signal = |what, target, source, interval| Signal {
             what,
-            client,
+            client: Client::new(target, resource.clone()),
             source,
-            resource: resource.clone(),
             interval,
             due: Instant::now() + interval,
             unsent: None,
@@ -95,14 +103,20 @@ impl Exporter {
             logged_rejection: false,
             counters: Arc::clone(&self.counters),
         };
-        let spans = self.spans.map(|(client, spans)| {
+        let spans = self.config.traces.zip(self.spans).map(|(target, spans)| {
             let source = Source::Spans(spans);
-            signal("spans", client, source, self.config.spans_delay)
+            signal("spans", target, source, self.config.spans_delay)
         });
-        let metrics = self.metrics.map(|client| {
+        let metrics = self.config.metrics.map(|target| {
             let since_ns = process_usage().started_s * 1_000_000_000;
-            let source = Source::Metrics(sources, since_ns);
-            signal("metrics", client, source, self.config.metrics_interval)
+            let source = Source::Metrics(Metrics {
+                sources,
+                since_ns,
+                is_delta: self.config.metrics_are_deltas,
+                accepted: Vec::new(),
+                sent: Vec::new(),
+            });
+            signal("metrics", target, source, self.config.metrics_interval)
         });
         let mut signals: Vec<_> = spans.into_iter().chain(metrics).collect();
         let (done, is_done) = mpsc::channel();
@@ -175,7 +189,6 @@ struct Signal {
     what: &'static str,
     client: Client,
     source: Source,
-    resource: Message,
     /// From one export to the next.
     interval: Duration,
     due: Instant,
@@ -191,13 +204,37 @@ struct Signal {
 }
 
 enum Source {
-    /// All that is counted, and since when.
-    Metrics(Arc<Sources>, u64),
+    Metrics(Metrics),
     Spans(Spans),
 }
 
+/// All that is counted, and since when.
+struct Metrics {
+    sources: Arc<Sources>,
+    since_ns: u64,
+    is_delta: bool,
+    /// For deltas: the totals behind the last accepted export, so that a failed one loses nothing.
+    accepted: Vec<Metric>,
+    /// The totals behind the last export.
+    sent: Vec<Metric>,
+}
+
+impl Metrics {
+    fn collect(&mut self) -> Vec<Metric> {
+        let (period, snapshot) = (self.since_ns..unix_ns(), self.sources.snapshot());
+        let total = |metric| metrics::cumulative(metric, &snapshot, period.clone());
+        let totals: Vec<_> = METRICS.iter().map(total).collect();
+        if !self.is_delta {
+            return totals;
+        }
+        self.sent.clone_from(&totals);
+        let delta = |(index, total)| metrics::delta(total, self.accepted.get(index));
+        totals.into_iter().enumerate().map(delta).collect()
+    }
+}
+
 struct Batch {
-    message: Message,
+    payload: Payload,
     /// How many spans are in it; none in metrics.
     spans: u64,
     tries: u32,
@@ -217,11 +254,10 @@ impl Signal {
         if let Some(unsent) = self.unsent.take() {
             return Some(unsent);
         }
-        let (message, spans) = match &self.source {
-            Source::Metrics(sources, since_ns) => {
-                let (now_ns, snapshot) = (unix_ns(), sources.snapshot());
-                let encode = |metric| metrics::encode(metric, &snapshot, *since_ns..now_ns);
-                (request(&self.resource, METRICS.iter().map(encode)), 0)
+        let (payload, spans) = match &mut self.source {
+            Source::Metrics(source) => {
+                let request = metrics::request(self.client.resource(), source.collect());
+                (Payload::Metrics(request), 0)
             }
             Source::Spans(spans) => {
                 let spans = spans.take();
@@ -229,12 +265,12 @@ impl Signal {
                 if count == 0 {
                     return None;
                 }
-                let spans = spans.into_iter().map(spans::encode);
-                (request(&self.resource, spans), count)
+                let spans = spans.into_iter().map(spans::finished);
+                (Payload::Spans(spans.collect()), count)
             }
         };
         Some(Batch {
-            message,
+            payload,
             spans,
             tries: 0,
         })
@@ -247,7 +283,7 @@ impl Signal {
             return true;
         };
         batch.tries += 1;
-        let (reason, again) = match self.client.send(batch.message.as_ref(), most) {
+        let (reason, again) = match self.client.send(batch.payload.clone(), most) {
             Answer::Accepted(rejected, reason) => {
                 self.accepted(batch.spans, rejected, &reason);
                 return true;
@@ -270,6 +306,9 @@ impl Signal {
 
     fn accepted(&mut self, spans: u64, rejected: u64, reason: &str) {
         self.failures = 0;
+        if let Source::Metrics(metrics) = &mut self.source {
+            metrics.accepted = std::mem::take(&mut metrics.sent);
+        }
         if self.logged.take().is_some() {
             tracing::info!(what = self.what, "telemetry export recovered");
         }
@@ -295,7 +334,7 @@ impl Signal {
         if self.logged.as_ref() != Some(&reason) {
             tracing::warn!(
                 what = self.what,
-                url = self.client.authority(),
+                url = self.client.target().authority(),
                 error = reason,
                 "telemetry export failed"
             );

@@ -1,90 +1,179 @@
-//! Encodes metrics for OTLP with their OpenTelemetry names and units, cumulative since startup.
+//! Metrics as OTLP's messages, with their OpenTelemetry names and units.
 
 use std::ops::Range;
 
-use super::protobuf::{Message, message};
-use super::{INT_MAX, text};
+use opentelemetry::KeyValue;
+use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
+use opentelemetry_proto::tonic::metrics::v1::metric::Data;
+use opentelemetry_proto::tonic::metrics::v1::number_data_point::Value::AsInt;
+use opentelemetry_proto::tonic::metrics::v1::{
+    self as proto, AggregationTemporality, HistogramDataPoint, NumberDataPoint,
+};
+use opentelemetry_proto::transform::common::tonic::Attributes;
+use opentelemetry_sdk::Resource;
+
+use super::{scope, signed};
+use crate::telemetry::histogram::Counts;
 use crate::telemetry::metric::{Kind, Metric, Point, Value};
 use crate::telemetry::snapshot::Snapshot;
 
-const CUMULATIVE: u64 = 2;
-const IS_MONOTONIC: u64 = 1;
+const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
+const DELTA: i32 = AggregationTemporality::Delta as i32;
 
-/// A `Metric` of `metrics.proto`. The period is in nanoseconds since 1970.
-pub fn encode(metric: &Metric, snapshot: &Snapshot, period: Range<u64>) -> Message {
-    let points = metric.points(snapshot);
-    let data = |period: Range<u64>| {
-        message().each(1, points.iter().map(|point| data_point(point, &period)))
+pub fn request(resource: &Resource, metrics: Vec<proto::Metric>) -> ExportMetricsServiceRequest {
+    let attributes = resource
+        .iter()
+        .map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
+    let resource = opentelemetry_proto::tonic::resource::v1::Resource {
+        attributes: Attributes::from(attributes).0,
+        ..Default::default()
     };
-    let (field, data) = match metric.kind {
-        // A gauge is of one moment.
-        Kind::Gauge | Kind::Info => (5, data(0..period.end)),
-        Kind::Counter => (
-            7,
-            data(period).varint(2, CUMULATIVE).varint(3, IS_MONOTONIC),
-        ),
-        Kind::Histogram => (9, data(period).varint(2, CUMULATIVE)),
+    let of_scope = proto::ScopeMetrics {
+        scope: Some((scope(), None).into()),
+        metrics,
+        ..Default::default()
     };
-    message()
-        .bytes(1, &*metric.otel_name())
-        .bytes(2, metric.help)
-        .bytes(3, metric.unit.ucum)
-        .bytes(field, data)
+    ExportMetricsServiceRequest {
+        resource_metrics: vec![proto::ResourceMetrics {
+            resource: Some(resource),
+            scope_metrics: vec![of_scope],
+            ..Default::default()
+        }],
+    }
 }
 
-/// A `NumberDataPoint`, or a `HistogramDataPoint` in seconds with as many buckets as Prometheus gets.
-fn data_point(point: &Point, period: &Range<u64>) -> Message {
-    let attributes = point.labels.iter().map(|(name, value)| text(name, value));
-    let timed = message().fixed64(2, period.start).fixed64(3, period.end);
-    match &point.value {
-        Value::Number(number) => timed.fixed64(6, INT_MAX.min(*number)).each(7, attributes),
-        Value::Histogram(counts) => {
-            let (sum, buckets) = counts.exported();
-            let bounded = buckets.iter().filter(|(bound, _)| bound.is_finite());
-            timed
-                .fixed64(4, counts.count())
-                .fixed64(5, sum.to_bits())
-                .packed64(6, buckets.iter().map(|(_, count)| *count))
-                .packed64(7, bounded.map(|(bound, _)| bound.to_bits()))
-                .each(9, attributes)
+/// A metric, cumulative over a period in nanoseconds since 1970.
+pub fn cumulative(metric: &Metric, snapshot: &Snapshot, period: Range<u64>) -> proto::Metric {
+    let points = metric.points(snapshot);
+    let numbers = |period| points.iter().map(|point| number(point, &period)).collect();
+    let data = match metric.kind {
+        // A gauge is of one moment.
+        Kind::Gauge | Kind::Info => Data::Gauge(proto::Gauge {
+            data_points: numbers(0..period.end),
+        }),
+        Kind::Counter => Data::Sum(proto::Sum {
+            data_points: numbers(period),
+            aggregation_temporality: CUMULATIVE,
+            is_monotonic: true,
+        }),
+        Kind::Histogram => {
+            let points = points.iter().filter_map(|point| match &point.value {
+                Value::Histogram(counts) => Some(histogram(point, counts, &period)),
+                Value::Number(_) => None,
+            });
+            Data::Histogram(proto::Histogram {
+                data_points: points.collect(),
+                aggregation_temporality: CUMULATIVE,
+            })
         }
+    };
+    proto::Metric {
+        name: metric.otel_name().into_owned(),
+        description: metric.help.to_owned(),
+        unit: metric.unit.ucum.to_owned(),
+        data: Some(data),
+        ..Default::default()
+    }
+}
+
+/// What a cumulative metric has added since `before`. Gauges stay as they are.
+pub fn delta(mut metric: proto::Metric, before: Option<&proto::Metric>) -> proto::Metric {
+    let before = before.and_then(|before| before.data.as_ref());
+    match &mut metric.data {
+        Some(Data::Sum(sum)) => {
+            sum.aggregation_temporality = DELTA;
+            if let Some(Data::Sum(before)) = before {
+                for point in &mut sum.data_points {
+                    subtract_number(point, &before.data_points);
+                }
+            }
+        }
+        Some(Data::Histogram(histogram)) => {
+            histogram.aggregation_temporality = DELTA;
+            if let Some(Data::Histogram(before)) = before {
+                for point in &mut histogram.data_points {
+                    subtract_histogram(point, &before.data_points);
+                }
+            }
+        }
+        _ => {}
+    }
+    metric
+}
+
+fn subtract_number(point: &mut NumberDataPoint, before: &[NumberDataPoint]) {
+    let before = before.iter().find(|it| it.attributes == point.attributes);
+    if let Some(before) = before
+        && let (Some(AsInt(now)), Some(AsInt(then))) = (point.value, before.value)
+    {
+        point.start_time_unix_nano = before.time_unix_nano;
+        point.value = Some(AsInt((now - then).max(0)));
+    }
+}
+
+fn subtract_histogram(point: &mut HistogramDataPoint, before: &[HistogramDataPoint]) {
+    let Some(before) = before.iter().find(|it| it.attributes == point.attributes) else {
+        return;
+    };
+    point.start_time_unix_nano = before.time_unix_nano;
+    point.count = point.count.saturating_sub(before.count);
+    point.sum = point.sum.zip(before.sum).map(|(now, then)| now - then);
+    for (now, then) in point.bucket_counts.iter_mut().zip(&before.bucket_counts) {
+        *now = now.saturating_sub(*then);
+    }
+}
+
+fn attributes(point: &Point) -> Attributes {
+    let labels = point.labels.iter().cloned();
+    labels
+        .map(|(name, value)| KeyValue::new(name, value))
+        .into()
+}
+
+fn number(point: &Point, period: &Range<u64>) -> NumberDataPoint {
+    NumberDataPoint {
+        attributes: attributes(point).0,
+        start_time_unix_nano: period.start,
+        time_unix_nano: period.end,
+        value: Some(AsInt(signed(point.value.number()))),
+        ..Default::default()
+    }
+}
+
+/// In seconds, with as many buckets as Prometheus gets.
+fn histogram(point: &Point, counts: &Counts, period: &Range<u64>) -> HistogramDataPoint {
+    let (sum, buckets) = counts.exported();
+    let bounds = buckets.iter().map(|(bound, _)| *bound);
+    HistogramDataPoint {
+        attributes: attributes(point).0,
+        start_time_unix_nano: period.start,
+        time_unix_nano: period.end,
+        count: counts.count(),
+        sum: Some(sum),
+        bucket_counts: buckets.iter().map(|(_, count)| *count).collect(),
+        explicit_bounds: bounds.filter(|bound| bound.is_finite()).collect(),
+        ..Default::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use opentelemetry_proto::tonic::metrics::v1 as proto;
-    use prost::Message as _;
-
     use super::*;
-    use crate::telemetry::histogram::{Counts, Histogram};
-
-    #[test]
-    fn zero_is_a_value() {
-        let point = data_point(&Point::number(Vec::new(), 0), &(1..2));
-        let point = proto::NumberDataPoint::decode(point.as_ref()).unwrap();
-        assert_eq!(point.value, Some(proto::number_data_point::Value::AsInt(0)));
-    }
+    use crate::telemetry::histogram::Histogram;
 
     #[test]
     fn a_histogram_keeps_its_count_and_has_a_bucket_more_than_bounds() {
-        let histogram = Histogram::default();
+        let durations = Histogram::default();
         for nanos in [1, 5_000, 5_000_000, u64::MAX / 2] {
-            histogram.record(nanos, 1);
+            durations.record(nanos, 1);
         }
-        let counts = Counts::of([&histogram]);
-        let point = Point {
-            labels: vec![("operation", "get".into())],
-            value: Value::Histogram(counts),
-        };
-        let point = data_point(&point, &(1..2));
-        let point = proto::HistogramDataPoint::decode(point.as_ref()).unwrap();
+        let labelled = Point::number(vec![("operation", "get".into())], 0);
+        let point = histogram(&labelled, &Counts::of([&durations]), &(1..2));
         assert_eq!(point.count, 4);
         assert_eq!(point.bucket_counts.iter().sum::<u64>(), 4);
         assert_eq!(point.bucket_counts.len(), point.explicit_bounds.len() + 1);
         assert!(point.explicit_bounds.is_sorted());
         assert!(point.explicit_bounds[0] < 1e-4);
-        let attributes = Vec::from_iter(point.attributes.iter().map(|one| one.encode_to_vec()));
-        assert_eq!(attributes, [text("operation", "get").as_ref()]);
+        assert_eq!(point.attributes[0].key, "operation");
     }
 }

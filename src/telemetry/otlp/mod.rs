@@ -1,9 +1,11 @@
-//! OpenTelemetry: metrics and spans to a collector, by OTLP over HTTP.
+//! OpenTelemetry: metrics and spans to a collector, by OTLP over HTTP or gRPC.
 //!
 //! * [`config`]: what the standard variables ask for.
-//! * [`metrics`], [`spans`]: metrics and spans as messages of OTLP, written with [`protobuf`].
-//! * [`client`]: one request to a collector and what its answer means.
-//! * [`exporter`]: the thread that sends them.
+//! * [`spans`]: spans as the SDK has them; `opentelemetry-otlp` encodes and exports them.
+//! * [`metrics`]: metrics as OTLP's messages. The SDK only aggregates single measurements, so it
+//!   cannot carry the histograms that the cores have counted.
+//! * [`client`]: one export and its outcome, over [`http`] or [`grpc`].
+//! * [`exporter`]: the thread that decides when to export.
 //!
 //! Nothing here runs on a core, and no core waits for it: cores leave spans in a bounded queue
 //! ([`super::trace`]). A slow or unreachable collector costs spans, which are counted, and nothing else.
@@ -11,49 +13,43 @@
 pub mod client;
 pub mod config;
 pub mod exporter;
+mod grpc;
+mod http;
 pub mod metrics;
-pub mod protobuf;
 pub mod spans;
+
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_sdk::Resource;
 
 pub use config::Config;
 pub use exporter::{Exporter, Handle};
-use protobuf::{Message, message};
 
 /// OTLP's numbers are signed.
-const INT_MAX: u64 = i64::MAX as u64;
-
-/// A `KeyValue` with a `string_value`.
-fn text(key: &str, value: &str) -> Message {
-    message().bytes(1, key).bytes(2, message().bytes(1, value))
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// A `KeyValue` with an `int_value`.
-fn number(key: &str, value: u64) -> Message {
-    let value = message().varint(3, value.min(INT_MAX));
-    message().bytes(1, key).bytes(2, value)
+fn scope() -> InstrumentationScope {
+    let scope = InstrumentationScope::builder("hypercache");
+    scope.with_version(env!("CARGO_PKG_VERSION")).build()
 }
 
-/// An `ExportTraceServiceRequest` or `ExportMetricsServiceRequest`: their fields have the same numbers.
-fn request(resource: &Message, items: impl Iterator<Item = Message>) -> Message {
-    let version = env!("CARGO_PKG_VERSION");
-    let scope = message().bytes(1, "hypercache").bytes(2, version);
-    let of_scope = message().bytes(1, scope).each(2, items);
-    let of_resource = message().bytes(1, resource).bytes(2, of_scope);
-    message().bytes(1, of_resource)
-}
-
-/// The attributes of this node, as a `Resource`. Those given in the environment win.
-fn resource(node_id: &str, given: &[(String, String)]) -> Message {
+/// The attributes of this node. Those given in the environment win.
+fn resource(node_id: &str, given: &[(String, String)]) -> Resource {
     let host = rustix::system::uname();
-    let is_free = |own: &str| given.iter().all(|(name, _)| name != own);
-    let own_text = |name: &str, value: &str| is_free(name).then(|| text(name, value));
     let own = [
-        own_text("service.name", "hypercache"),
-        own_text("service.instance.id", node_id),
-        own_text("service.version", env!("CARGO_PKG_VERSION")),
-        own_text("host.name", &host.nodename().to_string_lossy()),
-        is_free("process.pid").then(|| number("process.pid", std::process::id().into())),
+        KeyValue::new("service.name", "hypercache"),
+        KeyValue::new("service.instance.id", node_id.to_owned()),
+        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+        KeyValue::new("host.name", host.nodename().to_string_lossy().into_owned()),
+        KeyValue::new("process.pid", i64::from(std::process::id())),
     ];
-    let given = given.iter().map(|(name, value)| text(name, value));
-    message().each(1, own.into_iter().flatten().chain(given))
+    let given = given.iter().cloned();
+    Resource::builder_empty()
+        .with_detector(Box::new(
+            opentelemetry_sdk::resource::TelemetryResourceDetector,
+        ))
+        .with_attributes(own)
+        .with_attributes(given.map(|(name, value)| KeyValue::new(name, value)))
+        .build()
 }

@@ -1,66 +1,110 @@
-//! Encodes spans for OTLP. [`Subject`] defines their attributes.
+//! Spans as the SDK has them. [`Subject`] defines their attributes, which follow the semantic
+//! conventions for HTTP servers and for databases.
 
-use super::protobuf::{Message, message};
-use super::{number, text};
+use std::time::{Duration, UNIX_EPOCH};
+
+use opentelemetry::trace::{Link, SpanContext, SpanKind, Status, TraceState};
+use opentelemetry::{KeyValue, SpanId};
+use opentelemetry_sdk::trace::{SpanData, SpanEvents, SpanLinks};
+
+use super::{scope, signed};
 use crate::telemetry::latency::Operation;
-use crate::telemetry::trace::{Request, Span, Subject};
+use crate::telemetry::trace::{Protocol, Request, Span, Subject};
 use crate::trace_context::Context;
 
-/// It is known whether the parent is in another process, and it is.
-const PARENT_IS_KNOWN: u32 = 0x100;
-const PARENT_IS_REMOTE: u32 = 0x200;
+/// What the conventions call a method or an error that has no name of its own.
+const OTHER: &str = "_OTHER";
 
-const KIND_INTERNAL: u64 = 1;
-const KIND_SERVER: u64 = 2;
-const KIND_CLIENT: u64 = 3;
-
-const STATUS_ERROR: u64 = 2;
-
-/// A `Span` of `trace.proto`.
-pub fn encode(span: Span) -> Message {
-    let (kind, remote) = match &span.subject {
-        Subject::Request(_) | Subject::PeerServe { .. } => (KIND_SERVER, PARENT_IS_REMOTE),
-        Subject::PeerCall(_) => (KIND_CLIENT, 0),
-        Subject::Background(_) => (KIND_INTERNAL, 0),
+pub fn finished(span: Span) -> SpanData {
+    let kind = match &span.subject {
+        Subject::Request(_) | Subject::PeerServe { .. } => SpanKind::Server,
+        Subject::PeerCall(_) => SpanKind::Client,
+        Subject::Background(_) => SpanKind::Internal,
     };
-    let remote = span.parent.map_or(0, |_| remote);
-    let link = |context| ids(context).fixed32(6, flags(context));
-    ids(&span.context)
-        .each(4, span.parent.map(|parent| parent.to_bytes()))
-        .bytes(5, name(&span.subject))
-        .varint(6, kind)
-        .fixed64(7, span.started_ns)
-        .fixed64(8, span.ended_ns)
-        .each(9, attributes(span.subject))
-        .each(13, span.links.iter().map(link))
-        .each(15, span.failed.then(|| message().varint(3, STATUS_ERROR)))
-        .fixed32(16, flags(&span.context) | remote)
+    let mut links = SpanLinks::default();
+    let linked = span.links.iter().map(span_context);
+    links.links = linked.map(Link::with_context).collect();
+    let name = name(&span.subject);
+    let error = span
+        .failed
+        .then(|| text("error.type", &error_type(&span.subject)));
+    let mut attributes = attributes(span.subject);
+    attributes.extend(error);
+    SpanData {
+        span_context: span_context(&span.context),
+        parent_span_id: span.parent.unwrap_or(SpanId::INVALID),
+        parent_span_is_remote: span.parent.is_some() && kind == SpanKind::Server,
+        span_kind: kind,
+        name: name.into(),
+        start_time: UNIX_EPOCH + Duration::from_nanos(span.started_ns),
+        end_time: UNIX_EPOCH + Duration::from_nanos(span.ended_ns),
+        attributes,
+        dropped_attributes_count: 0,
+        events: SpanEvents::default(),
+        links,
+        status: match span.failed {
+            true => Status::error(""),
+            false => Status::Unset,
+        },
+        instrumentation_scope: scope(),
+    }
 }
 
-/// What both a `Span` and a `Link` begin with.
-fn ids(context: &Context) -> Message {
-    let (trace, span) = (context.trace.to_bytes(), context.span.to_bytes());
-    message().bytes(1, trace).bytes(2, span)
+fn span_context(context: &Context) -> SpanContext {
+    SpanContext::new(
+        context.trace,
+        context.span,
+        context.flags,
+        false,
+        TraceState::NONE,
+    )
 }
 
-fn flags(context: &Context) -> u32 {
-    u32::from(context.flags.to_u8()) | PARENT_IS_KNOWN
+fn text(key: &'static str, value: &str) -> KeyValue {
+    KeyValue::new(key, value.to_owned())
+}
+
+fn number(key: &'static str, value: u64) -> KeyValue {
+    KeyValue::new(key, signed(value))
 }
 
 fn name(subject: &Subject) -> String {
     match subject {
-        Subject::Request(Request { method, route, .. }) => {
-            // What the conventions ask for if the method is unknown.
-            let method = if *method == "_OTHER" { "HTTP" } else { method };
+        Subject::Request(Request {
+            protocol: Protocol::Http { .. },
+            method,
+            route,
+            ..
+        }) => {
+            let method = if *method == OTHER { "HTTP" } else { method };
             format!("{method} {route}").trim_end().to_owned()
         }
+        Subject::Request(request) => command(request),
         Subject::PeerCall(_) => "peer.call".to_owned(),
         Subject::PeerServe { .. } => "peer.serve".to_owned(),
         Subject::Background(background) => background.name.to_owned(),
     }
 }
 
-fn attributes(subject: Subject) -> Vec<Message> {
+/// A command in the case that its protocol's documentation uses.
+fn command(request: &Request) -> String {
+    match request.protocol {
+        Protocol::Redis { .. } => request.method.to_ascii_uppercase(),
+        _ => request.method.to_owned(),
+    }
+}
+
+fn error_type(subject: &Subject) -> String {
+    match subject {
+        Subject::Request(Request {
+            error: Some(code), ..
+        }) => (*code).to_owned(),
+        Subject::Request(request) => request.status.to_string(),
+        _ => OTHER.to_owned(),
+    }
+}
+
+fn attributes(subject: Subject) -> Vec<KeyValue> {
     match subject {
         Subject::Request(request) => of_request(&request),
         Subject::PeerCall(call) => vec![
@@ -87,19 +131,15 @@ fn attributes(subject: Subject) -> Vec<Message> {
     }
 }
 
-fn of_request(request: &Request) -> Vec<Message> {
-    let mut attributes = vec![
-        text("http.request.method", request.method),
-        text("hypercache.via", request.via.name()),
-    ];
+fn of_request(request: &Request) -> Vec<KeyValue> {
+    let mut attributes = match request.protocol {
+        Protocol::Http { is_encrypted } => of_http(request, is_encrypted),
+        Protocol::Redis { database } => of_command(request, "redis", database),
+        Protocol::Memcached => of_command(request, "memcached", None),
+    };
+    attributes.push(text("hypercache.via", request.via.name()));
     let operation = request.operation.map(Operation::name);
     attributes.extend(operation.map(|name| text("hypercache.operation", name)));
-    if !request.route.is_empty() {
-        attributes.push(text("http.route", request.route));
-    }
-    if request.status > 0 {
-        attributes.push(number("http.response.status_code", request.status.into()));
-    }
     for (name, bytes) in [
         ("hypercache.key_bytes", request.key_bytes),
         ("hypercache.value_bytes", request.value_bytes),
@@ -109,18 +149,45 @@ fn of_request(request: &Request) -> Vec<Message> {
     attributes
 }
 
+fn of_http(request: &Request, is_encrypted: bool) -> Vec<KeyValue> {
+    let mut attributes = vec![
+        text("http.request.method", request.method),
+        text("url.scheme", if is_encrypted { "https" } else { "http" }),
+    ];
+    if !request.route.is_empty() {
+        attributes.push(text("http.route", request.route));
+    }
+    if request.status > 0 {
+        attributes.push(number("http.response.status_code", request.status.into()));
+    }
+    attributes
+}
+
+fn of_command(request: &Request, system: &str, database: Option<u32>) -> Vec<KeyValue> {
+    let mut attributes = vec![
+        text("db.system.name", system),
+        text("db.operation.name", &command(request)),
+    ];
+    attributes.extend(database.map(|index| text("db.namespace", &index.to_string())));
+    attributes.extend(
+        request
+            .error
+            .map(|code| text("db.response.status_code", code)),
+    );
+    attributes
+}
+
 #[cfg(test)]
 mod tests {
     use opentelemetry_proto::tonic::trace::v1 as proto;
-    use prost::Message as _;
 
     use super::*;
 
     #[test]
-    fn the_official_definitions_read_the_links_the_status_and_the_flags() {
+    fn the_links_the_status_and_the_flags_reach_the_wire() {
         let header = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let context = Context::parse(header).unwrap();
-        let span = encode(Span {
+        let span = proto::Span::from(finished(Span {
             context,
             parent: Some(context.span),
             links: vec![context],
@@ -131,8 +198,7 @@ mod tests {
                 answer_bytes: 0,
             },
             failed: true,
-        });
-        let span = proto::Span::decode(span.as_ref()).unwrap();
+        }));
         assert_eq!((span.flags, span.links[0].flags), (0x301, 0x101));
         assert_eq!(span.links[0].span_id, context.span.to_bytes());
         assert_eq!(
