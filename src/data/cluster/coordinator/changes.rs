@@ -107,8 +107,8 @@ pub(super) struct ChangeWork {
     denials: Vec<Denial>,
     /// The tiers in which an owner has no room to keep an item.
     full: Tiers,
-    /// Whether the operation exists to end a dispute, and so rewrites whatever it finds.
-    settles: bool,
+    /// The disputed version, if the operation exists to end a dispute by rewriting what it finds.
+    settles: Option<Version>,
     /// Whether every owner is asked for the value.
     values: bool,
     /// Whether an owner may have the new item.
@@ -775,7 +775,7 @@ impl Coordinator {
                     if !work.renews {
                         return Step::Done(succeeded(command, work));
                     }
-                    if work.settles {
+                    if work.settles.is_some() {
                         return Step::Done(Outcome::Stored(work.ballot));
                     }
                     if let Some(newest) = &mut work.newest {
@@ -835,7 +835,7 @@ impl Coordinator {
     fn first_step(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> Step {
         let hash = command.hash;
         let Action::Change(condition, change) = &command.action else {
-            return Step::Ask(if work.settles {
+            return Step::Ask(if work.settles.is_some() {
                 Round::Prepare
             } else {
                 Round::Look
@@ -937,7 +937,11 @@ impl Coordinator {
                 }
                 Some(made)
             }
-            _ if work.settles => {
+            _ if let Some(disputed) = work.settles => {
+                if newest.is_some_and(|newest| newest.version > disputed && !newest.is_denial()) {
+                    // A write has ended the dispute, and must keep its version.
+                    return Step::Done(Outcome::Missing);
+                }
                 work.renews = true;
                 self.renewed(command, newest, now)
             }

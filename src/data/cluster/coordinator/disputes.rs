@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use super::{Coordinator, HeldBatch};
-use crate::clock::{Origin, UnixMs};
+use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::message::{Answer, Held, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::commands::{Action, Command, Consistency, Fanout};
@@ -174,12 +174,12 @@ impl Coordinator {
                 .is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now));
             if stands && !self.view.fenced() && !self.is_settling(command.hash) {
                 self.counters.disputes += 1;
-                self.settle(command);
+                self.settle(command, stamp.0);
             }
         }
     }
 
-    fn settle(&mut self, command: Command<'_>) {
+    fn settle(&mut self, command: Command<'_>, disputed: Version) {
         let hash = command.hash;
         let mut fanout = Fanout::new(self.config.cores);
         fanout.add(self.config.core, command);
@@ -192,6 +192,6 @@ impl Coordinator {
             reply_to: None,
             open: 1,
         });
-        self.start_settling(hash, (slot, 0));
+        self.start_settling(hash, disputed, (slot, 0));
     }
 }

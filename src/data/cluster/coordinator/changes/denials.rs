@@ -84,9 +84,14 @@ impl Coordinator {
     }
 
     /// Starts a round that ends a dispute: it writes the verdict under a new version.
-    pub(in super::super) fn start_settling(&mut self, hash: KeyHash, place: (usize, usize)) {
+    pub(in super::super) fn start_settling(
+        &mut self,
+        hash: KeyHash,
+        disputed: Version,
+        place: (usize, usize),
+    ) {
         let work = ChangeWork {
-            settles: true,
+            settles: Some(disputed),
             ..self.new_change(hash)
         };
         let slot = self.next_slot();
@@ -96,8 +101,7 @@ impl Coordinator {
 
     /// Whether this core is settling a dispute about the key.
     pub(in super::super) fn is_settling(&self, hash: KeyHash) -> bool {
-        let settles =
-            |work: &Work| matches!(work, Work::Change(work) if work.settles && work.hash == hash);
+        let settles = |work: &Work| matches!(work, Work::Change(work) if work.settles.is_some() && work.hash == hash);
         self.pending.iter().any(|pending| settles(&pending.work))
     }
 }
