@@ -41,6 +41,8 @@ pub struct ClusterCounts {
     pub denied: u64,
     /// Hits that co-owners were not told of.
     pub touches_dropped: u64,
+    /// Peers that answer much more slowly than the others.
+    pub peers_slow: u64,
     /// What membership has to know for marks.
     pub known: CoresKnow,
     pub frames_sent: u64,
@@ -69,6 +71,7 @@ impl ClusterCounts {
             tombstones_overdue: cluster.local().shard().overdue_tombstones() as u64,
             denied: stats.denied,
             touches_dropped: stats.hits_unshared,
+            peers_slow: cluster.slow_peers() as u64,
             known: CoresKnow {
                 removing_since: cluster.local().shard().removing_since(),
                 newest: cluster.local().newest(),

@@ -154,6 +154,8 @@ const OTHERS: &[Metric] = &[
     gauge("dist.tombstones.active", "Tombstones kept", Sum(|c| c.counters.tombstones.get())).field("TombstonesActive"),
     counter("dist.tombstones.purged", "Tombstones removed by age or to make room", Sum(|c| c.cluster.tombstones_purged)).field("TombstonesPurged"),
     gauge("dist.tombstones.overdue", "Tombstones kept beyond their limits until all owners are in sync or memory is needed", Sum(|c| c.cluster.tombstones_overdue)).field("TombstonesOverdue"),
+    gauge("dist.peers.slow", "Peers that reads avoid because they answer late", Max(|c| c.cluster.peers_slow)).field("PeersSlow"),
+    counter("dist.hedges", "Reads that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
     counter("dist.denied", "Values dropped because another owner has evicted them or a newer write", Sum(|c| c.cluster.denied)).field("Denied"),
     counter("dist.touches.sent", "Hits reported to the other owners of their keys", Sum(|c| c.cluster.coordinator.touches)).field("TouchesSent"),
     counter("dist.touches.dropped", "Hits not reported because too many were waiting", Sum(|c| c.cluster.touches_dropped)).field("TouchesDropped"),

@@ -20,6 +20,7 @@ mod overtaken;
 mod races;
 mod register;
 mod scenarios;
+mod slow;
 mod stops;
 mod world;
 mod zones;

@@ -35,7 +35,7 @@
 //! do not count.
 //!
 //! See `changes` for **conditional writes** and LINEARIZABLE reads, `leases` for reads that
-//! request a lease, `touches` for shared recency, and `disputes` for locks that a floor denies.
+//! request a lease, `hedging` for slow owners, `touches` for shared recency, and `disputes` for locks that a floor denies.
 //!
 //! Invariants:
 //!
@@ -52,6 +52,7 @@
 
 mod changes;
 pub(super) mod disputes;
+mod hedging;
 mod leases;
 mod reads;
 mod touches;
@@ -61,6 +62,7 @@ use std::sync::Arc;
 
 use super::activity::{Activities, Activity, Done};
 use super::hints::{HintLimits, Hints};
+use super::latency::Latency;
 use super::local::LocalStore;
 use super::membership::State;
 use super::message::{self, Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, Refusal};
@@ -81,6 +83,7 @@ use crate::store::{
 use crate::trace_context::Context;
 use changes::{ChangeWork, Turns};
 use disputes::Disputes;
+use hedging::Hedging;
 use leases::LeaseWork;
 use reads::{CollectWork, ForwardWork};
 use writes::WriteWork;
@@ -195,6 +198,7 @@ pub struct Counters {
     pub changes_unknown: u64,
     pub changes_refused: u64,
     pub disputes: u64,
+    pub hedges: u64,
     pub locks_refused: u64,
     pub touches: u64,
 }
@@ -225,6 +229,8 @@ struct PeerView {
 pub(super) struct Link {
     pub(super) data: Outbox<Call>,
     pub(super) bulk: Outbox<Call>,
+    /// The round trips of `data`.
+    latency: Latency,
     /// Hints in the current replay that still await a response.
     replaying: usize,
     /// Hints sent in the current replay.
@@ -400,6 +406,7 @@ pub struct Coordinator {
     pub(super) promises: Promises,
     pub(super) turns: Turns,
     disputes: Disputes,
+    hedging: Hedging,
     pub(super) counters: Counters,
     pub(super) rng: Rng,
     batches: Vec<Option<HeldBatch>>,
@@ -448,6 +455,7 @@ impl Coordinator {
             promises: Promises::default(),
             turns: Turns::default(),
             disputes: Disputes::default(),
+            hedging: Hedging::default(),
             copies: Copies::new(config.copies_bytes_max),
             namespace_ttls: NamespaceTtls::default(),
             refuses_unkept_locks: false,
@@ -774,6 +782,8 @@ impl Coordinator {
         reply_to: ReplyTo,
         now: UnixMs,
     ) -> Option<Box<Batch>> {
+        // The frames that this batch causes are timed from now.
+        self.steady.advance(now);
         let slot = self.batch_slot();
         let mut open = 0;
         for index in 0..batch.len() {
@@ -853,7 +863,11 @@ impl Coordinator {
             return None;
         }
         let now = self.steady.now();
-        let polled = self.links.get_mut(node.index())?.lane(lane).poll(now)?;
+        let link = self.links.get_mut(node.index())?;
+        let polled = match lane {
+            Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
+            Lane::Bulk => link.bulk.poll(now)?,
+        };
         self.counters.peer_bytes_sent += polled.1.len() as u64;
         Some(polled)
     }
@@ -925,6 +939,10 @@ impl Coordinator {
         let Some(frame) = link.lane(lane).answered(sequence) else {
             return;
         };
+        let steady = self.steady.advance(now);
+        if lane == Lane::Data {
+            link.latency.ended(steady, self.hedging.late_ms);
+        }
         self.dirty.push((node, lane));
         self.counters.peer_bytes_received += answer.len() as u64;
         let (theirs, bodies) = message::answers(answer).ok().unzip();
@@ -963,6 +981,9 @@ impl Coordinator {
         };
         let steady = self.steady.advance(now);
         let frames = link.lane(lane).failed(sequence, steady, &mut self.rng);
+        if lane == Lane::Data && !frames.is_empty() {
+            link.latency.ended(steady, self.hedging.late_ms);
+        }
         self.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {
             self.fail_frame(node, frame, now);
@@ -1013,6 +1034,7 @@ impl Coordinator {
         self.settle_disputes(now);
         self.forget_promises(FORGET_STEPS, now);
         self.local.leases_mut().tick(now);
+        self.hedge();
         self.retry_refused(now);
         self.turns.end_rest();
         self.go_on_with_changes(now);

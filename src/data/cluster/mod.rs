@@ -18,6 +18,7 @@
 pub mod activity;
 pub mod coordinator;
 pub mod hints;
+mod latency;
 pub mod leases;
 pub mod local;
 pub mod membership;

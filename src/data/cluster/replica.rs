@@ -93,6 +93,7 @@ impl Coordinator {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) -> Result<(), Malformed> {
+        self.steady.advance(now);
         let begin = reply.len();
         let mut budget = Budget::new(begin);
         begin_answers(reply, self.view.terms());

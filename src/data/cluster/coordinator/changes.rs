@@ -595,7 +595,7 @@ impl Coordinator {
             op.value = value || work.values;
             if self.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
                 work.open |= bit;
-                value = false;
+                value &= self.is_slow(owner);
             } else {
                 work.lost |= bit;
             }

@@ -8,7 +8,7 @@ use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
-use crate::cluster::view::{NodeIx, View};
+use crate::cluster::view::NodeIx;
 use crate::commands::{Command, Found, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat, Resident, ValueView};
@@ -22,11 +22,18 @@ pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
     needed: 1,
 };
 
+/// The turn of owners that a forwarded read tries only after all others.
+const LAST_TURN: usize = 2;
+
 /// A read that any one owner may answer.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ForwardWork {
     /// Bitmask of the owners already tried.
     tried: u32,
+    /// How many of them have yet to answer.
+    open: usize,
+    /// The owner that was asked last.
+    last: NodeIx,
     /// Whether an owner that may have the key failed or was unreachable.
     failed: bool,
 }
@@ -179,22 +186,13 @@ impl Coordinator {
         Some(NOBODY)
     }
 
-    /// Asks the next owner: same zone first, suspect or draining last. False if none is left.
+    /// Asks the next owner: same zone first; slow, suspect or draining last. False if none is left.
     fn forward(&mut self, command: &Command<'_>, work: &mut ForwardWork, call: Call) -> bool {
         let owners = Targets::of(&self.view, command.hash.partition());
         let (me, key) = (self.view.me(), command.key);
-        let turn_of = |view: &View, owner: NodeIx| match view.node(owner) {
-            Some(node) if node.state == State::Alive && !node.draining => {
-                usize::from(!view.is_near(owner))
-            }
-            _ => 2,
-        };
-        for turn in 0..=2 {
+        for turn in 0..=LAST_TURN {
             for (position, &owner) in owners.readers().iter().enumerate() {
-                if owner == me
-                    || work.tried & 1 << position != 0
-                    || turn_of(&self.view, owner) != turn
-                {
+                if owner == me || work.tried & 1 << position != 0 || self.turn_of(owner) != turn {
                     continue;
                 }
                 // Preferring a nearby owner does not count as a failover.
@@ -202,12 +200,43 @@ impl Coordinator {
                 work.tried |= 1 << position;
                 if self.push(owner, Lane::Data, call, &PeerOp::Read { key, value: true }) {
                     self.counters.read_primary_promote += u64::from(steps_in);
+                    (work.open, work.last) = (work.open + 1, owner);
                     return true;
                 }
                 work.failed = true;
             }
         }
         false
+    }
+
+    /// An owner's place in the order of [`Coordinator::forward`].
+    fn turn_of(&self, owner: NodeIx) -> usize {
+        match self.view.node(owner) {
+            Some(node) if node.state == State::Alive && !node.draining && !self.is_slow(owner) => {
+                usize::from(!self.view.is_near(owner))
+            }
+            _ => LAST_TURN,
+        }
+    }
+
+    /// Asks a prompt owner too if a forwarded read waits for a slow one. Returns whether it did.
+    pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
+        let Work::Forward(work) = &self.pending[slot].work else {
+            return false;
+        };
+        let (mut work, call) = (*work, self.call(slot));
+        let (batch, index) = self.pending[slot].place;
+        let asked = self.with_batch(batch, |this, batch| {
+            let command = batch.command(index);
+            let owners = Targets::of(&this.view, command.hash.partition());
+            let mut untried = owners.among(owners.reading & !work.tried);
+            let is_prompt = |owner| owner != this.view.me() && this.turn_of(owner) < LAST_TURN;
+            this.is_slow(work.last)
+                && untried.any(|(_, owner)| is_prompt(owner))
+                && this.forward(&command, &mut work, call)
+        });
+        self.pending[slot].work = Work::Forward(work);
+        asked == Some(true)
     }
 
     /// Whether the local store can answer once all owners were tried: either this node is an owner
@@ -225,6 +254,7 @@ impl Coordinator {
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
+        work.open -= 1;
         let (batch, index) = self.pending[slot].place;
         let Some(held) = self.batches[batch].take() else {
             return;
@@ -234,7 +264,7 @@ impl Coordinator {
         let knows = !asked && self.knows(&command, &work);
         self.batches[batch] = Some(held);
         self.pending[slot].work = Work::Forward(work);
-        if asked {
+        if work.open > 0 {
             return;
         }
         if knows {
@@ -308,7 +338,7 @@ impl Coordinator {
             let key = command.key;
             if owner != me && self.push(owner, Lane::Data, call, &PeerOp::Read { key, value }) {
                 work.open += 1;
-                value = false;
+                value &= self.is_slow(owner);
             }
         }
         work

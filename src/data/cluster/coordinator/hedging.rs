@@ -1,0 +1,64 @@
+//! Keeps one slow owner from delaying reads that the other owners can serve.
+//!
+//! A forwarded read chooses an owner that is not slow ([`crate::cluster::latency`]). If its owner
+//! turns slow meanwhile, the next tick *hedges*: it asks a prompt owner too, and the first answer
+//! counts. A read asks no owner twice, and hedges only to prompt ones. That bounds the extra load.
+//!
+//! Conditional writes and leases stay with their first owner, because all nodes must agree on it.
+//! Nodes that each pass over an owner by their own measurements outbid each other, which ends in
+//! unknown outcomes, or grant a lease twice.
+
+use super::Coordinator;
+use crate::cluster::latency;
+use crate::cluster::view::NodeIx;
+
+/// The standard by which peers are slow.
+#[derive(Debug)]
+pub(super) struct Hedging {
+    /// After how many milliseconds a frame is late.
+    pub(super) late_ms: u64,
+    scratch: Vec<u64>,
+}
+
+impl Default for Hedging {
+    fn default() -> Self {
+        Self {
+            late_ms: u64::MAX,
+            scratch: Vec::new(),
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether a peer has recently answered much more slowly than the others.
+    #[inline]
+    pub(super) fn is_slow(&self, node: NodeIx) -> bool {
+        let link = self.links.get(node.index());
+        link.is_some_and(|link| link.latency.is_slow(self.steady.now()))
+    }
+
+    /// The number of reachable peers that are slow.
+    pub fn slow_peers(&self) -> usize {
+        let nodes = self.view.nodes().map(|(node, _)| node);
+        nodes
+            .filter(|&node| self.view.reachable(node) && self.is_slow(node))
+            .count()
+    }
+
+    /// Finds late frames, and hedges the reads that wait for them.
+    pub(super) fn hedge(&mut self) {
+        let peers = self.links.iter().map(|link| &link.latency);
+        let late_ms = latency::late_ms(peers, &mut self.hedging.scratch);
+        self.hedging.late_ms = late_ms;
+        let mut any_is_late = false;
+        for link in &mut self.links {
+            any_is_late |= link.latency.check(self.steady.now(), late_ms);
+        }
+        if !any_is_late {
+            return;
+        }
+        for slot in 0..self.pending.len() {
+            self.counters.hedges += u64::from(self.hedge_read(slot));
+        }
+    }
+}
