@@ -134,7 +134,12 @@ fn every_route_of_the_management_listener_but_health_wants_to_know_who_asks() {
         // Events have no end.
         if endpoint.operation != Operation::Events {
             let status = ask(&bearer(wanted.name())).status;
-            assert!((200..300).contains(&status), "{method} {path}: {status}");
+            let expected = match path {
+                // This cluster has its majority, so there is nothing to recover.
+                "/cluster/recover" => 409..410,
+                _ => 200..300,
+            };
+            assert!(expected.contains(&status), "{method} {path}: {status}");
         }
     }
     assert_eq!(
