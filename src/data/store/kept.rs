@@ -63,7 +63,7 @@ impl Tier {
     ) -> Option<Self> {
         let is_presumed = attributes.is_presumed_lock();
         let tier = match life_ms(version, expires_at) {
-            0..=BRIEF_MS_MAX => Self::Lock,
+            life_ms if life_ms <= BRIEF_MS_MAX => Self::Lock,
             ..=LOCK_MS_MAX if is_presumed => Self::PresumedLock,
             ..=LOCK_MS_MAX => Self::Lock,
             _ if is_presumed => Self::PresumedLasting,
