@@ -591,7 +591,7 @@ fn full_nodes_converge_and_then_exchange_nothing() {
         pair.session(session % 2);
     }
     assert!(pair.in_step());
-    assert!(pair.nodes[0].local().shard().len() > 0);
+    assert!(!pair.nodes[0].local().shard().is_empty());
     let scanned = pair.keys_scanned();
     pair.session(0);
     pair.session(1);
