@@ -77,7 +77,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("points lost through one node", alone - skewed, 1.0);
 
     sleep(AT_REST);
-    let exchanged = || io::Result::Ok(cluster.total("dist_sync_keys_scanned_total")?);
+    let exchanged = || cluster.total("dist_sync_keys_scanned_total");
     let before = exchanged()?;
     sleep(AT_REST);
     targets.at_most(

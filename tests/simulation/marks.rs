@@ -109,7 +109,8 @@ fn a_mark_that_is_forgotten_is_found() {
     use hypercache_data::mutation::{Mutation, plant};
     for (mutation, what) in [
         (Mutation::KeepForgotten, What::Tagged),
-        (Mutation::TellClearsOnce, What::Tagged),
+        // A hard mark leaves tombstones, through which anti-entropy would hide this fault.
+        (Mutation::TellClearsOnce, What::TaggedSoftly),
         (Mutation::FreshenStale, What::TaggedSoftly),
     ] {
         plant(Some(mutation));
