@@ -49,7 +49,13 @@ impl ClusterClock {
 
     #[inline]
     pub fn now(&self) -> UnixMs {
-        UnixMs(boot_ms().saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed)))
+        self.at_boot_ms(boot_ms())
+    }
+
+    /// What it reads when the boot clock reads `boot_ms`.
+    #[inline]
+    pub fn at_boot_ms(&self, boot_ms: u64) -> UnixMs {
+        UnixMs(boot_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed)))
     }
 
     /// Makes it read `now` when the boot clock reads `boot_ms`.

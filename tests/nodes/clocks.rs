@@ -1,9 +1,9 @@
 //! Real nodes whose wall clocks are wrong: they show wrong times, and nothing else goes wrong.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Instant, UNIX_EPOCH};
 
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::Client;
+use crate::support::node::{Client, GUARD};
 use crate::support::wall_clocks::WallClocks;
 
 const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
@@ -105,4 +105,24 @@ fn a_node_whose_clock_is_wrong_serves_on_and_says_so() {
     clocks.set_one(0, 0);
     until("its clock is right again", || offset_s(0) <= 1);
     serves(&clocks, "after", &mut written);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_first_write_after_joining_counts_its_ttl_from_cluster_time() {
+    let mut clocks = Clocks::start(3);
+    clocks.set(-HOUR_S);
+    for turn in 0..3 {
+        clocks.cluster.kill(2);
+        clocks.cluster.launch(2);
+        let key = format!("/v1/cache/{turn}?ttl=30m");
+        let (mut client, began) = (clocks.cluster.connect(2), Instant::now());
+        // Without a pause, so that the write comes before the core's next tick.
+        while client.put(&key, b"v").status != 200 {
+            assert!(began.elapsed() < GUARD, "the node never took a write");
+        }
+        clocks.cluster.settle();
+        let read = client.request("GET", &format!("/v1/cache/{turn}"), QUORUM, b"");
+        assert_eq!(read.status, 200, "{read:?}");
+    }
 }

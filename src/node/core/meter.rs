@@ -45,8 +45,8 @@ pub struct Meter {
     core: CoreId,
     counters: Arc<CoreCounters>,
     clock: ClusterClock,
-    /// One moment, by the steady clock and in cluster time.
-    clocks: Cell<(Instant, UnixMs)>,
+    /// One moment, by the steady clock and by the boot clock.
+    clocks: Cell<(Instant, u64)>,
     slow_ns: u64,
     slow_logs: RefCell<LogLimit>,
     watch: StallWatch,
@@ -68,7 +68,7 @@ impl Meter {
         Self {
             core,
             counters,
-            clocks: Cell::new(read_together(|| clock.now())),
+            clocks: Cell::new(read_together(runtime::boot_ms)),
             clock,
             slow_ns: match nanos(settings.slow_request) {
                 0 => u64::MAX,
@@ -91,20 +91,21 @@ impl Meter {
 
     #[inline]
     fn time_at(&self, now: Instant) -> UnixMs {
-        let (then, time) = self.clocks.get();
+        let (then, boot_ms) = self.clocks.get();
         let passed = now.saturating_duration_since(then).as_millis() as u64;
-        UnixMs(time.0.saturating_add(passed))
+        // Not a cached cluster time: that steps when the node joins, and TTLs count from it.
+        self.clock.at_boot_ms(boot_ms.saturating_add(passed))
     }
 
     /// Sets the clocks after a long time without work.
     pub fn catch_up(&self) {
-        self.clocks.set(read_together(|| self.clock.now()));
+        self.clocks.set(read_together(runtime::boot_ms));
         self.waited.set(runtime::thread_waited());
     }
 
     /// Sets the clocks, and records that housekeeping came `late`.
     pub fn tick(&self, now: Instant, late: Duration) {
-        self.clocks.set(read_together(|| self.clock.now()));
+        self.clocks.set(read_together(runtime::boot_ms));
         self.counters.stall_us.add(late.as_micros() as u64);
         self.note_late(late);
         self.watch.tick(now, &self.counters.work);
@@ -307,17 +308,17 @@ impl Meter {
     }
 }
 
-/// Reads the steady clock and cluster time at the same moment. If the thread loses its CPU between
+/// Reads the steady clock and another at the same moment. If the thread loses its CPU between
 /// the two, it reads again: the pause would otherwise shift this core's time, and every TTL with it.
-fn read_together(mut cluster_time: impl FnMut() -> UnixMs) -> (Instant, UnixMs) {
+fn read_together<T: PartialEq>(mut other: impl FnMut() -> T) -> (Instant, T) {
     const RETRIES_MAX: usize = 3;
     for _ in 0..RETRIES_MAX {
-        let (time, now) = (cluster_time(), Instant::now());
-        if cluster_time() == time {
+        let (time, now) = (other(), Instant::now());
+        if other() == time {
             return (now, time);
         }
     }
-    (Instant::now(), cluster_time())
+    (Instant::now(), other())
 }
 
 /// Lets a number of log lines through in each second, and counts the others.

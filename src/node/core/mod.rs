@@ -366,6 +366,8 @@ impl Core {
 
     fn set_view(self: &Rc<Self>, view: Arc<View>) {
         let piece = self.meter.begin(Work::View);
+        // Cluster time steps when the node joins, and absolute expiries are converted to it.
+        self.update_calendar(self.now());
         *self.view.borrow_mut() = Rc::new(Arc::clone(&view));
         self.cluster
             .borrow_mut()

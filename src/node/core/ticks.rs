@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    fn update_calendar(&self, now: UnixMs) {
+    pub(super) fn update_calendar(&self, now: UnixMs) {
         let wall = runtime::wall_time();
         self.calendar.set(self.calendar.get().moved_on(wall, now));
         self.access.set_now(wall);
