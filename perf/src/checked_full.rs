@@ -49,8 +49,8 @@ struct Shared {
     /// Where each is, and whether it is in service.
     nodes: Vec<(Ports, AtomicBool)>,
     began: Instant,
-    /// Which client was granted each lock.
-    holders: Mutex<HashMap<usize, usize>>,
+    /// To whom each lock was granted, when, and through which node.
+    holders: Mutex<HashMap<usize, String>>,
     findings: AtomicU64,
     over: AtomicBool,
 }
@@ -121,6 +121,8 @@ struct Client {
     popularity: Zipf,
     connections: HashMap<(usize, usize), CacheClient>,
     keys: Vec<Writes>,
+    /// The address of the last request.
+    asked: String,
     report: Report,
 }
 
@@ -134,6 +136,7 @@ impl Client {
             random: Random::new(workload.seed.wrapping_add(number as u64)),
             popularity: Zipf::new(0.9, keys),
             connections: HashMap::new(),
+            asked: String::new(),
             keys: vec![Writes::default(); keys],
             report: Report::default(),
         }
@@ -212,12 +215,17 @@ impl Client {
         if self.ask(node, &format!("lock-{lock}"), take) != Reply::Done {
             return;
         }
-        let holders = self.shared.holders.lock();
-        let first = holders
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(lock, self.number);
+        let at = self.shared.began.elapsed().as_secs_f64();
+        let grant = format!("client {} at {at:.3} s through {}", self.number, self.asked);
+        let mut holders = self
+            .shared
+            .holders
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let first = holders.insert(lock, grant.clone());
+        drop(holders);
         if let Some(first) = first {
-            let what = format!("lock-{lock} went to clients {first} and {}", self.number);
+            let what = format!("lock-{lock} went to {first}, and to {grant}");
             self.found(Kind::SecondHolder, what);
         }
     }
@@ -233,6 +241,7 @@ impl Client {
             (node, self.random.below(Protocol::ALL.len())),
             Instant::now(),
         );
+        self.asked.clone_from(&nodes[node].0[place.1]);
         let open = self.connections.remove(&place);
         let reply = open
             .map_or_else(|| self.connect(place), Ok)

@@ -7,7 +7,7 @@
 use std::io;
 use std::process::Command;
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
 use hypercache_perf::chance::{Random, Zipf};
@@ -29,8 +29,10 @@ const HOTTEST: usize = 1_000;
 /// Five pods in three zones: the last one owns every partition.
 const ZONES: [&str; NODES] = ["a", "b", "a", "b", "c"];
 
-/// More than two default sync intervals.
-const AT_REST: Duration = Duration::from_secs(26);
+/// Longer than the longest sync interval of five nodes, so all pairs have compared their digests.
+const QUIET: Duration = Duration::from_secs(90);
+/// When to stop waiting for that.
+const BUSY_MAX: Duration = Duration::from_secs(300);
 
 const HITS: &str = "hits, %";
 
@@ -76,14 +78,11 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("points lost under even load", alone - even, 1.0);
     targets.at_most("points lost through one node", alone - skewed, 1.0);
 
-    sleep(AT_REST);
-    let exchanged = || cluster.total("dist_sync_keys_scanned_total");
-    let before = exchanged()?;
-    sleep(AT_REST);
+    let busy = last_comparison(&cluster)?.as_secs_f64();
     targets.at_most(
-        "keys that idle replicas compare",
-        exchanged()? - before,
-        0.0,
+        "idle replicas last compare keys after, s",
+        busy,
+        BUSY_MAX.as_secs_f64(),
     );
 
     let hottest = cached_hottest(&cluster)?;
@@ -125,6 +124,19 @@ fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
     cluster.await_ready()?;
     await_rebalance(&cluster, 0.0)?;
     Ok(cluster)
+}
+
+/// Waits until replicas have compared no keys for [`QUIET`]. Returns when they last did.
+fn last_comparison(cluster: &Cluster) -> io::Result<Duration> {
+    let (began, mut last, mut scanned) = (Instant::now(), Duration::ZERO, 0.0);
+    while began.elapsed() < last + QUIET && last <= BUSY_MAX {
+        let so_far = cluster.total("dist_sync_keys_scanned_total")?;
+        if so_far > scanned {
+            (last, scanned) = (began.elapsed(), so_far);
+        }
+        sleep(Duration::from_secs(1));
+    }
+    Ok(last)
 }
 
 /// Kills the last node, and waits until the others have taken over its partitions.
