@@ -19,6 +19,10 @@ fn start() -> World {
     };
     let mut world = World::new(settings, Rng::new(1));
     settle(&mut world, 20_000).unwrap();
+    // Node 0 forwards its first read to the node that becomes slow.
+    while world.owners(0)[0] != SLOW || world.owners(0).contains(&0) {
+        world.keys[0].push(b'+');
+    }
     for key in 0..KEYS {
         world.request(0, key, put("value"), Consistency::All);
     }
@@ -64,7 +68,7 @@ fn a_frozen_owner_delays_reads_briefly() {
     let mut world = start();
     world.pause(SLOW);
     let onset = longest_wait_ms(&mut world);
-    assert!(onset <= 50, "{onset} ms");
+    assert!(onset <= 50 && hedges(&world) > 0, "{onset} ms");
 }
 
 #[test]

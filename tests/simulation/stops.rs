@@ -6,7 +6,7 @@ use hypercache_data::commands::Consistency;
 use crate::history::{self, Broken, Done, Kind, Request};
 use crate::scenarios::{at_quorum, put, run};
 use crate::world::{NEVER_MS, What, World, WorldSettings};
-use crate::{seeds, settle};
+use crate::{seeds, settle, some_namespace};
 
 const SEEDS: u64 = 100;
 /// Machines' clocks run at different speeds here, and are some seconds apart after that.
@@ -102,18 +102,22 @@ fn nothing_acknowledged_is_lost_when_all_nodes_are_stopped() {
     }
 }
 
-/// One node is away for so long, and comes back with what it had. Meanwhile one key is deleted, one is forgotten with its tag, and one
-/// stays. Says what is read of them.
-fn read_after_one_was_away(ms: u64) -> [Option<Done>; 3] {
+/// One node is away for so long, and comes back with what it had. Meanwhile one key is deleted, one is forgotten with its tag, one
+/// with its namespace, and one stays. Says what is read of them.
+fn read_after_one_was_away(ms: u64) -> [Option<Done>; 4] {
     let mut world = World::new(
         WorldSettings {
-            keys: 3,
+            keys: 4,
             ..SETTINGS
         },
         Rng::new(1),
     );
+    world.keys[3] = some_namespace().stored(b"key").into_owned();
     settle(&mut world, 20_000).unwrap();
-    for (key, value) in ["deleted", "tagged", "stays"].into_iter().enumerate() {
+    for (key, value) in ["deleted", "tagged", "stays", "flushed"]
+        .into_iter()
+        .enumerate()
+    {
         world.request(0, key, put(value), Consistency::All);
     }
     run(&mut world, SETTINGS.remember_ms);
@@ -122,23 +126,25 @@ fn read_after_one_was_away(ms: u64) -> [Option<Done>; 3] {
     let deleted = at_quorum(&mut world, 0, Kind::Delete);
     assert!(matches!(deleted, Done::Written(_)), "{deleted:?}");
     world.clear(0, What::Tagged);
+    world.clear(0, What::Namespace(some_namespace()));
     run(&mut world, ms);
     world.restart_with(2, files);
     assert!(world.value(2, 0).is_some() && world.value(2, 2).is_some());
     settle(&mut world, 20_000).unwrap();
-    [0, 1, 2].map(|key| {
+    [0, 1, 2, 3].map(|key| {
         let number = world.request(2, key, Kind::Get, Consistency::Quorum);
         run(&mut world, 1_000);
         world.requests[number].result.clone()
     })
 }
 
-fn assert_only_one_stays(read: &[Option<Done>; 3]) {
-    let [deleted, tagged, stays] = read;
+fn assert_only_one_stays(read: &[Option<Done>; 4]) {
+    let [deleted, tagged, stays, flushed] = read;
     assert_eq!(
         (deleted, tagged),
         (&Some(Done::Missing), &Some(Done::Missing))
     );
+    assert_eq!(flushed, &Some(Done::Missing));
     assert!(matches!(stays, Some(Done::Found(..))), "{stays:?}");
 }
 
@@ -157,7 +163,8 @@ fn nor_does_one_whose_items_are_older_than_what_the_others_remember() {
 fn keeping_items_that_are_too_old_is_found() {
     use hypercache_data::mutation::{Mutation, plant};
     plant(Some(Mutation::KeepOutdated));
-    let [deleted, ..] = read_after_one_was_away(3 * SETTINGS.remember_ms);
+    // A floor outlasts the tombstone of a delete. A flush leaves none.
+    let [.., flushed] = read_after_one_was_away(3 * SETTINGS.remember_ms);
     plant(None);
-    assert!(matches!(deleted, Some(Done::Found(..))), "{deleted:?}");
+    assert!(matches!(flushed, Some(Done::Found(..))), "{flushed:?}");
 }
