@@ -22,6 +22,9 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5
+        # The compatibility tests build and read the releases from history.
+        with:
+          fetch-depth: 0
       # The release and the components that rust-toolchain.toml names.
       - run: rustup toolchain install
       - uses: Swatinem/rust-cache@v2
