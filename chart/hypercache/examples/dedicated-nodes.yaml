@@ -1,23 +1,21 @@
-# Machines of its own, each core to one shard: the way to run hypercache for latency.
+# Dedicated machines with an exclusive CPU for each shard, for the lowest latency.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
 #     --values chart/hypercache/examples/dedicated-nodes.yaml
 #
-# The pool's machines have the label and the taint below, and kubelets with the static CPU
-# manager policy (docs/kubernetes.md). Each takes one pod, and each of three zones has two: a zone that is
-# lost takes one of a key's three copies.
+# The machines need the label and the taint below, and kubelets with the static CPU manager policy
+# (docs/kubernetes.md). Each runs one pod, two in each of three zones.
 
 replicaCount: 6
 
 resources:
   limits:
-    # Of a machine with 8 cores: 2 are reserved for the kubelet and the system, and 2 are left to the pods that
-    # every machine has (network, logs).
+    # On a machine with 8 cores: 2 are reserved for the system, and 2 are left for DaemonSets.
     cpu: 4
     memory: 24Gi
 
 cpuPinning:
-  # On a machine that was set up wrong a node does not start, and says why, instead of being slow.
+  # On a misconfigured machine, fail at startup instead of running slowly.
   requireExclusive: true
 
 cluster:
@@ -31,17 +29,17 @@ tolerations:
     operator: Equal
     value: hypercache
     effect: NoSchedule
-# Without labelSelector: this release's pods.
+# labelSelector defaults to this release's pods.
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
     whenUnsatisfiable: DoNotSchedule
-  # As many pods in each zone, since they share its copy of all keys. Machines without this label take none.
+  # The same number of pods in each zone. Machines without this label get no pod.
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
     whenUnsatisfiable: DoNotSchedule
-# A PriorityClass that must exist: without it no pod is made. Pods of a higher one are placed first.
+# Create this PriorityClass first, or no pod is created.
 priorityClassName: latency-critical
 
-# More data takes longer to hand over and to copy.
+# A large cache needs more time to hand off its data.
 terminationGracePeriodSeconds: 135

@@ -1,4 +1,4 @@
-# Scraped, watched and drawn: for the Prometheus operator and Grafana's sidecar.
+# Metrics, alerts and a dashboard, for the Prometheus operator and Grafana's sidecar.
 
 serviceMonitor:
   enabled: true
@@ -12,6 +12,6 @@ prometheusRule:
 grafanaDashboard:
   enabled: true
 
-# Traces and metrics by OTLP too.
+# Also export traces and metrics over OTLP.
 otlp:
   endpoint: http://collector.monitoring:4318

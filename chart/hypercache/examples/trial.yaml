@@ -1,4 +1,4 @@
-# Three small nodes on machines that others use too, for trying it out: no CPUs of its own.
+# Three small nodes on shared CPUs, for a trial.
 
 replicaCount: 3
 
