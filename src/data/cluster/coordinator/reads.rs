@@ -2,16 +2,16 @@
 //! or compared among as many owners as the consistency level asks for. See the parent
 //! module.
 
+use super::best::{Best, BestBody};
 use super::{Call, Coordinator, Targets, Work, found};
-use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use crate::clock::{Origin, SteadyMs, UnixMs};
 use crate::cluster::coordinator::Lane;
-use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Command, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Heat, Resident, ValueView};
+use crate::store::{Attributes, Heat, ValueView};
 
 /// Per-core limit on value bytes buffered while waiting for other owners.
 pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
@@ -21,22 +21,6 @@ pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
     reached: 0,
     needed: 1,
 };
-
-/// The turn of owners that a forwarded read tries only after all others.
-const LAST_TURN: usize = 2;
-
-/// A read that any one owner may answer.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ForwardWork {
-    /// Bitmask of the owners already tried.
-    tried: u32,
-    /// How many of them have yet to answer.
-    open: usize,
-    /// The owner that was asked last.
-    last: NodeIx,
-    /// Whether an owner that may have the key failed or was unreachable.
-    failed: bool,
-}
 
 /// A read that compares the answers of several owners.
 #[derive(Debug, Default)]
@@ -59,103 +43,6 @@ pub(super) struct CollectWork {
     patience: SteadyMs,
 }
 
-/// The newest item that a read has seen so far.
-#[derive(Debug)]
-pub(super) struct Best {
-    pub(super) version: Version,
-    pub(super) origin: Origin,
-    pub(super) expires_at: Option<UnixMs>,
-    /// The item's predecessor, if a conditional write made it and an owner remembers.
-    pub(super) made_from: Option<Stamp>,
-    pub(super) body: BestBody,
-    /// The encoded attributes. Unless they came with a peer's value, only the kept flag.
-    pub(super) attributes: Vec<u8>,
-}
-
-#[derive(Debug)]
-pub(super) enum BestBody {
-    Tombstone,
-    /// In this core's store.
-    Local,
-    /// On the given node, not fetched yet.
-    At(NodeIx),
-    /// Evicted locally, and no other owner reported it.
-    Gone,
-    Value(Vec<u8>),
-}
-
-impl Best {
-    /// The item that `node` reported. Its value is copied if it fits in `room` bytes.
-    pub(super) fn from_held(held: &Held<'_>, node: NodeIx, room: usize) -> Self {
-        Self {
-            version: held.version,
-            origin: held.origin,
-            expires_at: held.expires_at,
-            made_from: held.made_from,
-            attributes: held.attributes.bytes().to_vec(),
-            body: match held.body {
-                HeldBody::Tombstone => BestBody::Tombstone,
-                HeldBody::Value(value) if value.len() <= room => BestBody::Value(value.to_vec()),
-                HeldBody::Value(_) | HeldBody::Omitted => BestBody::At(node),
-            },
-        }
-    }
-
-    /// The item that this node, `me`, reported.
-    pub(super) fn local(held: &Held<'_>, me: NodeIx) -> Self {
-        let mut best = Self::from_held(held, me, 0);
-        if best.is_elsewhere() {
-            best.body = BestBody::Local;
-        }
-        best
-    }
-
-    pub(super) fn stamp(&self) -> Stamp {
-        (self.version, self.origin)
-    }
-
-    pub(super) fn is_visible(&self, now: UnixMs) -> bool {
-        !matches!(self.body, BestBody::Tombstone | BestBody::Gone)
-            && self.expires_at.is_none_or(|at| at > now)
-    }
-
-    /// Whether `held` is newer, or is the same item with the value that is missing here.
-    pub(super) fn yields_to(&self, held: &Held<'_>) -> bool {
-        let stamp = (held.version, held.origin);
-        let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
-        self.stamp() < stamp || self.stamp() == stamp && fills
-    }
-
-    pub(super) fn is_denial(&self) -> bool {
-        self.origin == Origin::DENIAL
-    }
-
-    /// Whether this is a kept value that has not expired.
-    pub(super) fn is_kept_value(&self, now: UnixMs) -> bool {
-        self.is_visible(now) && Attributes::of(&self.attributes).is_kept()
-    }
-
-    pub(super) fn resident(&self) -> Resident {
-        Resident {
-            version: self.version,
-            origin: self.origin,
-            tombstone: matches!(self.body, BestBody::Tombstone),
-            expires_at: self.expires_at,
-        }
-    }
-
-    pub(super) fn is_elsewhere(&self) -> bool {
-        matches!(self.body, BestBody::At(_))
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        match &self.body {
-            BestBody::Value(value) => value.len(),
-            _ => 0,
-        }
-    }
-}
-
 impl CollectWork {
     /// Size of the buffered value.
     pub(super) fn best_bytes(&self) -> usize {
@@ -164,122 +51,10 @@ impl CollectWork {
 }
 
 impl Coordinator {
-    // At ONE.
-
-    pub(super) fn start_forward(
-        &mut self,
-        command: &Command<'_>,
-        place: (usize, usize),
-        now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
-        self.counters.forward_get += 1;
-        let call = self.next_call();
-        let mut work = ForwardWork::default();
-        if self.forward(command, &mut work, call) {
-            self.wait(place, Work::Forward(work));
-            return None;
-        }
-        if self.knows(command, &work) {
-            return Some(found(self.local.get(command.hash, command.key, now)));
-        }
-        self.counters.read_quorum_failures += 1;
-        Some(NOBODY)
-    }
-
-    /// Asks the next owner: same zone first; slow, suspect or draining last. False if none is left.
-    fn forward(&mut self, command: &Command<'_>, work: &mut ForwardWork, call: Call) -> bool {
-        let owners = Targets::of(&self.view, command.hash.partition());
-        let (me, key) = (self.view.me(), command.key);
-        for turn in 0..=LAST_TURN {
-            for (position, &owner) in owners.readers().iter().enumerate() {
-                if owner == me || work.tried & 1 << position != 0 || self.turn_of(owner) != turn {
-                    continue;
-                }
-                // Preferring a nearby owner does not count as a failover.
-                let steps_in = work.tried != 0 || position > 0 && turn > 0;
-                work.tried |= 1 << position;
-                if self.push(owner, Lane::Data, call, &PeerOp::Read { key, value: true }) {
-                    self.counters.read_primary_promote += u64::from(steps_in);
-                    (work.open, work.last) = (work.open + 1, owner);
-                    return true;
-                }
-                work.failed = true;
-            }
-        }
-        false
-    }
-
-    /// An owner's place in the order of [`Coordinator::forward`].
-    fn turn_of(&self, owner: NodeIx) -> usize {
-        match self.view.node(owner) {
-            Some(node) if node.state == State::Alive && !node.draining && !self.is_slow(owner) => {
-                usize::from(!self.view.is_near(owner))
-            }
-            _ => LAST_TURN,
-        }
-    }
-
-    /// Asks a prompt owner too if a forwarded read waits for a slow one. Returns whether it did.
-    pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
-        let Work::Forward(work) = &self.pending[slot].work else {
-            return false;
-        };
-        let (mut work, call) = (*work, self.call(slot));
-        let (batch, index) = self.pending[slot].place;
-        let asked = self.with_batch(batch, |this, batch| {
-            let command = batch.command(index);
-            let owners = Targets::of(&this.view, command.hash.partition());
-            let mut untried = owners.among(owners.reading & !work.tried);
-            let is_prompt = |owner| owner != this.view.me() && this.turn_of(owner) < LAST_TURN;
-            this.is_slow(work.last)
-                && untried.any(|(_, owner)| is_prompt(owner))
-                && this.forward(&command, &mut work, call)
-        });
-        self.pending[slot].work = Work::Forward(work);
-        asked == Some(true)
-    }
-
-    /// Whether the local store can answer once all owners were tried: either this node is an owner
-    /// and has the key, or no owner failed.
-    fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
-        let resident = self.local.resident(command.hash, command.key);
-        self.view.owns(command.hash.partition()) && resident.is_some() || !work.failed
-    }
-
-    /// Tries the next owner after one could not answer.
-    fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
-        let call = self.call(slot);
-        let Work::Forward(work) = &mut self.pending[slot].work else {
-            return;
-        };
-        let mut work = std::mem::take(work);
-        work.failed |= failed;
-        work.open -= 1;
-        let (batch, index) = self.pending[slot].place;
-        let Some(held) = self.batches[batch].take() else {
-            return;
-        };
-        let command = held.batch.command(index);
-        let asked = self.forward(&command, &mut work, call);
-        let knows = !asked && self.knows(&command, &work);
-        self.batches[batch] = Some(held);
-        self.pending[slot].work = Work::Forward(work);
-        if work.open > 0 {
-            return;
-        }
-        if knows {
-            self.finish_from_local(slot, now);
-        } else {
-            self.unreached(slot, 0, 1);
-        }
-    }
-
-    fn unreached(&mut self, slot: usize, reached: usize, needed: usize) {
+    pub(super) fn unreached(&mut self, slot: usize, reached: usize, needed: usize) {
         self.counters.read_quorum_failures += 1;
         self.finish(slot, Outcome::TooFewOwners { reached, needed });
     }
-
-    // At QUORUM and ALL.
 
     pub(super) fn start_collect(
         &mut self,

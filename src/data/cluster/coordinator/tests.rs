@@ -2,15 +2,21 @@ use std::sync::Arc;
 
 use super::*;
 use crate::clock::{Origin, VERSION_AHEAD_MS_MAX};
+use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::State;
 use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
+use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, WriteOp};
 use crate::cluster::promises::PROMISES_KEPT;
 use crate::cluster::replica::REPLY_BYTES_MAX;
 use crate::cluster::view::Node;
 use crate::cluster::zone::Zone;
+use crate::commands::{Action, Batch, Command, Consistency, LeaseAsk, Outcome, ReplyTo};
 use crate::commands::{Change, CommandId, Condition, Fanout};
-use crate::store::{Attributes, EvictionPolicy, NewAttributes, Shard, ShardConfig, ValueIn};
+use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
+use crate::store::{
+    Attributes, EvictionPolicy, NewAttributes, Shard, ShardConfig, ValueIn, ValueView,
+};
 
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
 const PATIENCE_MS: u64 = 1_000;

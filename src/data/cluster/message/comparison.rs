@@ -3,7 +3,8 @@
 //! Incoming lists are length-checked, then read in place. Outgoing lists are built in the caller's
 //! buffer.
 
-use super::{Frames, PeerOp, WriteOp, put_length};
+use super::codec::put_length;
+use super::{Frames, PeerOp, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 use crate::hash::{KeyHash, PartitionId};

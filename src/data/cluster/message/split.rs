@@ -1,9 +1,9 @@
 //! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
 
+use super::codec::put_body;
 use super::comparison::{Hashes, Verdicts, pack_verdicts, put_hash};
 use super::{
-    Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_body,
-    put_partition_digests,
+    Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_partition_digests,
 };
 use crate::bytes::Malformed;
 use crate::hash::{CoreCount, CoreId, PartitionId};

@@ -1,0 +1,127 @@
+//! Requests that need no other node, served from this core's items or its copies of other cores'.
+
+use super::Coordinator;
+use crate::clock::UnixMs;
+use crate::commands::{Batch, Command, Consistency, Fanout, Outcome};
+use crate::hash::{KeyHash, PartitionId, RoughCores};
+use crate::store::{ItemView, ValueView};
+
+#[inline]
+pub(super) fn found(item: Option<ItemView<'_>>) -> Outcome<ValueView<'_>> {
+    item.map_or(Outcome::Missing, |item| Outcome::Found(item.into()))
+}
+
+impl Coordinator {
+    /// Reads one of this core's keys. Returns `None` if that needs another node.
+    #[inline]
+    pub fn get_here(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        consistency: Consistency,
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        if !self.answers_alone(hash.partition(), consistency) {
+            return None;
+        }
+        Some(found(self.local.get(hash, key, now)))
+    }
+
+    /// Reads another core's key from a local copy, if one is valid at this consistency level.
+    #[inline]
+    pub fn get_copy(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        consistency: Consistency,
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        let any_level = consistency != Consistency::One;
+        let item = self.copies.get(hash, key, any_level, now)?;
+        Some(Outcome::Found(item.into()))
+    }
+
+    /// Prefetches keys that may be requested soon, and moves this core's to the front of `hashes`.
+    /// Returns the cores that must be asked for the rest.
+    pub fn prefetch(&self, hashes: &mut [KeyHash]) -> RoughCores {
+        let mut own = 0;
+        for index in 0..hashes.len() {
+            if hashes[index].partition().core(self.config.cores) == self.config.core {
+                hashes.swap(own, index);
+                own += 1;
+            }
+        }
+        let (own, others) = hashes.split_at(own);
+        self.local.shard().prefetch(own);
+        self.copies.prefetch(others, self.config.cores)
+    }
+
+    /// Whether to request a copy of an item that is about to be read from another core.
+    #[inline]
+    pub fn wants_copy(&mut self, hash: KeyHash) -> bool {
+        self.copies.wants(hash)
+    }
+
+    /// Stores the copies returned with a fanout's outcomes.
+    pub fn keep_copies(&mut self, fanout: &mut Fanout) {
+        for (command_id, permit) in fanout.take_permits() {
+            if let Some((key, Outcome::Found(found))) = fanout.outcome(command_id) {
+                let item = ItemView {
+                    key,
+                    value: found.value,
+                    attributes: found.attributes(),
+                    version: found.version,
+                    origin: found.origin,
+                    expires_at: found.expires_at,
+                };
+                self.copies.insert(KeyHash::of(key), item, permit);
+            }
+        }
+    }
+
+    /// Maintains copies and copy permits. Call it about ten times a second.
+    pub fn tick_copies(&mut self, now: UnixMs) {
+        self.copies.tick(now);
+        self.local.sweep_permits();
+    }
+
+    #[inline]
+    pub(super) fn answers_alone(&self, partition: PartitionId, consistency: Consistency) -> bool {
+        if self.view.solo() {
+            return self.view.joined();
+        }
+        consistency == Consistency::One && self.view.owns(partition) && self.sync.holds(partition)
+    }
+
+    /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.
+    #[inline]
+    pub fn write_here(
+        &mut self,
+        command: &Command<'_>,
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        if !self.view.solo() || !self.view.joined() {
+            return None;
+        }
+        Some(self.write_alone(command, now))
+    }
+
+    /// Grants a copy permit for the item just read, if the batch wants one and this core served the
+    /// read alone. Must run before the next operation, which may write the same key.
+    #[inline]
+    pub(super) fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
+        if !batch.wants_copy(index) {
+            return;
+        }
+        let command = batch.command(index);
+        let (hash, consistency) = (command.hash, command.consistency);
+        if !self.answers_alone(hash.partition(), consistency) {
+            return;
+        }
+        let any_level = self.view.solo();
+        let shard = self.local.shard_mut();
+        if let Some(permit) = shard.lend(hash, command.key, any_level, now) {
+            batch.lend(index, permit);
+        }
+    }
+}

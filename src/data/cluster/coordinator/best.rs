@@ -1,0 +1,104 @@
+//! The newest item that the owners have reported to a read or a change.
+
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::message::{Held, HeldBody};
+use crate::cluster::promises::Stamp;
+use crate::cluster::view::NodeIx;
+use crate::store::{Attributes, Resident};
+
+/// The newest item that a read has seen so far.
+#[derive(Debug)]
+pub(super) struct Best {
+    pub(super) version: Version,
+    pub(super) origin: Origin,
+    pub(super) expires_at: Option<UnixMs>,
+    /// The item's predecessor, if a conditional write made it and an owner remembers.
+    pub(super) made_from: Option<Stamp>,
+    pub(super) body: BestBody,
+    /// The encoded attributes. Unless they came with a peer's value, only the kept flag.
+    pub(super) attributes: Vec<u8>,
+}
+
+#[derive(Debug)]
+pub(super) enum BestBody {
+    Tombstone,
+    /// In this core's store.
+    Local,
+    /// On the given node, not fetched yet.
+    At(NodeIx),
+    /// Evicted locally, and no other owner reported it.
+    Gone,
+    Value(Vec<u8>),
+}
+
+impl Best {
+    /// The item that `node` reported. Its value is copied if it fits in `room` bytes.
+    pub(super) fn from_held(held: &Held<'_>, node: NodeIx, room: usize) -> Self {
+        Self {
+            version: held.version,
+            origin: held.origin,
+            expires_at: held.expires_at,
+            made_from: held.made_from,
+            attributes: held.attributes.bytes().to_vec(),
+            body: match held.body {
+                HeldBody::Tombstone => BestBody::Tombstone,
+                HeldBody::Value(value) if value.len() <= room => BestBody::Value(value.to_vec()),
+                HeldBody::Value(_) | HeldBody::Omitted => BestBody::At(node),
+            },
+        }
+    }
+
+    /// The item that this node, `me`, reported.
+    pub(super) fn local(held: &Held<'_>, me: NodeIx) -> Self {
+        let mut best = Self::from_held(held, me, 0);
+        if best.is_elsewhere() {
+            best.body = BestBody::Local;
+        }
+        best
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        (self.version, self.origin)
+    }
+
+    pub(super) fn is_visible(&self, now: UnixMs) -> bool {
+        !matches!(self.body, BestBody::Tombstone | BestBody::Gone)
+            && self.expires_at.is_none_or(|at| at > now)
+    }
+
+    /// Whether `held` is newer, or is the same item with the value that is missing here.
+    pub(super) fn yields_to(&self, held: &Held<'_>) -> bool {
+        let stamp = (held.version, held.origin);
+        let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
+        self.stamp() < stamp || self.stamp() == stamp && fills
+    }
+
+    pub(super) fn is_denial(&self) -> bool {
+        self.origin == Origin::DENIAL
+    }
+
+    /// Whether this is a kept value that has not expired.
+    pub(super) fn is_kept_value(&self, now: UnixMs) -> bool {
+        self.is_visible(now) && Attributes::of(&self.attributes).is_kept()
+    }
+
+    pub(super) fn resident(&self) -> Resident {
+        Resident {
+            version: self.version,
+            origin: self.origin,
+            tombstone: matches!(self.body, BestBody::Tombstone),
+            expires_at: self.expires_at,
+        }
+    }
+
+    pub(super) fn is_elsewhere(&self) -> bool {
+        matches!(self.body, BestBody::At(_))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        match &self.body {
+            BestBody::Value(value) => value.len(),
+            _ => 0,
+        }
+    }
+}

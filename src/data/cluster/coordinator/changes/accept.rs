@@ -1,0 +1,133 @@
+//! The rounds in which owners store an item: Accept and Confirm.
+
+use super::{ChangeWork, Round, Step};
+use crate::clock::{Origin, UnixMs};
+use crate::cluster::coordinator::best::Best;
+use crate::cluster::coordinator::{Coordinator, Lane};
+use crate::cluster::message::{Answer, PeerOp, WriteOp};
+use crate::cluster::promises::Stamp;
+use crate::commands::change::Made;
+use crate::commands::{Command, Outcome};
+use crate::store::{Attributes, Heat};
+
+impl Coordinator {
+    /// Sends the new item to all owners, once a quorum has promised.
+    pub(super) fn have_accepted(
+        &mut self,
+        slot: usize,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        made: &Made<'_>,
+        now: UnixMs,
+    ) -> Step {
+        let Command { hash, key, .. } = *command;
+        let content = self.content(key, made, now);
+        let write = self.local.own_write(hash, key, work.ballot, content);
+        if let Err(too_large) = self.local.shard().accepts(&write) {
+            return Step::Done(Outcome::TooLarge(too_large));
+        }
+        let write = WriteOp::of(&write);
+        (work.number, work.expires_at) = (made.number, write.expires_at);
+        self.ask(slot, command, work, Round::Accept, now);
+        // Count cleared versions as seen, or a cleared write would look as if never accepted.
+        let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
+        let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
+        self.send_accept(slot, work, Some(made_from), &write, work.targets.all(), now);
+        match work.open {
+            // No response is coming, for example because this node promised a newer ballot.
+            0 => self.step_of_change(slot, command, work, now),
+            _ => Step::Wait,
+        }
+    }
+
+    /// Writes the newest item back to the owners not known to have it.
+    pub(super) fn confirm(
+        &mut self,
+        slot: usize,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        now: UnixMs,
+    ) {
+        let Some(newest) = &work.newest else {
+            return;
+        };
+        let Some(copy) = self.renewed(command, Some(newest), now) else {
+            // Look again, this time requesting the value.
+            (work.values, work.heard) = (true, true);
+            return;
+        };
+        let write = WriteOp {
+            key: command.key,
+            version: newest.version,
+            origin: newest.origin,
+            expires_at: match copy.value {
+                Some(_) => newest.expires_at,
+                None if newest.is_denial() => newest.expires_at,
+                // Deleted or expired: a tombstone keeps older values from reappearing.
+                None => newest
+                    .expires_at
+                    .max(Some(self.local.tombstone_expiry(now))),
+            },
+            value: copy.value.as_deref(),
+            attributes: Attributes::of(&copy.attributes),
+            heat: Heat::UNKNOWN,
+        };
+        let others = work.targets.all() & !work.same;
+        self.send_accept(slot, work, None, &write, others, now);
+    }
+
+    pub(super) fn send_accept(
+        &mut self,
+        slot: usize,
+        work: &mut ChangeWork,
+        made_from: Option<Stamp>,
+        write: &WriteOp<'_>,
+        whom: u32,
+        now: UnixMs,
+    ) {
+        let (call, configuration) = (self.call(slot), work.configuration);
+        let targets = work.targets;
+        let me = targets.bit(self.view.me()) & whom;
+        if me != 0 {
+            let answer = self.accept(configuration, made_from, write, now);
+            self.note_accepted(work, me, &answer, now);
+            if made_from.is_some() && work.done == 0 {
+                // This node has since promised a newer ballot, so skip the other owners.
+                return;
+            }
+        }
+        work.promised = 0;
+        let op = PeerOp::Accept {
+            configuration,
+            made_from,
+            write: *write,
+        };
+        for (bit, owner) in targets.among(whom & !me) {
+            if self.push(owner, Lane::Data, call, &op) {
+                work.open |= bit;
+            }
+        }
+    }
+
+    pub(super) fn note_accepted(
+        &mut self,
+        work: &mut ChangeWork,
+        bit: u32,
+        answer: &Answer<'_>,
+        now: UnixMs,
+    ) {
+        match *answer {
+            Answer::Stored { holding } => {
+                work.done |= bit;
+                work.held |= if holding { bit } else { 0 };
+                work.same |= if work.round == Round::Confirm { bit } else { 0 };
+            }
+            // A newer item confirms nothing. We may be writing back the first stamp of a plain
+            // write that began after that item was acknowledged and has not taken effect yet.
+            Answer::Stale { version, .. } if version.is_credible(now) => {
+                self.local.observe(version)
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Computes a change's new item from the newest one.
+
+use std::borrow::Cow;
+
+use crate::clock::UnixMs;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::coordinator::best::{Best, BestBody};
+use crate::cluster::coordinator::disputes::is_claim;
+use crate::cluster::coordinator::writes::attributes_of;
+use crate::commands::change::{Made, Present, Unchanged};
+use crate::commands::{Action, Change, Command, Condition, Outcome};
+use crate::store::{Attributes, Content, Resident, StoredItem, ValueIn, ValueView};
+
+impl Coordinator {
+    /// Changes a key whose only owner is this node.
+    pub(in crate::cluster::coordinator) fn change_alone(
+        &mut self,
+        command: &Command<'_>,
+        now: UnixMs,
+    ) -> Outcome<ValueView<'static>> {
+        let Command { hash, key, .. } = *command;
+        let Action::Change(condition, change) = &command.action else {
+            return Outcome::Missing;
+        };
+        let mut made = match self.make_here(command, *condition, change, now) {
+            Ok(made) => made,
+            Err(unchanged) => return unchanged,
+        };
+        if !made.attributes.is_empty() {
+            let shard = self.local.shard();
+            let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
+            let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
+            if self.protect(key, &mut made, kept, full, now).is_err() {
+                return Outcome::NoRoomForLock;
+            }
+        }
+        let version = self.local.stamp_conditional(now);
+        let content = self.content(key, &made, now);
+        let write = self.local.own_write(hash, key, version, content);
+        match self.local.apply(write, now) {
+            Ok(_) => change.outcome(version, made.number),
+            Err(too_large) => Outcome::TooLarge(too_large),
+        }
+    }
+
+    /// What a change would make of the local item, or the outcome if it would leave it unchanged.
+    pub(super) fn make_here<'a>(
+        &self,
+        command: &Command<'_>,
+        condition: Condition,
+        change: &'a Change<ValueIn<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
+        let item = self.local.shard().peek(command.hash, command.key, now);
+        let present = item.map(|item| Present {
+            version: item.version,
+            value: item.value.bytes(),
+            attributes: item.attributes,
+            expires_at: item.expires_at,
+        });
+        let resident = || self.local.known(command.hash, command.key);
+        let made = match self.is_untouched(command, resident, now) {
+            true => change.make(condition, present),
+            false => Err(Unchanged::Unmet),
+        };
+        made.map_err(|unchanged| unchanged.outcome(present.map(|known| known.version)))
+    }
+
+    pub(super) fn content<'a>(&self, key: &[u8], made: &'a Made<'_>, now: UnixMs) -> Content<'a> {
+        match &made.value {
+            Some(value) => {
+                let attributes = Attributes::of(&made.attributes);
+                let attributes = self.view.known_attributes(attributes);
+                let value = ValueIn::Bytes(value);
+                let expires_at = self.end_of(key, made.expires_at, now);
+                self.local.content(value, attributes, expires_at, now)
+            }
+            None => self.local.tombstone(now),
+        }
+    }
+
+    /// For a write under a lease: whether the key and the new value's tags are untouched since the
+    /// lease was granted. True for any other command.
+    pub(super) fn is_untouched(
+        &self,
+        command: &Command<'_>,
+        newest: impl FnOnce() -> Option<Resident>,
+        now: UnixMs,
+    ) -> bool {
+        match &command.action {
+            Action::Change(Condition::Lease(token), change) => {
+                let attributes = match change {
+                    Change::Put { attributes, .. } => attributes_of(attributes),
+                    _ => Attributes::NONE,
+                };
+                let store = &self.local;
+                store.is_untouched(*token, command.key, attributes, newest(), now)
+            }
+            _ => true,
+        }
+    }
+
+    /// Applies the change to the newest item. `None` for a read, or if a needed value is remote.
+    pub(super) fn make<'a>(
+        &self,
+        command: &'a Command<'_>,
+        newest: Option<&Best>,
+        now: UnixMs,
+    ) -> Option<Result<Made<'a>, Unchanged>> {
+        let Action::Change(condition, change) = &command.action else {
+            return None;
+        };
+        if !self.is_untouched(command, || newest.map(Best::resident), now) {
+            return Some(Err(Unchanged::Unmet));
+        }
+        let newest = newest.filter(|newest| newest.is_visible(now));
+        let (value, attributes) = match newest {
+            Some(newest) if change.needs_value() => self.value_of(command, newest, now)?,
+            Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
+            None => (&[][..], Attributes::NONE),
+        };
+        let present = newest.map(|newest| Present {
+            version: newest.version,
+            value,
+            attributes,
+            expires_at: newest.expires_at,
+        });
+        Some(change.make(*condition, present))
+    }
+
+    /// An item's value and attributes, if they are on this core.
+    pub(in crate::cluster::coordinator) fn value_of<'a>(
+        &'a self,
+        command: &Command<'_>,
+        item: &'a Best,
+        now: UnixMs,
+    ) -> Option<(&'a [u8], Attributes<'a>)> {
+        match &item.body {
+            BestBody::Value(value) => Some((value, Attributes::of(&item.attributes))),
+            BestBody::Local => {
+                let here = self.local.shard().peek(command.hash, command.key, now)?;
+                let is_same = (here.version, here.origin) == item.stamp();
+                is_same.then(|| (here.value.bytes(), here.attributes))
+            }
+            _ => None,
+        }
+    }
+
+    /// A copy of the newest item, to rewrite. `None` if its value is remote.
+    pub(super) fn renewed(
+        &self,
+        command: &Command<'_>,
+        newest: Option<&Best>,
+        now: UnixMs,
+    ) -> Option<Made<'static>> {
+        let Some(newest) = newest.filter(|newest| newest.is_visible(now)) else {
+            return Some(Made::default());
+        };
+        let (value, attributes) = self.value_of(command, newest, now)?;
+        Some(Made {
+            value: Some(Cow::Owned(value.to_vec())),
+            attributes: Cow::Owned(attributes.bytes().to_vec()),
+            expires_at: newest.expires_at,
+            number: None,
+        })
+    }
+}

@@ -1,0 +1,246 @@
+//! The rounds in which owners report their items: Look and Prepare.
+
+use super::denials::Denial;
+use super::{ChangeWork, Round, Step, succeeded};
+use crate::clock::UnixMs;
+use crate::cluster::coordinator::best::{Best, BestBody};
+use crate::cluster::coordinator::{COLLECTED_BYTES_MAX, Coordinator, Lane};
+use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp};
+use crate::cluster::view::NodeIx;
+use crate::commands::{Action, Command, Outcome};
+use crate::mutation::{Mutation, planted};
+
+impl Coordinator {
+    /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
+    pub(super) fn ask_to_promise(
+        &mut self,
+        slot: usize,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        whom: u32,
+        now: UnixMs,
+    ) {
+        let call = self.call(slot);
+        let (hash, key) = (command.hash, command.key);
+        let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.local.origin()));
+        let targets = work.targets;
+        let me = targets.bit(self.view.me());
+        let needs_value = match &command.action {
+            Action::Change(_, change) => change.needs_value(),
+            _ => true,
+        };
+        let has_value = me != 0 && self.local.shard().peek(hash, key, now).is_some();
+        let mut value = needs_value && !has_value;
+        let mut op = PrepareOp {
+            configuration: work.configuration,
+            key,
+            value: false,
+            ballot,
+            queues: ballot.is_some() && work.done | work.lost == 0,
+        };
+        work.unasked &= !whom;
+        if ballot.is_some() {
+            work.promised |= whom;
+        }
+        for (bit, owner) in targets.among(whom) {
+            if bit == me {
+                let answer = self.promise(hash, &op, now);
+                self.note_told(work, owner, &answer);
+                continue;
+            }
+            op.value = value || work.values;
+            if self.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
+                work.open |= bit;
+                value &= self.is_slow(owner);
+            } else {
+                work.lost |= bit;
+            }
+        }
+    }
+
+    /// Records the item that an owner reported.
+    pub(super) fn note_told(&mut self, work: &mut ChangeWork, node: NodeIx, answer: &Answer<'_>) {
+        let Answer::Promised {
+            holding,
+            sure,
+            full,
+            held,
+        } = *answer
+        else {
+            return;
+        };
+        let bit = work.targets.bit(node);
+        work.done |= bit;
+        work.full = work.full.with(full);
+        if holding || planted(Mutation::TrustEmptyReplicas) {
+            work.held |= bit;
+        }
+        let surely = if sure { bit } else { 0 };
+        let Some(held) = held else {
+            work.absent |= surely;
+            return;
+        };
+        if held.is_denial() {
+            let (owner, version) = (bit, held.version);
+            return work.denials.push(Denial {
+                owner,
+                version,
+                sure,
+            });
+        }
+        let stamp = held.stamp();
+        let known = work.newest.as_ref().map(Best::stamp);
+        if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
+            self.collected_bytes -= work.newest_bytes();
+            let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
+            let newest = match node == self.view.me() {
+                true => Best::local(&held, node),
+                false => Best::from_held(&held, node, room),
+            };
+            self.collected_bytes += newest.bytes();
+            work.newest = Some(newest);
+        } else if known == Some(stamp)
+            && let Some(newest) = &mut work.newest
+        {
+            newest.made_from = newest.made_from.or(held.made_from);
+            if held.body == HeldBody::Tombstone {
+                // A tag invalidated the item, and not all owners know yet.
+                self.collected_bytes -= newest.bytes();
+                (newest.body, newest.expires_at) = (BestBody::Tombstone, held.expires_at);
+            }
+        }
+        match known {
+            Some(known) if known > stamp => {}
+            Some(known) if known == stamp => work.same |= surely,
+            _ => work.same = surely,
+        }
+    }
+
+    /// The owners that count towards proving the newest item.
+    pub(super) fn proofs(&self, work: &ChangeWork, now: UnixMs) -> u32 {
+        let Some(newest) = &work.newest else {
+            return work.absent;
+        };
+        match newest.expires_at {
+            _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => work.done,
+            // Without floors, an expired item leaves no trace, and owners remove it at different times.
+            Some(at) if at <= now && !self.view.has_floors() => work.same | work.absent,
+            _ => work.same,
+        }
+    }
+
+    /// Decides the next step once the newest item is proven.
+    pub(super) fn answer_by_newest(
+        &mut self,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        now: UnixMs,
+    ) -> Step {
+        if work.written {
+            return self.learn_fate(command, work, now);
+        }
+        let newest = work.newest.as_ref();
+        if command.action.reads() {
+            let is_here = newest.is_none_or(|newest| {
+                !newest.is_visible(now) || self.value_of(command, newest, now).is_some()
+            });
+            if is_here {
+                return Step::Found;
+            }
+            return work.again_with_values();
+        }
+        match self.make(command, newest, now) {
+            Some(Err(unchanged)) => {
+                let present = newest.filter(|newest| newest.is_visible(now));
+                Step::Done(unchanged.outcome(present.map(|newest| newest.version)))
+            }
+            Some(Ok(_)) => Step::Ask(Round::Prepare),
+            None => work.again_with_values(),
+        }
+    }
+
+    /// Resolves an Accept that only some owners may have stored. The newest item's predecessor
+    /// shows whether our write took effect.
+    pub(super) fn learn_fate(
+        &self,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        now: UnixMs,
+    ) -> Step {
+        let own = (work.ballot, self.local.origin());
+        let newest = work.newest.as_ref();
+        let stamp = newest.map(Best::stamp);
+        let made_from = newest.and_then(|newest| newest.made_from);
+        if stamp == Some(own) || made_from == Some(own) {
+            return Step::Done(succeeded(command, work));
+        }
+        let has_expired = work.expires_at.is_some_and(|at| at <= now);
+        match made_from {
+            // The owners that promised the newest item had not seen ours and now refuse it. Ours
+            // can never reach a quorum, and nothing was derived from it.
+            Some(made_from) if made_from < own && Some(own) < stamp && !has_expired => {
+                work.written = false;
+                Step::Ask(Round::Start)
+            }
+            _ => Step::Done(Outcome::Unknown),
+        }
+    }
+
+    pub(super) fn after_promises(
+        &mut self,
+        slot: usize,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        now: UnixMs,
+    ) -> Step {
+        if work.unasked != 0 && work.open == 0 && work.done | work.lost != 0 {
+            // The first owner has promised or is unreachable: ask the rest.
+            self.ask_to_promise(slot, command, work, work.unasked, now);
+        }
+        if !work.suffices(work.done) {
+            let is_refused = work.unasked != 0 && work.open == 0;
+            return match work.may_suffice(work.done) && !is_refused {
+                true => Step::Wait,
+                false => work.again(),
+            };
+        }
+        if !self.weigh_denials(work, now) {
+            return work.await_verdict();
+        }
+        let newest = work.newest.as_ref();
+        let made = match self.make(command, newest, now) {
+            Some(Ok(made)) => {
+                let kept = newest.filter(|newest| newest.is_kept_value(now));
+                let kept = kept.map(Best::resident);
+                work.renews = false;
+                let mut made = self.add_followers(work, made, now);
+                if self
+                    .protect(command.key, &mut made, kept, work.full, now)
+                    .is_err()
+                {
+                    return Step::Done(Outcome::NoRoomForLock);
+                }
+                Some(made)
+            }
+            _ if let Some(disputed) = work.settles => {
+                if newest.is_some_and(|newest| newest.version > disputed && !newest.is_denial()) {
+                    // A write has ended the dispute, and must keep its version.
+                    return Step::Done(Outcome::Missing);
+                }
+                work.renews = true;
+                self.renewed(command, newest, now)
+            }
+            _ if work.suffices(self.proofs(work, now)) => {
+                self.spread_denial(command.key, work);
+                return self.answer_by_newest(command, work, now);
+            }
+            _ if work.renews => self.renewed(command, newest, now),
+            Some(Err(_)) => return Step::Ask(Round::Look),
+            None => None,
+        };
+        match made {
+            Some(made) => self.have_accepted(slot, command, work, &made, now),
+            None => work.again_with_values(),
+        }
+    }
+}

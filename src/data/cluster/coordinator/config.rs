@@ -1,0 +1,42 @@
+//! A coordinator's settings.
+
+use crate::cluster::hints::HintLimits;
+use crate::hash::{CoreCount, CoreId};
+
+/// The [`Config::ack_window_ms`] of nodes. All nodes must use the same.
+pub const ACK_WINDOW_MS: u64 = 5_000;
+
+/// Settings that are fixed while a node runs.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This core.
+    pub core: CoreId,
+    /// How many cores this node runs.
+    pub cores: CoreCount,
+    /// This core's limits for hinted handoff.
+    pub hints: HintLimits,
+    /// How often hints are replayed.
+    pub hint_replay_ms: u64,
+    /// How often replicas are compared.
+    pub sync_interval_ms: u64,
+    /// The sync interval while this node lacks data it owns, or after a failed sync.
+    pub rebalance_interval_ms: u64,
+    /// The longest sync interval, reached by backing off while replicas agree.
+    pub sync_interval_ms_max: u64,
+    /// How long an operation may be retried, such as while owners use a different roster.
+    pub patience_ms: u64,
+    /// How long after its version a write can be acknowledged. Nodes use [`ACK_WINDOW_MS`]; the
+    /// simulation less.
+    pub ack_window_ms: u64,
+    /// Beyond this many promises, settled ones are forgotten early. Nodes use
+    /// [`PROMISES_KEPT`](crate::cluster::promises::PROMISES_KEPT); the simulation tries less.
+    pub promises_kept: usize,
+    /// Item bytes this core may transfer per second, in and out; 0 for no limit.
+    pub transfer_rate: u64,
+    /// How long to retain a partition that has moved to other owners.
+    pub drop_grace_ms: u64,
+    /// How long a node may lack its partitions' data before its responses count anyway.
+    pub bootstrap_timeout_ms: u64,
+    /// This core's memory limit for copies of other cores' items.
+    pub copies_bytes_max: usize,
+}

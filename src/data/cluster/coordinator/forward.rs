@@ -1,0 +1,141 @@
+//! Reads at ONE that this core cannot answer: forwarded to one owner after another.
+
+use super::reads::NOBODY;
+use super::{Call, Coordinator, Lane, Targets, Work, found};
+use crate::clock::UnixMs;
+use crate::cluster::membership::State;
+use crate::cluster::message::PeerOp;
+use crate::cluster::view::NodeIx;
+use crate::commands::{Command, Outcome};
+use crate::store::ValueView;
+
+/// The turn of owners that a forwarded read tries only after all others.
+pub(super) const LAST_TURN: usize = 2;
+
+/// A read that any one owner may answer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ForwardWork {
+    /// Bitmask of the owners already tried.
+    pub(super) tried: u32,
+    /// How many of them have yet to answer.
+    pub(super) open: usize,
+    /// The owner that was asked last.
+    pub(super) last: NodeIx,
+    /// Whether an owner that may have the key failed or was unreachable.
+    pub(super) failed: bool,
+}
+
+impl Coordinator {
+    pub(super) fn start_forward(
+        &mut self,
+        command: &Command<'_>,
+        place: (usize, usize),
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        self.counters.forward_get += 1;
+        let call = self.next_call();
+        let mut work = ForwardWork::default();
+        if self.forward(command, &mut work, call) {
+            self.wait(place, Work::Forward(work));
+            return None;
+        }
+        if self.knows(command, &work) {
+            return Some(found(self.local.get(command.hash, command.key, now)));
+        }
+        self.counters.read_quorum_failures += 1;
+        Some(NOBODY)
+    }
+
+    /// Asks the next owner: same zone first; slow, suspect or draining last. False if none is left.
+    pub(super) fn forward(
+        &mut self,
+        command: &Command<'_>,
+        work: &mut ForwardWork,
+        call: Call,
+    ) -> bool {
+        let owners = Targets::of(&self.view, command.hash.partition());
+        let (me, key) = (self.view.me(), command.key);
+        for turn in 0..=LAST_TURN {
+            for (position, &owner) in owners.readers().iter().enumerate() {
+                if owner == me || work.tried & 1 << position != 0 || self.turn_of(owner) != turn {
+                    continue;
+                }
+                // Preferring a nearby owner does not count as a failover.
+                let steps_in = work.tried != 0 || position > 0 && turn > 0;
+                work.tried |= 1 << position;
+                if self.push(owner, Lane::Data, call, &PeerOp::Read { key, value: true }) {
+                    self.counters.read_primary_promote += u64::from(steps_in);
+                    (work.open, work.last) = (work.open + 1, owner);
+                    return true;
+                }
+                work.failed = true;
+            }
+        }
+        false
+    }
+
+    /// An owner's place in the order of [`Coordinator::forward`].
+    pub(super) fn turn_of(&self, owner: NodeIx) -> usize {
+        match self.view.node(owner) {
+            Some(node) if node.state == State::Alive && !node.draining && !self.is_slow(owner) => {
+                usize::from(!self.view.is_near(owner))
+            }
+            _ => LAST_TURN,
+        }
+    }
+
+    /// Asks a prompt owner too if a forwarded read waits for a slow one. Returns whether it did.
+    pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
+        let Work::Forward(work) = &self.pending[slot].work else {
+            return false;
+        };
+        let (mut work, call) = (*work, self.call(slot));
+        let (batch, index) = self.pending[slot].place;
+        let asked = self.with_batch(batch, |this, batch| {
+            let command = batch.command(index);
+            let owners = Targets::of(&this.view, command.hash.partition());
+            let mut untried = owners.among(owners.reading & !work.tried);
+            let is_prompt = |owner| owner != this.view.me() && this.turn_of(owner) < LAST_TURN;
+            this.is_slow(work.last)
+                && untried.any(|(_, owner)| is_prompt(owner))
+                && this.forward(&command, &mut work, call)
+        });
+        self.pending[slot].work = Work::Forward(work);
+        asked == Some(true)
+    }
+
+    /// Whether the local store can answer once all owners were tried: either this node is an owner
+    /// and has the key, or no owner failed.
+    pub(super) fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
+        let resident = self.local.resident(command.hash, command.key);
+        self.view.owns(command.hash.partition()) && resident.is_some() || !work.failed
+    }
+
+    /// Tries the next owner after one could not answer.
+    pub(super) fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
+        let call = self.call(slot);
+        let Work::Forward(work) = &mut self.pending[slot].work else {
+            return;
+        };
+        let mut work = std::mem::take(work);
+        work.failed |= failed;
+        work.open -= 1;
+        let (batch, index) = self.pending[slot].place;
+        let Some(held) = self.batches[batch].take() else {
+            return;
+        };
+        let command = held.batch.command(index);
+        let asked = self.forward(&command, &mut work, call);
+        let knows = !asked && self.knows(&command, &work);
+        self.batches[batch] = Some(held);
+        self.pending[slot].work = Work::Forward(work);
+        if work.open > 0 {
+            return;
+        }
+        if knows {
+            self.finish_from_local(slot, now);
+        } else {
+            self.unreached(slot, 0, 1);
+        }
+    }
+}

@@ -1,0 +1,495 @@
+//! The answers to operations, and their encoding.
+
+use super::codec::{
+    ABSENT_HERE, DOUBTFUL, EXPIRES, HOLDING, MADE_FROM, STAMP_BYTES, TOMBSTONE, WITH_CONFIGURATION,
+    WITH_FLOOR, WITH_FULL_TIERS, WITH_VALUE, flag, kind_len, put_body, put_kind, put_length,
+    put_stamp,
+};
+use super::comparison::{HASH_BYTES, Hashes, Items, LEAVES, Leaves, Verdicts};
+use crate::bytes::{Malformed, Reader};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::view::Configuration;
+use crate::commands::lease::LeaseToken;
+use crate::store::{Attributes, Digest, Resident, Tiers};
+
+/// Why an operation was not carried out. The numbers are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The receiver does not own the partition, as far as it knows.
+    NotOwner = 1,
+    /// The value exceeds the receiver's size limit.
+    TooLarge = 2,
+    /// The version is impossibly far ahead, or the ballot predates a clear of the key.
+    Skewed = 3,
+    /// The receiver does not know this kind of operation.
+    Unknown = 4,
+    /// The receiver has not joined its cluster yet.
+    NotJoined = 5,
+    /// The frame's size or work budget is spent: resend in another frame. Never returned for a
+    /// frame's first operation.
+    Later = 6,
+    /// The receiver is full and does not have the key.
+    Full = 7,
+    /// The receiver's configuration differs, or it has no recent promise for this write.
+    Reconfigured = 8,
+    /// Another conditional write to the key is in progress, or the promise table is full.
+    Busy = 9,
+}
+
+impl Refusal {
+    fn from_code(code: u8) -> Self {
+        match code {
+            1 => Self::NotOwner,
+            2 => Self::TooLarge,
+            3 => Self::Skewed,
+            5 => Self::NotJoined,
+            6 => Self::Later,
+            7 => Self::Full,
+            8 => Self::Reconfigured,
+            9 => Self::Busy,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// An item as a replica holds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Held<'a> {
+    /// When it was written.
+    pub version: Version,
+    /// Who stamped that version.
+    pub origin: Origin,
+    /// When it expires.
+    pub expires_at: Option<UnixMs>,
+    /// Its predecessor, if a conditional write made it and the replica remembers.
+    pub made_from: Option<(Version, Origin)>,
+    /// Its attributes. Without the value, they only say whether it is kept.
+    pub attributes: Attributes<'a>,
+    /// Its value or tombstone.
+    pub body: HeldBody<'a>,
+}
+
+/// What a replica holds under a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeldBody<'a> {
+    /// A deletion.
+    Tombstone,
+    /// A value that was not requested or has expired.
+    Omitted,
+    /// A value.
+    Value(&'a [u8]),
+}
+
+/// The response to one operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer<'a> {
+    /// The receiver stored the write.
+    Stored {
+        /// Whether the receiver holds the whole partition: if not, it cannot know whether
+        /// the write is newer than what was acknowledged before.
+        holding: bool,
+    },
+    /// The receiver has, or has promised, an equal or newer version.
+    Stale {
+        /// Whether the receiver holds the whole partition: if not, there may have been
+        /// something newer still.
+        holding: bool,
+        /// That version.
+        version: Version,
+        /// Who stamped it.
+        origin: Origin,
+    },
+    /// Nothing was done.
+    Refused(Refusal),
+    /// The answer to a read.
+    Read {
+        /// Whether it holds the whole partition: if not, absence means nothing.
+        holding: bool,
+        /// The item, if there is one.
+        held: Option<Held<'a>>,
+    },
+    /// How the digests of many partitions compare.
+    Compared {
+        /// One for each partition that was named, in order.
+        verdicts: Verdicts<'a>,
+    },
+    /// The digests agree.
+    Same {
+        /// Whether the receiver holds the whole partition.
+        holding: bool,
+    },
+    /// The digests differ.
+    Differs {
+        /// Whether the receiver holds the whole partition.
+        holding: bool,
+        /// The partition's floor.
+        floor: Version,
+        /// The digests of its leaves.
+        leaves: Leaves<'a>,
+    },
+    /// The answer to an exchange.
+    Exchanged {
+        /// Whether the receiver holds the whole partition.
+        holding: bool,
+        /// The partition's floor.
+        floor: Version,
+        /// Hashes of the sender's entries that the receiver lacks and its floor denies.
+        denied: Hashes<'a>,
+        /// Hashes of the keys that the receiver requests.
+        wanted: Hashes<'a>,
+        /// Hashes of the receiver's newer items that did not fit and must be fetched.
+        left: Hashes<'a>,
+        /// How many items the receiver withheld because the sender is full.
+        kept_back: u32,
+        /// The receiver's newer items that did fit.
+        items: Items<'a>,
+    },
+    /// The answer to a fetch.
+    Fetched {
+        /// Whether the receiver holds the whole partition: if it did at the exchange and
+        /// does not now, it has lost what it had.
+        holding: bool,
+        /// How many of the requested keys were processed, in order; at least one.
+        done: u32,
+        /// The items found for those keys.
+        items: Items<'a>,
+    },
+    /// The receiver's item. Any requested ballot is promised.
+    Promised {
+        /// Whether it holds the whole partition: if not, absence means nothing.
+        holding: bool,
+        /// False if the item arrived below a promise whose write may still come.
+        sure: bool,
+        /// The tiers in which the receiver has no room to keep an item.
+        full: Tiers,
+        /// The item, if there is one.
+        held: Option<Held<'a>>,
+    },
+    /// The receiver holds the partition, and the value needs recomputing.
+    Due {
+        /// The lease; `None` if another reader has it.
+        lease: Option<LeaseToken>,
+        /// The old value, to serve meanwhile.
+        held: Option<Held<'a>>,
+    },
+}
+
+const STORED: u8 = 0;
+const STALE: u8 = 1;
+const REFUSED: u8 = 2;
+const ABSENT: u8 = 3;
+const HELD: u8 = 4;
+const SAME: u8 = 5;
+const DIFFERS: u8 = 6;
+const EXCHANGED: u8 = 7;
+const COMPARED: u8 = 8;
+const FETCHED: u8 = 9;
+const PROMISE: u8 = 10;
+const DUE: u8 = 11;
+
+/// Appends the digests of all leaves as an answer.
+pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {
+    let leaves = leaves.map(|leaf| leaf.0.to_le_bytes());
+    let leaves = Leaves(leaves.as_flattened());
+    Answer::Differs {
+        holding,
+        floor,
+        leaves,
+    }
+    .encode(out);
+}
+
+/// `bytes` if the floor is above zero. No cluster with an older release has such a floor.
+fn if_floor(floor: Version, bytes: &[u8]) -> &[u8] {
+    if floor > Version::ZERO { bytes } else { &[] }
+}
+
+impl<'a> Answer<'a> {
+    /// Appends the answer.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Stored { holding } => {
+                out.extend_from_slice(&[2, STORED, flag(HOLDING, *holding)]);
+            }
+            Self::Same { holding } => {
+                out.extend_from_slice(&[2, SAME, flag(HOLDING, *holding)]);
+            }
+            Self::Stale {
+                holding,
+                version,
+                origin,
+            } => {
+                out.extend_from_slice(&[14, STALE, flag(HOLDING, *holding)]);
+                put_stamp(out, (*version, *origin));
+            }
+            Self::Refused(refusal) => out.extend_from_slice(&[2, REFUSED, *refusal as u8]),
+            Self::Read { holding, held } => match held {
+                Some(held) => held.encode(HELD, flag(HOLDING, *holding), &[], out),
+                None => out.extend_from_slice(&[2, ABSENT, flag(HOLDING, *holding)]),
+            },
+            Self::Promised {
+                holding,
+                sure,
+                full,
+                held,
+            } => {
+                let is_full = *full != Tiers::NONE;
+                let flags = flag(HOLDING, *holding)
+                    | flag(DOUBTFUL, !sure)
+                    | flag(WITH_FULL_TIERS, is_full);
+                let full = &[full.0][..usize::from(is_full)];
+                match held {
+                    Some(held) => held.encode(PROMISE, flags, full, out),
+                    None => put_body(out, &[&[PROMISE, flags | ABSENT_HERE], full]),
+                }
+            }
+            Self::Due { lease, held } => {
+                let lease = lease.map_or(0, LeaseToken::number).to_le_bytes();
+                match held {
+                    Some(held) => held.encode(DUE, 0, &lease, out),
+                    None => {
+                        out.extend_from_slice(&[10, DUE, ABSENT_HERE]);
+                        out.extend_from_slice(&lease);
+                    }
+                }
+            }
+            Self::Differs {
+                holding,
+                floor,
+                leaves,
+            } => {
+                let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
+                let version = floor.get().to_le_bytes();
+                put_body(
+                    out,
+                    &[&[DIFFERS, flags], if_floor(*floor, &version), leaves.0],
+                );
+            }
+            Self::Exchanged {
+                holding,
+                floor,
+                denied,
+                wanted,
+                left,
+                kept_back,
+                items,
+            } => {
+                let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
+                let count = |hashes: &Hashes<'_>| (hashes.0.len() / HASH_BYTES) as u32;
+                let (version, denied_count) =
+                    (floor.get().to_le_bytes(), count(denied).to_le_bytes());
+                let denials = [&version[..], &denied_count, denied.0].concat();
+                let counts = [*kept_back, count(wanted), count(left)].map(u32::to_le_bytes);
+                let (denials, counts) = (if_floor(*floor, &denials), counts.as_flattened());
+                put_body(
+                    out,
+                    &[
+                        &[EXCHANGED, flags],
+                        denials,
+                        counts,
+                        wanted.0,
+                        left.0,
+                        items.0,
+                    ],
+                );
+            }
+            Self::Fetched {
+                holding,
+                done,
+                items,
+            } => {
+                let head = [FETCHED, flag(HOLDING, *holding)];
+                put_body(out, &[&head, &done.to_le_bytes(), items.0]);
+            }
+            Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
+        }
+    }
+
+    /// Appends the answer to a [`PeerOp::Write`]. Unless it is a refusal, it ends with the owner's
+    /// configuration, which older releases skip.
+    pub fn encode_with(&self, configuration: Configuration, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.encode(out);
+        if let [length, STORED | STALE, flags, ..] = &mut out[start..] {
+            *length += 8;
+            *flags |= WITH_CONFIGURATION;
+            out.extend_from_slice(&configuration.0.to_le_bytes());
+        }
+    }
+
+    /// Extracts the configuration added by [`Answer::encode_with`]. `body` has no length prefix.
+    pub fn configuration(body: &[u8]) -> Option<Configuration> {
+        match body {
+            [STORED | STALE, flags, rest @ ..] if flags & WITH_CONFIGURATION != 0 => {
+                Some(Configuration(u64::from_le_bytes(*rest.last_chunk()?)))
+            }
+            _ => None,
+        }
+    }
+
+    /// Decodes one answer, without its length prefix.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`].
+    pub fn decode(body: &'a [u8]) -> Result<Self, Malformed> {
+        let mut reader = Reader(body);
+        let (kind, attributes) = reader.kind_of_item()?;
+        match kind {
+            STORED => Ok(Self::Stored {
+                holding: reader.holding()?,
+            }),
+            SAME => Ok(Self::Same {
+                holding: reader.holding()?,
+            }),
+            STALE => Ok(Self::Stale {
+                holding: reader.holding()?,
+                version: reader.version()?,
+                origin: Origin(reader.u32()?),
+            }),
+            REFUSED => Ok(Self::Refused(Refusal::from_code(reader.u8()?))),
+            ABSENT => Ok(Self::Read {
+                holding: reader.holding()?,
+                held: None,
+            }),
+            HELD => {
+                let flags = reader.u8()?;
+                Ok(Self::Read {
+                    holding: flags & HOLDING != 0,
+                    held: Some(reader.held(flags, attributes)?),
+                })
+            }
+            PROMISE => {
+                let flags = reader.u8()?;
+                let full = match flags & WITH_FULL_TIERS {
+                    0 => Tiers::NONE,
+                    _ => Tiers(reader.u8()?),
+                };
+                let held = match flags & ABSENT_HERE {
+                    0 => Some(reader.held(flags, attributes)?),
+                    _ => None,
+                };
+                Ok(Self::Promised {
+                    holding: flags & HOLDING != 0,
+                    sure: flags & DOUBTFUL == 0,
+                    full,
+                    held,
+                })
+            }
+            DUE => {
+                let flags = reader.u8()?;
+                let lease = match reader.u64()? {
+                    0 => None,
+                    number => Some(LeaseToken::from_number(number).ok_or(Malformed)?),
+                };
+                let held = match flags & ABSENT_HERE {
+                    0 => Some(reader.held(flags, attributes)?),
+                    _ => None,
+                };
+                Ok(Self::Due { lease, held })
+            }
+            DIFFERS => {
+                let (holding, floor) = reader.holding_and_floor()?;
+                let leaves = Leaves::parse(reader.0)?;
+                Ok(Self::Differs {
+                    holding,
+                    floor,
+                    leaves,
+                })
+            }
+            EXCHANGED => {
+                let (holding, floor) = reader.holding_and_floor()?;
+                let denied = if floor > Version::ZERO {
+                    reader.u32()?
+                } else {
+                    0
+                };
+                let denied = reader.hashes(denied)?;
+                let kept_back = reader.u32()?;
+                let (wanted, left) = (reader.u32()?, reader.u32()?);
+                Ok(Self::Exchanged {
+                    holding,
+                    floor,
+                    denied,
+                    wanted: reader.hashes(wanted)?,
+                    left: reader.hashes(left)?,
+                    kept_back,
+                    items: Items(reader.0),
+                })
+            }
+            FETCHED => Ok(Self::Fetched {
+                holding: reader.holding()?,
+                done: reader.u32()?,
+                items: Items(reader.0),
+            }),
+            COMPARED => Ok(Self::Compared {
+                verdicts: Verdicts(reader.0),
+            }),
+            _ => Err(Malformed),
+        }
+    }
+}
+
+impl Held<'_> {
+    /// A local item, without its value.
+    pub(in crate::cluster) fn of(item: Resident) -> Self {
+        Self {
+            version: item.version,
+            origin: item.origin,
+            expires_at: item.expires_at,
+            made_from: None,
+            attributes: Attributes::NONE,
+            body: match item.tombstone {
+                true => HeldBody::Tombstone,
+                false => HeldBody::Omitted,
+            },
+        }
+    }
+
+    /// The item's version and origin.
+    pub(in crate::cluster) fn stamp(&self) -> (Version, Origin) {
+        (self.version, self.origin)
+    }
+
+    /// Whether the owner has no item, and reports its floor instead.
+    pub(in crate::cluster) fn is_denial(&self) -> bool {
+        self.origin == Origin::DENIAL
+    }
+
+    /// Whether this is a kept value that has not expired.
+    pub(in crate::cluster) fn is_kept_value(&self, now: UnixMs) -> bool {
+        self.body != HeldBody::Tombstone
+            && self.attributes.is_kept()
+            && self.expires_at.is_none_or(|at| at > now)
+    }
+
+    /// Appends an answer with this item. `before` goes between the flags and the stamp.
+    fn encode(&self, kind: u8, flags: u8, before: &[u8], out: &mut Vec<u8>) {
+        let (body_flags, value) = match self.body {
+            HeldBody::Tombstone => (TOMBSTONE, &[][..]),
+            HeldBody::Omitted => (0, &[][..]),
+            HeldBody::Value(value) => (WITH_VALUE, value),
+        };
+        let (expires, expiry_len) = match self.expires_at {
+            Some(_) => (EXPIRES, 8),
+            None => (0, 0),
+        };
+        let (made_from, made_from_len) = match self.made_from {
+            Some(_) => (MADE_FROM, STAMP_BYTES),
+            None => (0, 0),
+        };
+        let head_len = kind_len(self.attributes) + 1 + before.len() + STAMP_BYTES + made_from_len;
+        put_length(out, head_len + expiry_len + value.len());
+        put_kind(out, kind, self.attributes);
+        out.push(flags | expires | made_from | body_flags);
+        out.extend_from_slice(before);
+        put_stamp(out, (self.version, self.origin));
+        if let Some(made_from) = self.made_from {
+            put_stamp(out, made_from);
+        }
+        if let Some(at) = self.expires_at {
+            out.extend_from_slice(&at.0.to_le_bytes());
+        }
+        out.extend_from_slice(value);
+    }
+}

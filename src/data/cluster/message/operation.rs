@@ -1,0 +1,493 @@
+//! The operations of a frame, and their encoding.
+
+use super::codec::{
+    EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, WITH_VALUE, flag,
+    kind_len, put_body, put_kind, put_length, put_stamp,
+};
+use super::comparison::{Entries, Hashes, PartitionDigests};
+use crate::bytes::{Malformed, Reader};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::view::Configuration;
+use crate::commands::lease::{LeaseAsk, Refresh};
+use crate::hash::{KeyHash, PartitionId};
+use crate::store::{Attributes, Content, Digest, Heat, Resident, ValueIn, Write};
+
+/// A write on its way to an owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteOp<'a> {
+    /// The key, not empty and not too long.
+    pub key: &'a [u8],
+    /// When it was written.
+    pub version: Version,
+    /// Who stamped that version.
+    pub origin: Origin,
+    /// The value; `None` for a tombstone.
+    pub value: Option<&'a [u8]>,
+    /// The item's attributes.
+    pub attributes: Attributes<'a>,
+    /// When the item expires; always set for a tombstone.
+    pub expires_at: Option<UnixMs>,
+    /// For a transferred item, its standing with the sender's eviction policy.
+    pub heat: Heat,
+}
+
+impl<'a> WriteOp<'a> {
+    /// A tombstone with this item's stamp and expiry.
+    pub fn tombstone(key: &'a [u8], item: Resident) -> Self {
+        Self {
+            key,
+            version: item.version,
+            origin: item.origin,
+            value: None,
+            attributes: Attributes::NONE,
+            expires_at: Some(item.expires_at.unwrap_or_default()),
+            heat: Heat::UNKNOWN,
+        }
+    }
+
+    /// A new write in wire form. Each owner decides itself whether its tombstone is kept.
+    #[inline]
+    pub fn of(write: &'a Write<'_>) -> Self {
+        let (value, expires_at) = match &write.content {
+            Content::Value {
+                value, expires_at, ..
+            } => (Some(value.bytes()), *expires_at),
+            Content::Tombstone { expires_at, .. } => (None, Some(*expires_at)),
+        };
+        Self {
+            key: write.key,
+            version: write.version,
+            origin: write.origin,
+            value,
+            attributes: write.attributes(),
+            expires_at,
+            heat: Heat::UNKNOWN,
+        }
+    }
+
+    /// The write as the store takes it. `hash` must be its key's hash.
+    #[inline]
+    pub fn for_store(&self, hash: KeyHash) -> Write<'a> {
+        let content = match self.value {
+            Some(value) => Content::Value {
+                value: ValueIn::Bytes(value),
+                attributes: self.attributes,
+                expires_at: self.expires_at,
+            },
+            None => Content::Tombstone {
+                expires_at: self.expires_at.unwrap_or_default(),
+                kept: self.attributes.is_kept(),
+            },
+        };
+        Write {
+            hash,
+            key: self.key,
+            version: self.version,
+            origin: self.origin,
+            content,
+        }
+    }
+}
+
+/// The first request of a conditional write or linearizable read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrepareOp<'a> {
+    /// The sender's view of the owners.
+    pub configuration: Configuration,
+    /// The key.
+    pub key: &'a [u8],
+    /// Whether the value is wanted.
+    pub value: bool,
+    /// The ballot to promise, if any. The receiver then refuses older writes.
+    pub ballot: Option<(Version, Origin)>,
+    /// Whether to refuse while another node's write is in progress. Set for the first owner, which
+    /// keeps proposers from preempting each other.
+    pub queues: bool,
+}
+
+/// A read and lease request to the owner that grants the key's lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseOp<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// Whether the value is wanted.
+    pub value: bool,
+    /// When the value needs recomputing, and how long the lease lasts.
+    pub ask: LeaseAsk,
+}
+
+/// Which of the receiver's newer items the sender of an exchange accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takes {
+    /// All of them.
+    All,
+    /// Only kept items and updates to keys it has: the sender is full, and has no floors.
+    Newer,
+    /// None: the sender is no longer an owner.
+    Nothing,
+    /// All that the sender's floor, this version, does not deny.
+    Above(Version),
+}
+
+impl Takes {
+    fn code(self) -> u8 {
+        match self {
+            Self::All => 0,
+            Self::Newer => 1,
+            Self::Nothing => 2,
+            Self::Above(_) => 3,
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match reader.u8()? {
+            0 => Ok(Self::All),
+            1 => Ok(Self::Newer),
+            2 => Ok(Self::Nothing),
+            3 => Ok(Self::Above(reader.version()?)),
+            _ => Err(Malformed),
+        }
+    }
+}
+
+/// A request to reconcile leaves of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExchangeOp<'a> {
+    pub partition: PartitionId,
+    /// The leaves, as bits.
+    pub leaves: u64,
+    /// Which items the sender accepts.
+    pub takes: Takes,
+    /// All the sender's entries in these leaves.
+    pub entries: Entries<'a>,
+}
+
+/// One operation of a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerOp<'a> {
+    /// Stores a write that the sender has just stamped. Only [`Answer::Stored`] confirms that it is
+    /// newer than the receiver's item.
+    Write(WriteOp<'a>),
+    /// Stores a hint or repair if it is newer by version, then origin.
+    Apply(WriteOp<'a>),
+    /// Like `Apply`, for an item requested in an exchange. A full receiver without floors may
+    /// refuse a new key.
+    Offer(WriteOp<'a>),
+    /// Reads a key's item, with or without its value.
+    Read {
+        /// The key.
+        key: &'a [u8],
+        /// Whether the value is wanted.
+        value: bool,
+    },
+    /// Compares the digests of many partitions.
+    CompareMany {
+        /// Each partition with the sender's digest of it; one at least.
+        digests: PartitionDigests<'a>,
+    },
+    /// Requests a partition's leaf digests, unless its digest matches.
+    Compare {
+        /// The partition.
+        partition: PartitionId,
+        /// The sender's digest of it.
+        digest: Digest,
+    },
+    /// Reconciles leaves: the receiver returns its newer items and requests the sender's.
+    Exchange(ExchangeOp<'a>),
+    /// Requests items that did not fit in the answer to an exchange.
+    Fetch {
+        /// The partition they are in.
+        partition: PartitionId,
+        /// The hashes of their keys.
+        hashes: Hashes<'a>,
+    },
+    /// Reads a key's item and optionally requests a promise.
+    Prepare(PrepareOp<'a>),
+    /// Stores a write whose ballot was promised, or writes back an existing item unless a newer
+    /// ballot was promised.
+    Accept {
+        /// The sender's view of the owners.
+        configuration: Configuration,
+        /// For a write under a promised ballot, its predecessor: the newest item that the owners
+        /// reported. `None` for a write-back.
+        made_from: Option<(Version, Origin)>,
+        /// The write.
+        write: WriteOp<'a>,
+    },
+    /// Reads a key's item, and requests its lease if the value needs recomputing.
+    Lease(LeaseOp<'a>),
+    /// Nothing was written under this ballot, and nothing will be. Answered [`Answer::Stored`].
+    Withdraw {
+        /// The key.
+        key: &'a [u8],
+        /// The ballot to withdraw.
+        ballot: (Version, Origin),
+    },
+    /// The sender has served reads of these keys. Answered [`Answer::Stored`].
+    Touch {
+        /// The hashes of the keys, in any partitions.
+        hashes: Hashes<'a>,
+    },
+}
+
+pub(super) const WRITE: u8 = 1;
+const READ: u8 = 2;
+const COMPARE: u8 = 3;
+const EXCHANGE: u8 = 4;
+pub(super) const APPLY: u8 = 5;
+pub(super) const COMPARE_MANY: u8 = 6;
+const FETCH: u8 = 7;
+const OFFER: u8 = 8;
+const PREPARE: u8 = 9;
+const ACCEPT: u8 = 10;
+const LEASE: u8 = 11;
+const WITHDRAW: u8 = 12;
+const TOUCH: u8 = 13;
+
+impl<'a> PeerOp<'a> {
+    /// The operation's partition, or the first if it has several.
+    pub fn partition(&self) -> PartitionId {
+        match self {
+            Self::Write(WriteOp { key, .. })
+            | Self::Apply(WriteOp { key, .. })
+            | Self::Offer(WriteOp { key, .. })
+            | Self::Read { key, .. }
+            | Self::Prepare(PrepareOp { key, .. })
+            | Self::Lease(LeaseOp { key, .. })
+            | Self::Withdraw { key, .. }
+            | Self::Accept {
+                write: WriteOp { key, .. },
+                ..
+            } => KeyHash::of(key).partition(),
+            Self::CompareMany { digests } => digests.first,
+            Self::Touch { hashes } => {
+                let first = hashes.iter().next();
+                first.map_or(PartitionId::FIRST, KeyHash::partition)
+            }
+            Self::Compare { partition, .. }
+            | Self::Exchange(ExchangeOp { partition, .. })
+            | Self::Fetch { partition, .. } => *partition,
+        }
+    }
+
+    /// Appends the operation to a frame.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let number = |partition: PartitionId| (partition.index() as u16).to_le_bytes();
+        match self {
+            Self::Write(write) => write.encode_as(WRITE, out),
+            Self::Apply(write) => write.encode(out),
+            Self::Offer(write) => write.encode_as(OFFER, out),
+            Self::Read { key, value } => {
+                put_length(out, 2 + key.len());
+                out.extend_from_slice(&[READ, flag(WITH_VALUE, *value)]);
+                out.extend_from_slice(key);
+            }
+            Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
+            Self::Compare { partition, digest } => {
+                let digest = digest.0.to_le_bytes();
+                put_body(out, &[&[COMPARE], &number(*partition), &digest]);
+            }
+            Self::Exchange(op) => {
+                let (head, leaves) = ([EXCHANGE, op.takes.code()], op.leaves.to_le_bytes());
+                let floor = match op.takes {
+                    Takes::Above(floor) => &floor.get().to_le_bytes()[..],
+                    _ => &[],
+                };
+                let partition = number(op.partition);
+                put_body(out, &[&head, floor, &partition, &leaves, op.entries.0]);
+            }
+            Self::Touch { hashes } => put_body(out, &[&[TOUCH], hashes.0]),
+            Self::Fetch { partition, hashes } => {
+                put_body(out, &[&[FETCH], &number(*partition), hashes.0]);
+            }
+            Self::Prepare(op) => {
+                let ballot_len = if op.ballot.is_some() { STAMP_BYTES } else { 0 };
+                put_length(out, 10 + ballot_len + op.key.len());
+                let flags = flag(PROMISED, op.ballot.is_some())
+                    | flag(WITH_VALUE, op.value)
+                    | flag(QUEUES, op.queues);
+                out.extend_from_slice(&[PREPARE, flags]);
+                out.extend_from_slice(&op.configuration.0.to_le_bytes());
+                if let Some(ballot) = op.ballot {
+                    put_stamp(out, ballot);
+                }
+                out.extend_from_slice(op.key);
+            }
+            Self::Accept {
+                configuration,
+                made_from,
+                write,
+            } => {
+                put_length(out, 8 + STAMP_BYTES + write.encoded_len());
+                put_kind(out, ACCEPT, write.attributes);
+                out.extend_from_slice(&configuration.0.to_le_bytes());
+                put_stamp(out, made_from.unwrap_or((Version::ZERO, Origin(0))));
+                write.encode_body(flag(PROMISED, made_from.is_some()), out);
+            }
+            Self::Withdraw { key, ballot } => {
+                put_length(out, 1 + STAMP_BYTES + key.len());
+                out.push(WITHDRAW);
+                put_stamp(out, *ballot);
+                out.extend_from_slice(key);
+            }
+            Self::Lease(LeaseOp { key, value, ask }) => {
+                put_length(out, 11 + key.len());
+                let flags = flag(WITH_VALUE, *value) | flag(OF_MISSING, ask.of_missing);
+                out.extend_from_slice(&[LEASE, flags]);
+                out.extend_from_slice(&ask.lease_ms.to_le_bytes());
+                let (kind, by) = match ask.refresh {
+                    Refresh::Never => (0, 0),
+                    Refresh::After(share) => (1, share.into()),
+                    Refresh::Within(ms) => (2, ms),
+                };
+                out.push(kind);
+                out.extend_from_slice(&by.to_le_bytes());
+                out.extend_from_slice(key);
+            }
+        }
+    }
+
+    /// Decodes one operation, without its length prefix.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the operation is invalid or of an unknown kind.
+    pub fn decode(body: &'a [u8]) -> Result<Self, Malformed> {
+        let mut reader = Reader(body);
+        let (kind, attributes) = reader.kind_of_item()?;
+        match kind {
+            kind @ (WRITE | APPLY | OFFER) => {
+                let (_, write) = reader.write(attributes)?;
+                Ok(match kind {
+                    WRITE => Self::Write(write),
+                    APPLY => Self::Apply(write),
+                    _ => Self::Offer(write),
+                })
+            }
+            READ => {
+                let value = reader.u8()? & WITH_VALUE != 0;
+                let key = reader.key(reader.0.len())?;
+                Ok(Self::Read { key, value })
+            }
+            COMPARE_MANY => {
+                let digests = PartitionDigests::parse(reader.0)?;
+                Ok(Self::CompareMany { digests })
+            }
+            COMPARE => {
+                let partition = reader.partition()?;
+                let digest = Digest(reader.u64()?);
+                reader.end()?;
+                Ok(Self::Compare { partition, digest })
+            }
+            EXCHANGE => Ok(Self::Exchange(ExchangeOp {
+                takes: Takes::read(&mut reader)?,
+                partition: reader.partition()?,
+                leaves: reader.u64()?,
+                entries: Entries::parse(reader.0)?,
+            })),
+            FETCH => {
+                let partition = reader.partition()?;
+                let hashes = Hashes::parse(reader.0)?;
+                Ok(Self::Fetch { partition, hashes })
+            }
+            PREPARE => {
+                let flags = reader.u8()?;
+                let configuration = Configuration(reader.u64()?);
+                let ballot = match flags & PROMISED {
+                    0 => None,
+                    _ => Some(reader.stamp()?),
+                };
+                Ok(Self::Prepare(PrepareOp {
+                    configuration,
+                    key: reader.key(reader.0.len())?,
+                    value: flags & WITH_VALUE != 0,
+                    ballot,
+                    queues: flags & QUEUES != 0,
+                }))
+            }
+            ACCEPT => {
+                let configuration = Configuration(reader.u64()?);
+                let made_from = reader.stamp()?;
+                let (flags, write) = reader.write(attributes)?;
+                Ok(Self::Accept {
+                    configuration,
+                    made_from: (flags & PROMISED != 0).then_some(made_from),
+                    write,
+                })
+            }
+            TOUCH => Ok(Self::Touch {
+                hashes: Hashes::parse(reader.0)?,
+            }),
+            WITHDRAW => Ok(Self::Withdraw {
+                ballot: reader.stamp()?,
+                key: reader.key(reader.0.len())?,
+            }),
+            LEASE => {
+                let flags = reader.u8()?;
+                let lease_ms = reader.u32()?;
+                let refresh = match (reader.u8()?, reader.u32()?) {
+                    (0, 0) => Refresh::Never,
+                    (1, share) => Refresh::After(u16::try_from(share).map_err(|_| Malformed)?),
+                    (2, ms) => Refresh::Within(ms),
+                    _ => return Err(Malformed),
+                };
+                Ok(Self::Lease(LeaseOp {
+                    key: reader.key(reader.0.len())?,
+                    value: flags & WITH_VALUE != 0,
+                    ask: LeaseAsk {
+                        lease_ms,
+                        of_missing: flags & OF_MISSING != 0,
+                        refresh,
+                    },
+                }))
+            }
+            _ => Err(Malformed),
+        }
+    }
+
+    /// Strips the attributes, for nodes that do not support them.
+    pub fn without_attributes(mut self) -> Self {
+        if let Self::Write(write)
+        | Self::Apply(write)
+        | Self::Offer(write)
+        | Self::Accept { write, .. } = &mut self
+        {
+            write.attributes = Attributes::NONE;
+        }
+        self
+    }
+}
+
+impl WriteOp<'_> {
+    /// Appends the write, as [`PeerOp::Apply`], to a frame or to the items of an answer.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_as(APPLY, out);
+    }
+
+    fn encode_as(&self, kind: u8, out: &mut Vec<u8>) {
+        put_length(out, self.encoded_len());
+        put_kind(out, kind, self.attributes);
+        self.encode_body(0, out);
+    }
+
+    /// Bytes appended by [`put_kind`] and [`WriteOp::encode_body`].
+    fn encoded_len(&self) -> usize {
+        let expiry_len = if self.expires_at.is_some() { 8 } else { 0 };
+        let value_len = self.value.map_or(0, <[u8]>::len);
+        kind_len(self.attributes) + 15 + expiry_len + self.key.len() + value_len
+    }
+
+    fn encode_body(&self, flags: u8, out: &mut Vec<u8>) {
+        let value = self.value.unwrap_or_default();
+        let tombstone = flag(TOMBSTONE, self.value.is_none());
+        let heat = self.heat.bits() << HEAT_SHIFT;
+        out.push(flags | heat | tombstone | flag(EXPIRES, self.expires_at.is_some()));
+        put_stamp(out, (self.version, self.origin));
+        if let Some(at) = self.expires_at {
+            out.extend_from_slice(&at.0.to_le_bytes());
+        }
+        out.extend_from_slice(&(self.key.len() as u16).to_le_bytes());
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(value);
+    }
+}

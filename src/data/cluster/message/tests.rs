@@ -1,0 +1,415 @@
+use proptest::prelude::*;
+
+use super::codec::*;
+use super::operation::{COMPARE_MANY, WRITE};
+use super::*;
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::view::Configuration;
+use crate::commands::lease::{LeaseAsk, LeaseToken, Refresh};
+use crate::hash::CoreCount;
+use crate::hash::{KeyHash, PartitionId};
+use crate::store::{Attributes, Digest, Heat, Tiers};
+
+fn op<'a>(
+    key: &'a [u8],
+    value: Option<&'a [u8]>,
+    seed: u64,
+    expires: bool,
+    digests: PartitionDigests<'a>,
+) -> PeerOp<'a> {
+    let partition = PartitionId::new(seed as usize % 4096).unwrap();
+    let write = WriteOp {
+        key,
+        version: Version::new(seed >> 11).unwrap(),
+        origin: Origin(seed as u32),
+        value,
+        attributes: match (value, seed % 3) {
+            (Some(_), 0) => Attributes::of(&key[..key.len() / 2]),
+            _ => Attributes::NONE,
+        },
+        expires_at: (expires || value.is_none()).then_some(UnixMs(seed)),
+        heat: Heat::from_bits(seed as u8),
+    };
+    match seed % 14 {
+        13 => PeerOp::Touch {
+            hashes: Hashes(&[7; 24]),
+        },
+        11 => PeerOp::Withdraw {
+            key,
+            ballot: (write.version, write.origin),
+        },
+        10 => PeerOp::Lease(LeaseOp {
+            key,
+            value: expires,
+            ask: LeaseAsk {
+                lease_ms: seed as u32,
+                of_missing: !expires,
+                refresh: [
+                    Refresh::Never,
+                    Refresh::After(seed as u16),
+                    Refresh::Within(seed as u32),
+                ][key.len() % 3],
+            },
+        }),
+        8 => PeerOp::Prepare(PrepareOp {
+            configuration: Configuration(seed),
+            key,
+            value: expires,
+            ballot: value.map(|_| (write.version, write.origin)),
+            queues: !expires,
+        }),
+        9 => PeerOp::Accept {
+            configuration: Configuration(seed),
+            made_from: expires.then_some((write.version, Origin(7))),
+            write,
+        },
+        0 => PeerOp::Read {
+            key,
+            value: expires,
+        },
+        1 => PeerOp::Compare {
+            partition,
+            digest: Digest(seed),
+        },
+        2 => PeerOp::CompareMany { digests },
+        3 => PeerOp::Exchange(ExchangeOp {
+            partition,
+            leaves: seed,
+            takes: [
+                Takes::All,
+                Takes::Newer,
+                Takes::Nothing,
+                Takes::Above(write.version),
+            ][seed as usize % 4],
+            entries: Entries(&[7; 60]),
+        }),
+        4 => PeerOp::Fetch {
+            partition,
+            hashes: Hashes(&[7; 24]),
+        },
+        5 => PeerOp::Offer(write),
+        6 => PeerOp::Apply(write),
+        _ => PeerOp::Write(write),
+    }
+}
+
+/// Digests of partitions at these distances from each other.
+fn digests_at(gaps: &[usize]) -> Vec<(PartitionId, Digest)> {
+    let mut index = 0;
+    let digests = gaps.iter().map_while(|gap| {
+        index += 1 + gap;
+        Some((PartitionId::new(index)?, Digest(index as u64)))
+    });
+    digests.collect()
+}
+
+/// A dummy response in which each answer identifies its operation.
+fn answer_all(frame: &[u8]) -> Vec<u8> {
+    // An empty frame reaches no core, so its response names no roster.
+    let is_empty = frame.len() == 1;
+    let reading = RosterId(if is_empty { 0 } else { 7 });
+    let mut out = Vec::new();
+    begin_answers(
+        &mut out,
+        Terms {
+            reading,
+            ..Terms::default()
+        },
+    );
+    for body in Frames::new(frame).unwrap() {
+        let body = body.unwrap();
+        match PeerOp::decode(body).unwrap() {
+            PeerOp::Touch { .. } => Answer::Stored { holding: false }.encode(&mut out),
+            PeerOp::CompareMany { digests } => {
+                let packed = pack_verdicts(digests.iter().map(|(_, digest)| match digest.0 % 4 {
+                    0 => Verdict::Refused,
+                    1 => Verdict::Differs,
+                    two_or_three => Verdict::Same {
+                        holding: two_or_three == 2,
+                    },
+                }));
+                let verdicts = Verdicts(&packed);
+                Answer::Compared { verdicts }.encode(&mut out);
+            }
+            _ => {
+                put_length(&mut out, body.len());
+                out.extend_from_slice(body);
+            }
+        }
+    }
+    out
+}
+
+proptest! {
+    #[test]
+    fn what_was_encoded_is_decoded(
+        ops in prop::collection::vec(
+            (
+                prop::collection::vec(any::<u8>(), 1..200),
+                prop::option::of(prop::collection::vec(any::<u8>(), 0..300)),
+                any::<u64>(),
+                any::<bool>(),
+            ),
+            0..20,
+        ),
+        gaps in prop::collection::vec(0_usize..300, 1..20),
+        cores in 1_usize..5,
+    ) {
+        let mut named = Vec::new();
+        put_partition_digests(&mut named, &digests_at(&gaps));
+        let digests = partition_digests(&named).unwrap();
+        let ops: Vec<_> = ops
+            .iter()
+            .map(|(key, value, seed, expires)| op(key, value.as_deref(), *seed, *expires, digests))
+            .collect();
+        let mut frame = vec![FORMAT];
+        for op in &ops {
+            op.encode(&mut frame);
+        }
+        let bodies = Frames::new(&frame).unwrap();
+        let decoded: Vec<_> = bodies.map(|body| PeerOp::decode(body.unwrap()).unwrap()).collect();
+        prop_assert_eq!(&decoded, &ops);
+
+        // After the split, each core has only its own operations.
+        let cores = CoreCount::new(cores).unwrap();
+        let cut = split(&frame, cores).unwrap();
+        prop_assert_eq!(cut.order.len(), ops.len());
+        for (core, part) in &cut.parts {
+            for body in Frames::new(part).unwrap() {
+                match PeerOp::decode(body.unwrap()).unwrap() {
+                    PeerOp::CompareMany { digests } => {
+                        for (partition, digest) in digests.iter() {
+                            prop_assert_eq!(partition.core(cores), *core);
+                            prop_assert_eq!(partition.index() as u64, digest.0);
+                        }
+                    }
+                    op => prop_assert_eq!(op.partition().core(cores), *core),
+                }
+            }
+        }
+
+        // The answers to the parts make the answer to the whole.
+        let answers: Vec<_> = cut
+            .parts
+            .iter()
+            .map(|(core, part)| (*core, answer_all(part)))
+            .collect();
+        prop_assert_eq!(join(&cut.order, &answers).unwrap(), answer_all(&frame));
+    }
+
+    #[test]
+    fn nonsense_is_refused_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        if let Ok(frames) = Frames::new(&bytes) {
+            for body in frames.flatten() {
+                let _ = PeerOp::decode(body);
+                let _ = Answer::decode(body);
+            }
+        }
+        let _ = split(&bytes, CoreCount::ONE);
+    }
+}
+
+#[test]
+fn answers_come_back_as_they_were() {
+    let version = Version::new(77).unwrap();
+    let origin = Origin(5);
+    let held = |body| Held {
+        version,
+        origin,
+        expires_at: Some(UnixMs(9)),
+        made_from: matches!(body, HeldBody::Omitted).then_some((version, Origin(6))),
+        attributes: match body {
+            HeldBody::Value(_) => Attributes::of(b"attributes"),
+            _ => Attributes::NONE,
+        },
+        body,
+    };
+    let answers = [
+        Answer::Stored { holding: true },
+        Answer::Stored { holding: false },
+        Answer::Same { holding: true },
+        Answer::Same { holding: false },
+        Answer::Stale {
+            holding: false,
+            version,
+            origin,
+        },
+        Answer::Refused(Refusal::NotOwner),
+        Answer::Refused(Refusal::TooLarge),
+        Answer::Refused(Refusal::Skewed),
+        Answer::Refused(Refusal::Unknown),
+        Answer::Refused(Refusal::NotJoined),
+        Answer::Refused(Refusal::Later),
+        Answer::Refused(Refusal::Full),
+        Answer::Refused(Refusal::Reconfigured),
+        Answer::Refused(Refusal::Busy),
+        Answer::Promised {
+            holding: true,
+            sure: false,
+            held: None,
+            full: Default::default(),
+        },
+        Answer::Promised {
+            holding: false,
+            sure: true,
+            held: Some(held(HeldBody::Value(b"v"))),
+            full: Tiers(5),
+        },
+        Answer::Read {
+            holding: true,
+            held: None,
+        },
+        Answer::Read {
+            holding: false,
+            held: Some(held(HeldBody::Tombstone)),
+        },
+        Answer::Read {
+            holding: true,
+            held: Some(held(HeldBody::Value(b"v"))),
+        },
+        Answer::Read {
+            holding: true,
+            held: Some(held(HeldBody::Omitted)),
+        },
+        Answer::Due {
+            lease: None,
+            held: None,
+        },
+        Answer::Due {
+            lease: Some(LeaseToken::new(None, version, version, UnixMs(9))),
+            held: Some(held(HeldBody::Value(b"v"))),
+        },
+    ];
+    let mut bytes = vec![FORMAT];
+    for answer in &answers {
+        answer.encode(&mut bytes);
+    }
+    let decoded: Vec<_> = Frames::new(&bytes)
+        .unwrap()
+        .map(|body| Answer::decode(body.unwrap()).unwrap())
+        .collect();
+    assert_eq!(decoded, answers);
+}
+
+#[test]
+fn the_lists_of_a_comparison_come_back_as_they_were() {
+    let write = WriteOp {
+        key: b"k",
+        version: Version::new(3).unwrap(),
+        origin: Origin(4),
+        value: Some(b"v"),
+        attributes: Attributes::of(b"attributes"),
+        expires_at: None,
+        heat: Default::default(),
+    };
+    let mut item_bytes = Vec::new();
+    write.encode(&mut item_bytes);
+    let mut hash_bytes = Vec::new();
+    for hash in [KeyHash(8), KeyHash(9), KeyHash(10)] {
+        put_hash(&mut hash_bytes, hash);
+    }
+    let (wanted, left) = hash_bytes.split_at(8);
+    let packed = pack_verdicts((0..9).map(|index| Verdict::Same {
+        holding: index % 3 == 0,
+    }));
+    let answers = [
+        Answer::Exchanged {
+            holding: true,
+            floor: Version::MAX,
+            denied: Hashes(left),
+            wanted: Hashes(wanted),
+            left: Hashes(&[]),
+            kept_back: 0,
+            items: Items(&item_bytes),
+        },
+        Answer::Exchanged {
+            holding: false,
+            floor: Version::ZERO,
+            denied: Hashes(&[]),
+            wanted: Hashes(wanted),
+            left: Hashes(left),
+            kept_back: 11,
+            items: Items(&item_bytes),
+        },
+        Answer::Fetched {
+            holding: true,
+            done: 12,
+            items: Items(&item_bytes),
+        },
+        Answer::Compared {
+            verdicts: Verdicts(&packed),
+        },
+    ];
+    let mut bytes = vec![FORMAT];
+    for answer in &answers {
+        answer.encode(&mut bytes);
+    }
+    let bodies = Frames::new(&bytes).unwrap();
+    let decoded: Vec<_> = bodies
+        .map(|body| Answer::decode(body.unwrap()).unwrap())
+        .collect();
+    assert_eq!(decoded, answers);
+    assert_eq!(Items(&item_bytes).iter().collect::<Vec<_>>(), [write]);
+    let read: Vec<_> = Hashes(left).iter().collect();
+    assert_eq!(read, [KeyHash(9), KeyHash(10)]);
+    let read: Vec<_> = Verdicts(&packed).iter().take(10).collect();
+    assert_eq!(read[6], Verdict::Same { holding: true });
+    assert_eq!(read[8], Verdict::Same { holding: false });
+    assert_eq!(read[9], Verdict::Refused, "nothing was said of it");
+}
+
+/// Older releases must refuse such an item, or they would read attributes as part of the value.
+#[test]
+fn an_item_with_attributes_is_of_a_kind_of_its_own() {
+    let write = |attributes| WriteOp {
+        key: b"k",
+        version: Version::new(3).unwrap(),
+        origin: Origin(4),
+        value: Some(b"v"),
+        attributes,
+        expires_at: None,
+        heat: Default::default(),
+    };
+    let kind = |op: &PeerOp<'_>| {
+        let mut bytes = Vec::new();
+        op.encode(&mut bytes);
+        bytes[1]
+    };
+    let described = PeerOp::Write(write(Attributes::of(b"a")));
+    assert_eq!(kind(&described), WRITE | WITH_ATTRIBUTES);
+    assert_eq!(kind(&described.without_attributes()), WRITE);
+    let plain = PeerOp::Write(write(Attributes::NONE));
+    assert_eq!(described.without_attributes(), plain);
+}
+
+#[test]
+fn a_comparison_of_nothing_or_beyond_the_last_partition_is_refused() {
+    for gaps in [&[][..], &[4096], &[4095, 0]] {
+        let mut bytes = vec![COMPARE_MANY];
+        for &gap in gaps {
+            put_length(&mut bytes, gap);
+            bytes.extend_from_slice(&[0; 8]);
+        }
+        assert_eq!(PeerOp::decode(&bytes), Err(Malformed), "{gaps:?}");
+    }
+}
+
+#[test]
+fn leaves_that_differ_are_named() {
+    let mut own = [Digest(0); LEAVES];
+    let mut bytes = vec![FORMAT];
+    put_differs(&mut bytes, true, Version::MAX, &own);
+    own[3] = Digest(1);
+    own[63] = Digest(2);
+    let body = Frames::new(&bytes).unwrap().next().unwrap().unwrap();
+    let Answer::Differs {
+        holding,
+        floor,
+        leaves,
+    } = Answer::decode(body).unwrap()
+    else {
+        panic!("another answer")
+    };
+    assert_eq!((holding, floor), (true, Version::MAX));
+    assert_eq!(leaves.differing(&own), 1 << 3 | 1 << 63);
+}
