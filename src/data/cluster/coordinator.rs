@@ -75,21 +75,18 @@ use super::hints::Hints;
 use super::local::LocalStore;
 use super::membership::State;
 use super::outbox::Outbox;
-use super::promises::Promises;
 use super::rng::Rng;
 use super::sync::SyncState;
 use super::view::{NodeIx, View};
 use crate::clock::{SteadyClock, SteadyMs, UnixMs, Version};
-use crate::commands::{Batch, ReplyTo};
 use crate::namespace::NamespaceTtls;
 use crate::store::{Copies, ShardStats};
-use crate::trace_context::Context;
 use alone::found;
 use answers::PeerView;
-use changes::Turns;
-use disputes::Disputes;
-use hedging::Hedging;
-use operations::{HeldBatch, Pending, Work};
+use changes::Changes;
+use links::Peers;
+use operations::{HeldBatch, Operations, Work};
+use reads::Reads;
 use targets::Targets;
 
 pub(super) use answers::Call;
@@ -117,76 +114,45 @@ const STEADY_STEP_MS_MAX: u64 = 1_000;
 #[derive(Debug)]
 pub struct Coordinator {
     pub(super) config: Config,
-    pub(super) local: LocalStore,
     pub(super) view: Arc<View>,
-    pub(super) links: Vec<Link>,
-    pub(super) hints: Hints,
-    pub(super) sync: SyncState,
-    pub(super) promises: Promises,
-    pub(super) turns: Turns,
-    disputes: Disputes,
-    hedging: Hedging,
-    pub(super) counters: Counters,
-    pub(super) rng: Rng,
-    batches: Vec<Option<HeldBatch>>,
-    batches_free: Vec<usize>,
-    pending: Vec<Pending>,
-    pending_free: Vec<usize>,
-    finished: Vec<(Box<Batch>, ReplyTo)>,
-    /// Operations to retry: those refused over a roster mismatch, and paused changes.
-    refused: Vec<Call>,
-    /// Outboxes that had nothing in flight when something was pushed.
-    dirty: Vec<(NodeIx, Lane)>,
-    /// Bytes of values buffered while waiting for other owners.
-    collected_bytes: usize,
-    pub(super) steady: SteadyClock,
-    next_replay: SteadyMs,
-    next_retry: SteadyMs,
-    /// Trace context of the current operation.
-    context: Option<Context>,
-    pub(super) activities: Activities,
-    /// Copies of other cores' hot items.
-    copies: Copies,
+    pub(super) local: LocalStore,
     /// TTL rules for client writes.
     namespace_ttls: NamespaceTtls,
-    refuses_unkept_locks: bool,
+    operations: Operations,
+    reads: Reads,
+    pub(super) changes: Changes,
+    pub(super) peers: Peers,
+    pub(super) hints: Hints,
+    next_replay: SteadyMs,
+    pub(super) sync: SyncState,
     /// A frame of restored tombstones, applied once this node has joined. Empty if there are none.
     pub(super) tombstones: Vec<u8>,
+    pub(super) steady: SteadyClock,
+    pub(super) rng: Rng,
+    pub(super) counters: Counters,
+    pub(super) activities: Activities,
 }
 
 impl Coordinator {
     /// Creates a coordinator with its initial view.
     pub fn new(config: Config, local: LocalStore, view: Arc<View>, seed: u64, now: UnixMs) -> Self {
         let mut coordinator = Self {
-            hints: Hints::new(config.hints),
-            sync: SyncState::new(),
-            promises: Promises::default(),
-            turns: Turns::default(),
-            disputes: Disputes::default(),
-            hedging: Hedging::default(),
-            copies: Copies::new(config.copies_bytes_max),
-            namespace_ttls: NamespaceTtls::default(),
-            refuses_unkept_locks: false,
-            tombstones: Vec::new(),
-            config,
-            local,
             view: Arc::clone(&view),
-            links: Vec::new(),
-            counters: Counters::default(),
-            rng: Rng::new(seed),
-            batches: Vec::new(),
-            batches_free: Vec::new(),
-            pending: Vec::new(),
-            pending_free: Vec::new(),
-            finished: Vec::new(),
-            refused: Vec::new(),
-            dirty: Vec::new(),
-            collected_bytes: 0,
-            steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
+            local,
+            namespace_ttls: NamespaceTtls::default(),
+            operations: Operations::default(),
+            reads: Reads::new(config.copies_bytes_max),
+            changes: Changes::default(),
+            peers: Peers::default(),
+            hints: Hints::new(config.hints),
             next_replay: SteadyMs(0),
-            next_retry: SteadyMs(0),
-            context: None,
+            sync: SyncState::new(),
+            tombstones: Vec::new(),
+            steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
+            rng: Rng::new(seed),
+            counters: Counters::default(),
             activities: Activities::default(),
+            config,
         };
         coordinator.set_view(view, now);
         coordinator
@@ -216,7 +182,7 @@ impl Coordinator {
 
     /// This core's copies of other cores' items.
     pub fn copies(&self) -> &Copies {
-        &self.copies
+        &self.reads.copies
     }
 
     /// The cumulative counters.
@@ -293,12 +259,14 @@ impl Coordinator {
         }
         let view = Arc::clone(&self.view);
         let count = view.nodes().map(|(ix, _)| ix.index() + 1).max();
-        self.links
-            .resize_with(self.links.len().max(count.unwrap_or(0)), Link::default);
-        for index in 0..self.links.len() {
+        self.peers.links.resize_with(
+            self.peers.links.len().max(count.unwrap_or(0)),
+            Link::default,
+        );
+        for index in 0..self.peers.links.len() {
             let ix = NodeIx(index as u16);
             if !view.reachable(ix) {
-                let link = &mut self.links[index];
+                let link = &mut self.peers.links[index];
                 for frame in link.data.give_up().into_iter().chain(link.bulk.give_up()) {
                     self.fail_frame(ix, &frame, now);
                 }
@@ -307,8 +275,10 @@ impl Coordinator {
                 let is = view.node(ix);
                 if is.map(|node| node.incarnation) != was.map(|node| node.incarnation) {
                     for lane in Lane::ALL {
-                        self.links[index].lane(lane).retry_now(self.steady.now());
-                        self.dirty.push((ix, lane));
+                        self.peers.links[index]
+                            .lane(lane)
+                            .retry_now(self.steady.now());
+                        self.peers.dirty.push((ix, lane));
                     }
                 }
                 if is.map(|node| node.process) != was.map(|node| node.process) {
@@ -359,7 +329,7 @@ impl Coordinator {
         }
         if self.next_replay <= steady {
             self.next_replay = steady.later(self.config.hint_replay_ms);
-            for index in 0..self.links.len() {
+            for index in 0..self.peers.links.len() {
                 self.replay_hints(NodeIx(index as u16), now);
             }
         }
@@ -372,7 +342,7 @@ impl Coordinator {
         self.local.leases_mut().tick(now);
         self.hedge();
         self.retry_refused(now);
-        self.turns.end_rest();
+        self.changes.turns.end_rest();
         self.go_on_with_changes(now);
     }
 
@@ -380,12 +350,11 @@ impl Coordinator {
     /// view arrives first. `None` while anything is in progress.
     pub fn quiet_ms(&self, now: UnixMs) -> Option<u64> {
         let is_still = |outbox: &Outbox<Call>| outbox.is_up() && outbox.is_idle();
-        let links = self.links.iter().enumerate();
+        let links = self.peers.links.iter().enumerate();
         let mut links = links.filter(|(index, _)| self.view.node(NodeIx(*index as u16)).is_some());
         let shard = self.local.shard();
-        let is_quiet = self.pending.len() == self.pending_free.len()
-            && self.refused.is_empty()
-            && self.disputes.is_empty()
+        let is_quiet = self.operations.is_empty()
+            && self.changes.disputes.is_empty()
             && !shard.has_hits()
             && !self.local.leases().is_awaited()
             && self.hints.is_empty()

@@ -248,12 +248,13 @@ impl Promises {
 impl Coordinator {
     /// The promises this core keeps.
     pub fn promises(&self) -> &Promises {
-        &self.promises
+        &self.changes.promises
     }
 
     pub(super) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
         let shard = self.local.shard();
-        self.promises
+        self.changes
+            .promises
             .forget(steps, self.config.promises_kept, now, |hash| {
                 let items = shard.stored_with_hash(hash).map(|item| item.resident());
                 items.map(|item| (item.version, item.origin)).max()
@@ -288,10 +289,10 @@ impl Coordinator {
         }
         let (held, holding) = self.report(hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
-        let made_from = self.promises.made_from(hash, item);
+        let made_from = self.changes.promises.made_from(hash, item);
         let told = Answer::Promised {
             holding,
-            sure: self.promises.is_sure(hash, item) || planted(Mutation::TrustRepairs),
+            sure: self.changes.promises.is_sure(hash, item) || planted(Mutation::TrustRepairs),
             full: match self.view.has_floors() {
                 true => self.local.shard().full_tiers(),
                 false => Tiers::NONE,
@@ -311,8 +312,8 @@ impl Coordinator {
             return Answer::Refused(Refusal::Skewed);
         }
         self.forget_promises(MAKE_ROOM_STEPS, now);
-        let floor = (self.promises.floor, Origin(u32::MAX));
-        let promised = self.promises.get(hash).copied();
+        let floor = (self.changes.promises.floor, Origin(u32::MAX));
+        let promised = self.changes.promises.get(hash).copied();
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
         if let Some(newer) = known.or((floor >= ballot).then_some(floor)) {
@@ -324,13 +325,15 @@ impl Coordinator {
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
             is_open && other.ballot.1 != ballot.1 && age_ms < TURN_MS
         });
-        if op.queues && (is_taken || !is_own && self.turns.is_taken(hash, now)) {
+        if op.queues && (is_taken || !is_own && self.changes.turns.is_taken(hash, now)) {
             if !is_own {
-                self.turns.owe(hash);
+                self.changes.turns.owe(hash);
             }
             return Answer::Refused(Refusal::Busy);
         }
-        if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, item, now) {
+        if !planted(Mutation::ForgetPromises)
+            && !self.changes.promises.give(hash, ballot, item, now)
+        {
             return Answer::Refused(Refusal::Busy);
         }
         // Keep this node's future stamps above the ballot.
@@ -388,7 +391,7 @@ impl Coordinator {
         let stamp = (write.version, write.origin);
         let known = self.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
-        let promise = self.promises.get(hash).copied();
+        let promise = self.changes.promises.get(hash).copied();
         let is_promised = promise.is_some_and(|promise| {
             promise.ballot == stamp && now.0.saturating_sub(promise.since.0) < ACCEPTED_MS
         });
@@ -407,7 +410,7 @@ impl Coordinator {
             _ if is_promised || planted(Mutation::ForgetPromises) => {
                 let answer = self.take_in(hash, write, now);
                 if matches!(answer, Answer::Stored { .. }) {
-                    self.promises.note_accepted(hash, stamp, made_from);
+                    self.changes.promises.note_accepted(hash, stamp, made_from);
                 }
                 answer
             }
@@ -423,7 +426,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Answer<'static> {
         let stamp = (write.version, write.origin);
-        if let Some(ballot) = self.promises.above(hash, stamp)
+        if let Some(ballot) = self.changes.promises.above(hash, stamp)
             && !planted(Mutation::IgnorePromises)
         {
             // The restamp must also exceed any item written since the promise. Report that version
@@ -434,8 +437,8 @@ impl Coordinator {
         }
         match self.take_in(hash, write, now) {
             // A forgotten promise may have covered a newer conditional write to this key.
-            Answer::Stale { version, .. } if write.version <= self.promises.floor => {
-                let newest = self.promises.floor.max(version.conditional());
+            Answer::Stale { version, .. } if write.version <= self.changes.promises.floor => {
+                let newest = self.changes.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))
             }
             answer => answer,

@@ -171,14 +171,14 @@ impl Coordinator {
             } => {
                 let answer = self.accept(configuration, made_from, &write, now);
                 answer.encode(reply);
-                self.turns.wake(KeyHash::of(write.key));
+                self.changes.turns.wake(KeyHash::of(write.key));
             }
             PeerOp::Withdraw { key, ballot } => {
                 let hash = KeyHash::of(key);
-                self.promises.withdraw(hash, ballot);
+                self.changes.promises.withdraw(hash, ballot);
                 let holding = self.sync.holds(hash.partition());
                 Answer::Stored { holding }.encode(reply);
-                self.turns.wake(hash);
+                self.changes.turns.wake(hash);
             }
             PeerOp::Touch { hashes } => {
                 self.handle_touch(hashes);

@@ -460,7 +460,7 @@ impl Coordinator {
             || recopies && self.sync.missing_count > 0
             || self.sync.retired.len() > retired_before;
         if is_busy {
-            for index in 0..self.links.len() {
+            for index in 0..self.peers.links.len() {
                 self.sync.hurry(NodeIx(index as u16));
             }
         }
@@ -480,7 +480,7 @@ impl Coordinator {
         self.drop_retired();
         self.time_copying();
         self.give_credit(now);
-        for index in 0..self.links.len() {
+        for index in 0..self.peers.links.len() {
             let node = NodeIx(index as u16);
             let due = self.steady.now();
             let session = self.sync.session(node);
@@ -508,7 +508,7 @@ impl Coordinator {
             && sync.retired.is_empty()
             && !sync.is_throttled();
         let mut next = u64::MAX;
-        for index in 0..self.links.len() {
+        for index in 0..self.peers.links.len() {
             let node = NodeIx(index as u16);
             if node == self.view.me() || !self.view.reachable(node) {
                 continue;
@@ -560,7 +560,7 @@ impl Coordinator {
         let waited = self.sync.credit < 0;
         self.sync.credit = self.sync.credit.saturating_add(due).min(due);
         if waited && self.sync.credit >= 0 {
-            for index in 0..self.links.len() {
+            for index in 0..self.peers.links.len() {
                 self.go_on(NodeIx(index as u16), now);
             }
         }

@@ -37,7 +37,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let any_level = consistency != Consistency::One;
-        let item = self.copies.get(hash, key, any_level, now)?;
+        let item = self.reads.copies.get(hash, key, any_level, now)?;
         Some(Outcome::Found(item.into()))
     }
 
@@ -53,13 +53,13 @@ impl Coordinator {
         }
         let (own, others) = hashes.split_at(own);
         self.local.shard().prefetch(own);
-        self.copies.prefetch(others, self.config.cores)
+        self.reads.copies.prefetch(others, self.config.cores)
     }
 
     /// Whether to request a copy of an item that is about to be read from another core.
     #[inline]
     pub fn wants_copy(&mut self, hash: KeyHash) -> bool {
-        self.copies.wants(hash)
+        self.reads.copies.wants(hash)
     }
 
     /// Stores the copies returned with a fanout's outcomes.
@@ -74,14 +74,14 @@ impl Coordinator {
                     origin: found.origin,
                     expires_at: found.expires_at,
                 };
-                self.copies.insert(KeyHash::of(key), item, permit);
+                self.reads.copies.insert(KeyHash::of(key), item, permit);
             }
         }
     }
 
     /// Maintains copies and copy permits. Call it about ten times a second.
     pub fn tick_copies(&mut self, now: UnixMs) {
-        self.copies.tick(now);
+        self.reads.copies.tick(now);
         self.local.sweep_permits();
     }
 

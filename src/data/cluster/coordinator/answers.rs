@@ -53,7 +53,7 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.pending[slot].generation == generation;
+                let waits = self.operations.pending[slot].generation == generation;
                 match op {
                     PeerOp::Write(write) => {
                         self.keep_hint_of_untaken(node, write, answer);
@@ -74,7 +74,7 @@ impl Coordinator {
             Call::Repair => {}
             Call::Hint { number } => {
                 let taken = matches!(answer, Answer::Stored { .. } | Answer::Stale { .. });
-                self.links[node.index()].replay_taken += u64::from(taken);
+                self.peers.links[node.index()].replay_taken += u64::from(taken);
                 let partition = op.partition();
                 match answer {
                     _ if taken => self.hints.replayed(node, number),
@@ -132,7 +132,7 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.pending[slot].generation == generation;
+                let waits = self.operations.pending[slot].generation == generation;
                 match op {
                     PeerOp::Write(write) => {
                         self.keep_hint(node, write);

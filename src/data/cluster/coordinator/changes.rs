@@ -41,9 +41,11 @@ mod protection;
 mod turns;
 
 use super::best::Best;
+use super::disputes::Disputes;
 use super::{Call, Coordinator, Lane, Targets, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::message::{Answer, PeerOp, Refusal};
+use crate::cluster::promises::Promises;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
@@ -51,10 +53,19 @@ use crate::mutation::{Mutation, planted};
 use crate::store::{Tiers, ValueView};
 use denials::Denial;
 use increments::Increments;
-pub(in crate::cluster) use turns::Turns;
+use turns::Turns;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
 const CONDITIONAL: u8 = 1;
+
+/// What a core keeps for conditional writes, as a proposer and as an owner.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Changes {
+    pub(in crate::cluster) promises: Promises,
+    pub(in crate::cluster) turns: Turns,
+    pub(super) disputes: Disputes,
+    refuses_unkept_locks: bool,
+}
 
 /// The phase of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -217,11 +228,11 @@ impl Coordinator {
             increments: Increments::of(command),
             ..self.new_change(command.hash)
         };
-        let slot = self.next_slot();
-        self.wait(place, Work::Change(Box::new(work)));
+        let slot = self.operations.next_slot();
+        self.operations.wait(place, Work::Change(Box::new(work)));
         match reads {
-            true => self.turns.ready.push(slot),
-            false => self.turns.enter(command.hash, slot),
+            true => self.changes.turns.ready.push(slot),
+            false => self.changes.turns.enter(command.hash, slot),
         }
         None
     }
@@ -238,27 +249,27 @@ impl Coordinator {
     /// Advances all ready changes. Call it after every event.
     #[inline]
     pub(in crate::cluster) fn go_on_with_changes(&mut self, now: UnixMs) {
-        while let Some(slot) = self.turns.ready.pop() {
+        while let Some(slot) = self.changes.turns.ready.pop() {
             self.advance_change(slot, now);
         }
     }
 
     /// Cleans up after a finished change and passes the turn to the next in its queue.
     pub(super) fn change_released(&mut self, work: &ChangeWork) {
-        self.collected_bytes -= work.newest_bytes();
+        self.reads.collected_bytes -= work.newest_bytes();
         if work.queued {
-            self.turns.leave(work.hash);
+            self.changes.turns.leave(work.hash);
         }
     }
 
     /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub(super) fn restart_change(&mut self, slot: usize, waits: bool) {
-        if let Work::Change(work) = &mut self.pending[slot].work {
+        if let Work::Change(work) = &mut self.operations.pending[slot].work {
             // An Accept in flight must finish: owners may already have stored the write.
             let asks = matches!(work.round, Round::Look | Round::Prepare | Round::Confirm);
             if asks || waits {
                 work.round = Round::Start;
-                self.turns.ready.push(slot);
+                self.changes.turns.ready.push(slot);
             }
         }
     }
@@ -269,18 +280,18 @@ impl Coordinator {
         slot: usize,
         act: impl FnOnce(&mut Self, &Command<'_>, &mut ChangeWork) -> R,
     ) -> Option<R> {
-        let mut work = std::mem::take(&mut self.pending[slot].work);
+        let mut work = std::mem::take(&mut self.operations.pending[slot].work);
         let Work::Change(change) = &mut work else {
-            self.pending[slot].work = work;
+            self.operations.pending[slot].work = work;
             return None;
         };
-        let (batch, index) = self.pending[slot].place;
+        let (batch, index) = self.operations.pending[slot].place;
         let result = self.with_batch(batch, |this, batch| {
-            this.context = batch.context(index);
+            this.operations.context = batch.context(index);
             act(this, &batch.command(index), change)
         });
-        self.context = None;
-        self.pending[slot].work = work;
+        self.operations.context = None;
+        self.operations.pending[slot].work = work;
         result
     }
 
@@ -298,9 +309,9 @@ impl Coordinator {
                 Some(Step::Pause) => {
                     self.with_change(slot, |this, _, work| {
                         work.round = Round::Start;
-                        this.turns.set_asking(work.hash, None);
+                        this.changes.turns.set_asking(work.hash, None);
                     });
-                    return self.wait_for_rosters(slot);
+                    return self.operations.wait_for_rosters(slot);
                 }
                 Some(Step::Ask(round)) => {
                     let asked = self.with_change(slot, |this, command, work| {
@@ -330,7 +341,7 @@ impl Coordinator {
         let op = PeerOp::Withdraw { key, ballot };
         for (_, owner) in work.targets.among(promised) {
             if owner == self.view.me() {
-                self.promises.withdraw(command.hash, ballot);
+                self.changes.promises.withdraw(command.hash, ballot);
             } else {
                 self.push(owner, Lane::Data, Call::Repair, &op);
             }
@@ -361,7 +372,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         // Ignore late responses to the previous round.
-        self.renew_call(slot);
+        self.operations.renew_call(slot);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
         work.heard = false;
@@ -375,14 +386,14 @@ impl Coordinator {
         work.targets = Targets::of(&self.view, partition);
         work.configuration = self.view.configuration(partition);
         (work.held, work.same, work.absent) = (0, 0, 0);
-        self.collected_bytes -= work.newest_bytes();
+        self.reads.collected_bytes -= work.newest_bytes();
         (work.newest, work.full) = (None, Tiers::NONE);
         work.denials.clear();
         work.unasked = work.targets.all();
         let mut first = work.unasked;
         if round == Round::Prepare {
             if work.queued {
-                self.turns.set_asking(work.hash, Some(now));
+                self.changes.turns.set_asking(work.hash, Some(now));
             }
             self.stamp_for_followers(work, now);
             work.ballot = self.local.stamp_conditional(now);
@@ -402,7 +413,9 @@ impl Coordinator {
     ) -> Step {
         match work.round {
             // The wakeup may have been meant for the slot's previous change.
-            Round::Start if work.queued && !self.turns.is_first(work.hash, slot) => Step::Wait,
+            Round::Start if work.queued && !self.changes.turns.is_first(work.hash, slot) => {
+                Step::Wait
+            }
             Round::Start => self.first_step(command, work, now),
             Round::Look => {
                 let is_told = work.suffices(work.done);
@@ -530,7 +543,7 @@ impl Coordinator {
 
     fn finish_with_newest(&mut self, slot: usize, now: UnixMs) {
         let newest = self.with_change(slot, |this, _, work| {
-            this.collected_bytes -= work.newest_bytes();
+            this.reads.collected_bytes -= work.newest_bytes();
             work.newest.take()
         });
         match newest.flatten() {

@@ -159,7 +159,7 @@ impl Coordinator {
     }
 
     fn dispute(&mut self, key: &[u8], item: Resident) {
-        let waiting = &mut self.disputes.0;
+        let waiting = &mut self.changes.disputes.0;
         if waiting.len() < WAITING_MAX && waiting.iter().all(|(other, _)| **other != *key) {
             waiting.push_back((key.into(), (item.version, item.origin)));
         }
@@ -167,7 +167,7 @@ impl Coordinator {
 
     /// Starts a round for each dispute that no write has ended meanwhile.
     pub(super) fn settle_disputes(&mut self, now: UnixMs) {
-        while let Some((key, stamp)) = self.disputes.0.pop_front() {
+        while let Some((key, stamp)) = self.changes.disputes.0.pop_front() {
             let command = Command::new(&key, Action::Get, Consistency::Linearizable);
             let item = self.local.resident(command.hash, &key);
             let stands = item
@@ -186,8 +186,8 @@ impl Coordinator {
         let Some(batch) = fanout.take(0) else {
             return;
         };
-        let slot = self.batch_slot();
-        self.batches[slot] = Some(HeldBatch {
+        let slot = self.operations.batch_slot();
+        self.operations.batches[slot] = Some(HeldBatch {
             batch,
             reply_to: None,
             open: 1,

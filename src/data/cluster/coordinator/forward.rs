@@ -33,10 +33,10 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         self.counters.forward_get += 1;
-        let call = self.next_call();
+        let call = self.operations.next_call();
         let mut work = ForwardWork::default();
         if self.forward(command, &mut work, call) {
-            self.wait(place, Work::Forward(work));
+            self.operations.wait(place, Work::Forward(work));
             return None;
         }
         if self.knows(command, &work) {
@@ -86,11 +86,11 @@ impl Coordinator {
 
     /// Asks a prompt owner too if a forwarded read waits for a slow one. Returns whether it did.
     pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
-        let Work::Forward(work) = &self.pending[slot].work else {
+        let Work::Forward(work) = &self.operations.pending[slot].work else {
             return false;
         };
-        let (mut work, call) = (*work, self.call(slot));
-        let (batch, index) = self.pending[slot].place;
+        let (mut work, call) = (*work, self.operations.call(slot));
+        let (batch, index) = self.operations.pending[slot].place;
         let asked = self.with_batch(batch, |this, batch| {
             let command = batch.command(index);
             let owners = Targets::of(&this.view, command.hash.partition());
@@ -100,7 +100,7 @@ impl Coordinator {
                 && untried.any(|(_, owner)| is_prompt(owner))
                 && this.forward(&command, &mut work, call)
         });
-        self.pending[slot].work = Work::Forward(work);
+        self.operations.pending[slot].work = Work::Forward(work);
         asked == Some(true)
     }
 
@@ -113,22 +113,22 @@ impl Coordinator {
 
     /// Tries the next owner after one could not answer.
     pub(super) fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
-        let call = self.call(slot);
-        let Work::Forward(work) = &mut self.pending[slot].work else {
+        let call = self.operations.call(slot);
+        let Work::Forward(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
         work.open -= 1;
-        let (batch, index) = self.pending[slot].place;
-        let Some(held) = self.batches[batch].take() else {
+        let (batch, index) = self.operations.pending[slot].place;
+        let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
         let asked = self.forward(&command, &mut work, call);
         let knows = !asked && self.knows(&command, &work);
-        self.batches[batch] = Some(held);
-        self.pending[slot].work = Work::Forward(work);
+        self.operations.batches[batch] = Some(held);
+        self.operations.pending[slot].work = Work::Forward(work);
         if work.open > 0 {
             return;
         }

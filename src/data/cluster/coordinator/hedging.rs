@@ -33,7 +33,7 @@ impl Coordinator {
     /// Whether a peer has recently answered much more slowly than the others.
     #[inline]
     pub(super) fn is_slow(&self, node: NodeIx) -> bool {
-        let link = self.links.get(node.index());
+        let link = self.peers.links.get(node.index());
         link.is_some_and(|link| link.latency.is_slow(self.steady.now()))
     }
 
@@ -47,17 +47,17 @@ impl Coordinator {
 
     /// Finds late frames, and hedges the reads that wait for them.
     pub(super) fn hedge(&mut self) {
-        let peers = self.links.iter().map(|link| &link.latency);
-        let late_ms = latency::late_ms(peers, &mut self.hedging.scratch);
-        self.hedging.late_ms = late_ms;
+        let peers = self.peers.links.iter().map(|link| &link.latency);
+        let late_ms = latency::late_ms(peers, &mut self.peers.hedging.scratch);
+        self.peers.hedging.late_ms = late_ms;
         let mut any_is_late = false;
-        for link in &mut self.links {
+        for link in &mut self.peers.links {
             any_is_late |= link.latency.check(self.steady.now(), late_ms);
         }
         if !any_is_late {
             return;
         }
-        for slot in 0..self.pending.len() {
+        for slot in 0..self.operations.pending.len() {
             self.counters.hedges += u64::from(self.hedge_read(slot));
         }
     }

@@ -115,7 +115,7 @@ impl Coordinator {
             Grantor::Here => Some(self.lease_here(command, ask, now)),
             Grantor::There => {
                 self.counters.forward_get += 1;
-                self.wait(place, Work::Lease(work));
+                self.operations.wait(place, Work::Lease(work));
                 None
             }
             Grantor::Nobody => {
@@ -152,8 +152,8 @@ impl Coordinator {
         slot: Option<usize>,
     ) -> Grantor {
         let partition = command.hash.partition();
-        let slot = slot.unwrap_or_else(|| self.next_slot());
-        let call = self.call(slot);
+        let slot = slot.unwrap_or_else(|| self.operations.next_slot());
+        let call = self.operations.call(slot);
         let owners = Targets::of(&self.view, partition);
         let op = PeerOp::Lease(LeaseOp {
             key: command.key,
@@ -189,10 +189,10 @@ impl Coordinator {
             ..LeaseWork::default()
         };
         let asked = self.with_batch(batch, |this, batch| {
-            this.context = batch.context(index);
+            this.operations.context = batch.context(index);
             let command = batch.command(index);
             let grantor = this.ask_grantor(&command, ask, &mut work, None);
-            this.context = None;
+            this.operations.context = None;
             if grantor == Grantor::Here {
                 let lease = this.lease_after_read(&command, ask, now);
                 batch.set_due(index, lease);
@@ -200,8 +200,8 @@ impl Coordinator {
             grantor
         });
         match asked {
-            Some(Grantor::There) => self.wait((batch, index), Work::Lease(work)),
-            _ => self.count_completed(batch),
+            Some(Grantor::There) => self.operations.wait((batch, index), Work::Lease(work)),
+            _ => self.operations.count_completed(batch),
         }
     }
 
@@ -220,7 +220,7 @@ impl Coordinator {
     }
 
     pub(super) fn lease_answered(&mut self, slot: usize, answer: &Answer<'_>, now: UnixMs) {
-        let Work::Lease(work) = &self.pending[slot].work else {
+        let Work::Lease(work) = &self.operations.pending[slot].work else {
             return;
         };
         let held = match answer {
@@ -252,11 +252,11 @@ impl Coordinator {
 
     /// Tries the next owner after one failed or could not answer.
     pub(super) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
-        let Work::Lease(work) = &mut self.pending[slot].work else {
+        let Work::Lease(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         let mut work = std::mem::take(work);
-        let (batch, index) = self.pending[slot].place;
+        let (batch, index) = self.operations.pending[slot].place;
         let has_read = work.has_read;
         let grantor = self.with_batch(batch, |this, batch| {
             let ask = batch.lease_ask(index)?;
@@ -280,21 +280,21 @@ impl Coordinator {
             Some(grantor)
         });
         if grantor.flatten() == Some(Grantor::There) {
-            self.pending[slot].work = Work::Lease(work);
+            self.operations.pending[slot].work = Work::Lease(work);
             return;
         }
         if self.release(slot).is_some() {
-            self.count_completed(batch);
+            self.operations.count_completed(batch);
         }
     }
 
     /// Ends a read whose value is in the batch.
     fn finish_read(&mut self, slot: usize, lease: Option<LeaseToken>) {
         if let Some((batch, index)) = self.release(slot) {
-            if let Some(held) = &mut self.batches[batch] {
+            if let Some(held) = &mut self.operations.batches[batch] {
                 held.batch.set_due(index, lease);
             }
-            self.count_completed(batch);
+            self.operations.count_completed(batch);
         }
     }
 

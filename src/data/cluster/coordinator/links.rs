@@ -1,5 +1,6 @@
 //! The frames to each peer: the transport's side of a coordinator.
 
+use super::hedging::Hedging;
 use super::{Call, Coordinator, PeerView};
 use crate::clock::{SteadyMs, UnixMs};
 use crate::cluster::latency::Latency;
@@ -59,10 +60,24 @@ pub struct Travelling<'a> {
     pub contexts: &'a [Context],
 }
 
+/// This core's connections to its peers.
+#[derive(Debug, Default)]
+pub(in crate::cluster) struct Peers {
+    /// By [`NodeIx`].
+    pub(in crate::cluster) links: Vec<Link>,
+    /// Outboxes that had nothing in flight when something was pushed.
+    pub(super) dirty: Vec<(NodeIx, Lane)>,
+    pub(super) hedging: Hedging,
+}
+
 impl Coordinator {
     /// Frames and operations sent to peers so far.
     pub fn sent(&self) -> (u64, u64) {
-        let outboxes = self.links.iter().flat_map(|link| [&link.data, &link.bulk]);
+        let outboxes = self
+            .peers
+            .links
+            .iter()
+            .flat_map(|link| [&link.data, &link.bulk]);
         outboxes.fold((0, 0), |(frames, operations), outbox| {
             (
                 frames + outbox.frames_sent,
@@ -73,7 +88,7 @@ impl Coordinator {
 
     /// Takes the outboxes to poll: they have nothing in flight and may have something to send.
     pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
-        into.append(&mut self.dirty);
+        into.append(&mut self.peers.dirty);
     }
 
     /// The next frame for a peer, with its sequence number.
@@ -83,7 +98,7 @@ impl Coordinator {
             return None;
         }
         let now = self.steady.now();
-        let link = self.links.get_mut(node.index())?;
+        let link = self.peers.links.get_mut(node.index())?;
         let polled = match lane {
             Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
             Lane::Bulk => link.bulk.poll(now)?,
@@ -109,7 +124,7 @@ impl Coordinator {
     }
 
     pub(super) fn outbox(&self, node: NodeIx, lane: Lane) -> Option<&Outbox<Call>> {
-        self.links.get(node.index()).map(|link| match lane {
+        self.peers.links.get(node.index()).map(|link| match lane {
             Lane::Data => &link.data,
             Lane::Bulk => &link.bulk,
         })
@@ -148,7 +163,7 @@ impl Coordinator {
         was_repeated: bool,
         now: UnixMs,
     ) {
-        let Some(link) = self.links.get_mut(node.index()) else {
+        let Some(link) = self.peers.links.get_mut(node.index()) else {
             return;
         };
         let Some(frame) = link.lane(lane).answered(sequence) else {
@@ -156,9 +171,9 @@ impl Coordinator {
         };
         let steady = self.steady.advance(now);
         if lane == Lane::Data {
-            link.latency.ended(steady, self.hedging.late_ms);
+            link.latency.ended(steady, self.peers.hedging.late_ms);
         }
-        self.dirty.push((node, lane));
+        self.peers.dirty.push((node, lane));
         self.counters.peer_bytes_received += answer.len() as u64;
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();
@@ -185,26 +200,26 @@ impl Coordinator {
                 }
             }
         }
-        self.links[node.index()].lane(lane).recycle(frame);
+        self.peers.links[node.index()].lane(lane).recycle(frame);
         self.go_on_with_changes(now);
     }
 
     /// Handles a frame that could not be sent or timed out.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
-        let Some(link) = self.links.get_mut(node.index()) else {
+        let Some(link) = self.peers.links.get_mut(node.index()) else {
             return;
         };
         let steady = self.steady.advance(now);
         let frames = link.lane(lane).failed(sequence, steady, &mut self.rng);
         if lane == Lane::Data && !frames.is_empty() {
-            link.latency.ended(steady, self.hedging.late_ms);
+            link.latency.ended(steady, self.peers.hedging.late_ms);
         }
         self.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {
             self.fail_frame(node, frame, now);
         }
         self.go_on_with_changes(now);
-        self.dirty.push((node, lane));
+        self.peers.dirty.push((node, lane));
     }
 
     pub(super) fn fail_frame(&mut self, node: NodeIx, frame: &Frame<Call>, now: UnixMs) {
@@ -224,9 +239,12 @@ impl Coordinator {
         if !self.view.reachable(node) {
             return false;
         }
-        let context = self.context.or_else(|| self.context_of(call));
+        let context = self
+            .operations
+            .context
+            .or_else(|| self.operations.context_of(call));
         let knows_attributes = self.view.knows_attributes();
-        let Some(link) = self.links.get_mut(node.index()) else {
+        let Some(link) = self.peers.links.get_mut(node.index()) else {
             return false;
         };
         let outbox = link.lane(lane);
@@ -239,7 +257,7 @@ impl Coordinator {
             outbox.note(context);
         }
         if pushed && idle {
-            self.dirty.push((node, lane));
+            self.peers.dirty.push((node, lane));
         }
         pushed
     }

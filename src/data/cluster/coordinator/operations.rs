@@ -62,22 +62,126 @@ pub(super) enum Work {
     Lease(LeaseWork),
 }
 
+/// The client operations that wait for other nodes, and their batches.
+#[derive(Debug, Default)]
+pub(super) struct Operations {
+    pub(super) batches: Vec<Option<HeldBatch>>,
+    batches_free: Vec<usize>,
+    pub(super) pending: Vec<Pending>,
+    pending_free: Vec<usize>,
+    finished: Vec<(Box<Batch>, ReplyTo)>,
+    /// Operations to retry: those refused over a roster mismatch, and paused changes.
+    refused: Vec<Call>,
+    next_retry: SteadyMs,
+    /// Trace context of the current operation.
+    pub(super) context: Option<Context>,
+}
+
+impl Operations {
+    /// Whether nothing waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.len() == self.pending_free.len() && self.refused.is_empty()
+    }
+
+    /// Defers an operation to the next retry. Roster mismatches are brief.
+    pub(super) fn wait_for_rosters(&mut self, slot: usize) {
+        let call = self.call(slot);
+        self.refused.push(call);
+    }
+
+    /// Takes a free slot for a batch.
+    #[inline]
+    pub(super) fn batch_slot(&mut self) -> usize {
+        self.batches_free.pop().unwrap_or_else(|| {
+            self.batches.push(None);
+            self.batches.len() - 1
+        })
+    }
+
+    /// The trace context of the operation waiting for `call`.
+    pub(super) fn context_of(&self, call: Call) -> Option<Context> {
+        let Call::Pending { slot, .. } = call else {
+            return None;
+        };
+        let (batch, index) = match self.pending.get(slot as usize)? {
+            pending if matches!(pending.work, Work::Vacant) => return None,
+            pending => pending.place,
+        };
+        self.batches.get(batch)?.as_ref()?.batch.context(index)
+    }
+
+    pub(super) fn wait(&mut self, place: (usize, usize), work: Work) {
+        let slot = self.next_slot();
+        self.pending_free.pop();
+        let pending = &mut self.pending[slot];
+        (pending.place, pending.work) = (place, work);
+    }
+
+    /// The slot that [`Operations::wait`] will use next.
+    pub(super) fn next_slot(&mut self) -> usize {
+        if self.pending_free.is_empty() {
+            self.pending.push(Pending::default());
+            self.pending_free.push(self.pending.len() - 1);
+        }
+        self.pending_free[self.pending_free.len() - 1]
+    }
+
+    pub(super) fn next_call(&mut self) -> Call {
+        let slot = self.next_slot();
+        self.call(slot)
+    }
+
+    /// Ignores the responses to anything pushed under [`Operations::next_call`].
+    pub(super) fn abandon_call(&mut self) {
+        let slot = self.next_slot();
+        self.renew_call(slot);
+    }
+
+    /// Ignores the responses to a slot's earlier calls. Returns the call to use from now on.
+    pub(super) fn renew_call(&mut self, slot: usize) -> Call {
+        self.pending[slot].generation = self.pending[slot].generation.wrapping_add(1);
+        self.call(slot)
+    }
+
+    pub(super) fn call(&self, slot: usize) -> Call {
+        Call::Pending {
+            slot: slot as u32,
+            generation: self.pending[slot].generation,
+        }
+    }
+
+    /// Counts one operation as complete, and finishes the batch after the last.
+    pub(super) fn count_completed(&mut self, slot: usize) {
+        let Some(held) = &mut self.batches[slot] else {
+            return;
+        };
+        held.open -= 1;
+        if held.open == 0
+            && let Some(held) = self.batches[slot].take()
+        {
+            self.batches_free.push(slot);
+            self.finished
+                .extend(held.reply_to.map(|to| (held.batch, to)));
+        }
+    }
+}
+
 impl Coordinator {
     /// The number of operations waiting for other nodes.
     pub fn waiting(&self) -> usize {
-        self.pending.len() - self.pending_free.len()
+        self.operations.pending.len() - self.operations.pending_free.len()
     }
 
     /// Restarts pending operations after a roster change. Earlier responses no longer count.
     pub(super) fn restart_all(&mut self, now: UnixMs) {
-        for slot in 0..self.pending.len() {
+        for slot in 0..self.operations.pending.len() {
             self.restart(slot, false, now);
         }
     }
 
-    /// `waits` is true if [`Coordinator::wait_for_rosters`] deferred the operation.
+    /// `waits` is true if [`Operations::wait_for_rosters`] deferred the operation.
     pub(super) fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
-        match self.pending[slot].work {
+        match self.operations.pending[slot].work {
             Work::Write(_) => self.send_write_again(slot, now),
             Work::Collect(_) => self.collect_again(slot, now),
             Work::Change(_) => self.restart_change(slot, waits),
@@ -87,23 +191,17 @@ impl Coordinator {
     }
 
     pub(super) fn retry_refused(&mut self, now: UnixMs) {
-        if self.steady.now() < self.next_retry {
+        if self.steady.now() < self.operations.next_retry {
             return;
         }
-        self.next_retry = self.steady.now().later(ROSTER_RETRY_MS);
-        for call in std::mem::take(&mut self.refused) {
+        self.operations.next_retry = self.steady.now().later(ROSTER_RETRY_MS);
+        for call in std::mem::take(&mut self.operations.refused) {
             if let Call::Pending { slot, generation } = call
-                && self.pending[slot as usize].generation == generation
+                && self.operations.pending[slot as usize].generation == generation
             {
                 self.restart(slot as usize, true, now);
             }
         }
-    }
-
-    /// Defers an operation to the next retry. Roster mismatches are brief.
-    pub(super) fn wait_for_rosters(&mut self, slot: usize) {
-        let call = self.call(slot);
-        self.refused.push(call);
     }
 
     /// The retry deadline for an operation that starts now.
@@ -121,7 +219,7 @@ impl Coordinator {
     ) -> Option<Box<Batch>> {
         // The frames that this batch causes are timed from now.
         self.steady.advance(now);
-        let slot = self.batch_slot();
+        let slot = self.operations.batch_slot();
         let mut open = 0;
         for index in 0..batch.len() {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
@@ -129,7 +227,7 @@ impl Coordinator {
                 let count = batch.hashes_from(index, &mut hashes);
                 self.local.shard().prefetch(&hashes[..count]);
             }
-            self.context = batch.context(index);
+            self.operations.context = batch.context(index);
             match self.start(batch.command(index), (slot, index), now) {
                 Some(outcome) => {
                     batch.finish(index, outcome);
@@ -141,12 +239,12 @@ impl Coordinator {
                 }
             }
         }
-        self.context = None;
+        self.operations.context = None;
         if open == 0 {
-            self.batches_free.push(slot);
+            self.operations.batches_free.push(slot);
             return Some(batch);
         }
-        self.batches[slot] = Some(HeldBatch {
+        self.operations.batches[slot] = Some(HeldBatch {
             batch,
             reply_to: Some(reply_to),
             open,
@@ -155,30 +253,9 @@ impl Coordinator {
         None
     }
 
-    /// Takes a free slot for a batch.
-    #[inline]
-    pub(super) fn batch_slot(&mut self) -> usize {
-        self.batches_free.pop().unwrap_or_else(|| {
-            self.batches.push(None);
-            self.batches.len() - 1
-        })
-    }
-
     /// Takes the completed batches.
     pub fn take_finished(&mut self, into: &mut Vec<(Box<Batch>, ReplyTo)>) {
-        into.append(&mut self.finished);
-    }
-
-    /// The trace context of the operation waiting for `call`.
-    pub(super) fn context_of(&self, call: Call) -> Option<Context> {
-        let Call::Pending { slot, .. } = call else {
-            return None;
-        };
-        let (batch, index) = match self.pending.get(slot as usize)? {
-            pending if matches!(pending.work, Work::Vacant) => return None,
-            pending => pending.place,
-        };
-        self.batches.get(batch)?.as_ref()?.batch.context(index)
+        into.append(&mut self.operations.finished);
     }
 
     pub(super) fn start(
@@ -225,63 +302,23 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn wait(&mut self, place: (usize, usize), work: Work) {
-        let slot = self.next_slot();
-        self.pending_free.pop();
-        let pending = &mut self.pending[slot];
-        (pending.place, pending.work) = (place, work);
-    }
-
     /// Takes a batch out of `self`, so `act` can borrow both.
     pub(super) fn with_batch<R>(
         &mut self,
         slot: usize,
         act: impl FnOnce(&mut Self, &mut Batch) -> R,
     ) -> Option<R> {
-        let mut held = self.batches[slot].take()?;
+        let mut held = self.operations.batches[slot].take()?;
         let result = act(self, &mut held.batch);
-        self.batches[slot] = Some(held);
+        self.operations.batches[slot] = Some(held);
         Some(result)
-    }
-
-    /// The slot that [`Coordinator::wait`] will use next.
-    pub(super) fn next_slot(&mut self) -> usize {
-        if self.pending_free.is_empty() {
-            self.pending.push(Pending::default());
-            self.pending_free.push(self.pending.len() - 1);
-        }
-        self.pending_free[self.pending_free.len() - 1]
-    }
-
-    pub(super) fn next_call(&mut self) -> Call {
-        let slot = self.next_slot();
-        self.call(slot)
-    }
-
-    /// Ignores the responses to anything pushed under [`Coordinator::next_call`].
-    pub(super) fn abandon_call(&mut self) {
-        let slot = self.next_slot();
-        self.renew_call(slot);
-    }
-
-    /// Ignores the responses to a slot's earlier calls. Returns the call to use from now on.
-    pub(super) fn renew_call(&mut self, slot: usize) -> Call {
-        self.pending[slot].generation = self.pending[slot].generation.wrapping_add(1);
-        self.call(slot)
-    }
-
-    pub(super) fn call(&self, slot: usize) -> Call {
-        Call::Pending {
-            slot: slot as u32,
-            generation: self.pending[slot].generation,
-        }
     }
 
     pub(super) fn finish(&mut self, slot: usize, outcome: Outcome<ValueView<'_>>) {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(slot) {
             let now = self.steady.told();
-            let ask = self.batches[place.0]
+            let ask = self.operations.batches[place.0]
                 .as_mut()
                 .and_then(|held| held.finish(place.1, outcome, may_ask, now));
             self.complete_or_ask_lease(place, ask);
@@ -290,12 +327,12 @@ impl Coordinator {
 
     /// Whether the operation may still request a lease.
     pub(super) fn may_ask(&self, slot: usize) -> bool {
-        !matches!(self.pending[slot].work, Work::Lease(_)) && self.knows_leases()
+        !matches!(self.operations.pending[slot].work, Work::Lease(_)) && self.knows_leases()
     }
 
     pub(super) fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
         match ask {
-            None => self.count_completed(place.0),
+            None => self.operations.count_completed(place.0),
             Some(ask) => self.ask_after_read(place, ask),
         }
     }
@@ -305,7 +342,7 @@ impl Coordinator {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(slot) {
             let mut ask = None;
-            if let Some(held) = &mut self.batches[place.0] {
+            if let Some(held) = &mut self.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
                 let outcome = found(self.local.get(command.hash, command.key, now));
                 ask = held.finish(place.1, outcome, may_ask, now);
@@ -316,29 +353,14 @@ impl Coordinator {
 
     /// Frees a slot, so late responses to it are ignored. Returns its operation's batch and index.
     pub(super) fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
-        self.renew_call(slot);
-        match &std::mem::take(&mut self.pending[slot].work) {
+        self.operations.renew_call(slot);
+        match &std::mem::take(&mut self.operations.pending[slot].work) {
             Work::Vacant => return None,
-            Work::Collect(work) => self.collected_bytes -= work.best_bytes(),
+            Work::Collect(work) => self.reads.collected_bytes -= work.best_bytes(),
             Work::Change(work) => self.change_released(work),
             Work::Write(_) | Work::Forward(_) | Work::Lease(_) => {}
         }
-        self.pending_free.push(slot);
-        Some(self.pending[slot].place)
-    }
-
-    /// Counts one operation as complete, and finishes the batch after the last.
-    pub(super) fn count_completed(&mut self, slot: usize) {
-        let Some(held) = &mut self.batches[slot] else {
-            return;
-        };
-        held.open -= 1;
-        if held.open == 0
-            && let Some(held) = self.batches[slot].take()
-        {
-            self.batches_free.push(slot);
-            self.finished
-                .extend(held.reply_to.map(|to| (held.batch, to)));
-        }
+        self.operations.pending_free.push(slot);
+        Some(self.operations.pending[slot].place)
     }
 }

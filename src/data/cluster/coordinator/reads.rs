@@ -11,7 +11,7 @@ use crate::cluster::promises::Stamp;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Command, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Heat, ValueView};
+use crate::store::{Attributes, Copies, Heat, ValueView};
 
 /// Per-core limit on value bytes buffered while waiting for other owners.
 pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
@@ -21,6 +21,24 @@ pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
     reached: 0,
     needed: 1,
 };
+
+/// What a core keeps for its reads.
+#[derive(Debug)]
+pub(super) struct Reads {
+    /// Copies of other cores' hot items.
+    pub(super) copies: Copies,
+    /// Bytes of values buffered while waiting for other owners.
+    pub(super) collected_bytes: usize,
+}
+
+impl Reads {
+    pub(super) fn new(copies_bytes_max: usize) -> Self {
+        Self {
+            copies: Copies::new(copies_bytes_max),
+            collected_bytes: 0,
+        }
+    }
+}
 
 /// A read that compares the answers of several owners.
 #[derive(Debug, Default)]
@@ -62,21 +80,21 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let call = self.next_call();
+        let call = self.operations.next_call();
         let work = self.collect(command, call, self.patience(), now);
         if work.got >= work.needed {
-            self.abandon_call();
+            self.operations.abandon_call();
             return Some(found(self.local.get(command.hash, command.key, now)));
         }
         if work.got + work.open < work.needed {
-            self.abandon_call();
+            self.operations.abandon_call();
             self.counters.read_quorum_failures += 1;
             return Some(Outcome::TooFewOwners {
                 reached: work.got,
                 needed: work.needed,
             });
         }
-        self.wait(place, Work::Collect(work));
+        self.operations.wait(place, Work::Collect(work));
         None
     }
 
@@ -121,20 +139,20 @@ impl Coordinator {
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
     pub(super) fn collect_again(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.pending[slot].work else {
+        let Work::Collect(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         let patience = work.patience;
-        self.collected_bytes -= work.best_bytes();
+        self.reads.collected_bytes -= work.best_bytes();
         work.best = None;
-        let (batch, index) = self.pending[slot].place;
-        let Some(held) = self.batches[batch].take() else {
+        let (batch, index) = self.operations.pending[slot].place;
+        let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
-        let call = self.renew_call(slot);
+        let call = self.operations.renew_call(slot);
         let work = self.collect(&held.batch.command(index), call, patience, now);
-        self.batches[batch] = Some(held);
-        self.pending[slot].work = Work::Collect(work);
+        self.operations.batches[batch] = Some(held);
+        self.operations.pending[slot].work = Work::Collect(work);
         self.check_collect(slot, now);
     }
 
@@ -150,7 +168,7 @@ impl Coordinator {
             answer,
             Answer::Refused(Refusal::NotOwner | Refusal::NotJoined)
         );
-        if let Work::Collect(work) = &mut self.pending[slot].work {
+        if let Work::Collect(work) = &mut self.operations.pending[slot].work {
             work.refused |= is_refused || !agrees;
         }
         let Answer::Read { holding, held } = *answer else {
@@ -164,7 +182,7 @@ impl Coordinator {
             self.read_failed(slot, now);
             return;
         }
-        match &mut self.pending[slot].work {
+        match &mut self.operations.pending[slot].work {
             Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(slot, &held, now),
@@ -185,7 +203,7 @@ impl Coordinator {
                             self.finish(slot, Outcome::Missing);
                             return;
                         }
-                        self.collected_bytes += best.bytes();
+                        self.reads.collected_bytes += best.bytes();
                         work.best = Some(best);
                         self.conclude(slot, now);
                     }
@@ -202,10 +220,10 @@ impl Coordinator {
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
-                    self.collected_bytes -= work.best_bytes();
-                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
+                    self.reads.collected_bytes -= work.best_bytes();
+                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.reads.collected_bytes);
                     work.best = Some(Best::from_held(held, node, room));
-                    self.collected_bytes += work.best_bytes();
+                    self.reads.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(slot, now);
             }
@@ -213,7 +231,7 @@ impl Coordinator {
     }
 
     pub(super) fn read_failed(&mut self, slot: usize, now: UnixMs) {
-        match &mut self.pending[slot].work {
+        match &mut self.operations.pending[slot].work {
             Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(slot, true, now),
             // Other owners may have the value: a quorum has just answered.
@@ -232,14 +250,14 @@ impl Coordinator {
     }
 
     fn check_collect(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &self.pending[slot].work else {
+        let Work::Collect(work) = &self.operations.pending[slot].work else {
             return;
         };
         if work.got >= work.needed {
             self.conclude(slot, now);
         } else if work.got + work.open < work.needed {
             if work.refused && self.steady.now() < work.patience {
-                self.wait_for_rosters(slot);
+                self.operations.wait_for_rosters(slot);
                 return;
             }
             self.unreached(slot, work.got, work.needed);
@@ -248,21 +266,21 @@ impl Coordinator {
 
     /// Finishes a read with enough responses: fetches the value if needed and does read repair.
     fn conclude(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.pending[slot].work else {
+        let Work::Collect(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         let Some(mut best) = work.best.take() else {
             self.finish(slot, Outcome::Missing);
             return;
         };
-        self.collected_bytes -= best.bytes();
+        self.reads.collected_bytes -= best.bytes();
         if best.is_denial() && work.has_kept {
             // A lock must not look free because one owner denies it.
             return self.read_by_vote(slot);
         }
         let seen = std::mem::take(&mut work.seen);
-        let (batch, index) = self.pending[slot].place;
-        let Some(held) = self.batches[batch].take() else {
+        let (batch, index) = self.operations.pending[slot].place;
+        let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
@@ -281,8 +299,8 @@ impl Coordinator {
             && best.is_visible(now)
         {
             let asked = self.fetch(slot, node, command.key);
-            self.batches[batch] = Some(held);
-            if let Work::Collect(work) = &mut self.pending[slot].work {
+            self.operations.batches[batch] = Some(held);
+            if let Work::Collect(work) = &mut self.operations.pending[slot].work {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
             if !asked {
@@ -291,7 +309,7 @@ impl Coordinator {
             return;
         }
         self.repair(&command, &best, &seen, now);
-        self.batches[batch] = Some(held);
+        self.operations.batches[batch] = Some(held);
         self.finish_with_best(slot, &best, now);
     }
 
@@ -322,7 +340,7 @@ impl Coordinator {
 
     /// Fetches the value from `node`. Responses to earlier calls no longer count.
     fn fetch(&mut self, slot: usize, node: NodeIx, key: &[u8]) -> bool {
-        let call = self.renew_call(slot);
+        let call = self.operations.renew_call(slot);
         self.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
     }
 
@@ -371,7 +389,7 @@ impl Coordinator {
         for &(node, _) in seen.iter().filter(is_older) {
             self.counters.read_repair += 1;
             let waits = |link: &super::Link| !link.data.is_idle();
-            let coalesced = self.links.get(node.index()).is_some_and(waits);
+            let coalesced = self.peers.links.get(node.index()).is_some_and(waits);
             if node == self.view.me() {
                 self.take_in(hash, &write, now);
                 continue;

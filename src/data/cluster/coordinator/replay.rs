@@ -9,7 +9,7 @@ use crate::mutation::{Mutation, planted};
 
 impl Coordinator {
     pub(super) fn replay_hints(&mut self, node: NodeIx, now: UnixMs) {
-        let link = &mut self.links[node.index()];
+        let link = &mut self.peers.links[node.index()];
         if link.replaying > 0 || !link.bulk.is_up() || !self.view.reachable(node) {
             return;
         }
@@ -25,13 +25,13 @@ impl Coordinator {
             link.replay_sent = link.replaying as u64;
             link.replay_taken = 0;
             link.replay_began = self.steady.now();
-            self.dirty.push((node, Lane::Bulk));
+            self.peers.dirty.push((node, Lane::Bulk));
         }
     }
 
     /// Completes one hint. After the last, replays more at once unless the peer accepted none.
     pub(super) fn hint_done(&mut self, node: NodeIx, now: UnixMs) {
-        let link = &mut self.links[node.index()];
+        let link = &mut self.peers.links[node.index()];
         link.replaying -= 1;
         if link.replaying > 0 {
             return;

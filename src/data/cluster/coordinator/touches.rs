@@ -14,14 +14,14 @@ impl Coordinator {
     pub(super) fn send_touches(&mut self, lane: Lane) {
         for hash in self.local.shard_mut().take_hits() {
             for owner in self.view.co_owners(hash.partition()) {
-                if let Some(link) = self.links.get_mut(owner.index()) {
+                if let Some(link) = self.peers.links.get_mut(owner.index()) {
                     put_hash(&mut link.touches, hash);
                 }
             }
             self.counters.touches += 1;
         }
-        for index in 0..self.links.len() {
-            let mut touches = std::mem::take(&mut self.links[index].touches);
+        for index in 0..self.peers.links.len() {
+            let mut touches = std::mem::take(&mut self.peers.links[index].touches);
             if !touches.is_empty() {
                 let hashes = Hashes(&touches);
                 self.push(
@@ -32,7 +32,7 @@ impl Coordinator {
                 );
                 touches.clear();
             }
-            self.links[index].touches = touches;
+            self.peers.links[index].touches = touches;
         }
     }
 

@@ -154,7 +154,7 @@ impl Coordinator {
         }
         self.touch_before_write();
         let version = self.local.stamp(now);
-        let call = self.next_call();
+        let call = self.operations.next_call();
         let answers = match self.send_write(command, version, &targets, call, now) {
             Ok(answers) => answers,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
@@ -170,16 +170,16 @@ impl Coordinator {
             learned: Vec::new(),
         };
         if work.is_met() {
-            self.abandon_call();
+            self.operations.abandon_call();
             self.counters.write_acks += 1;
             return Some(written(deletes, version));
         }
         if !work.can_be_met(false) {
-            self.abandon_call();
+            self.operations.abandon_call();
             self.counters.write_quorum_failures += 1;
             return Some(targets.shortage(work.level, answers.stored, answers.held));
         }
-        self.wait(place, Work::Write(work));
+        self.operations.wait(place, Work::Write(work));
         None
     }
 
@@ -187,7 +187,7 @@ impl Coordinator {
     pub(super) fn in_reach(&self, targets: &Targets) -> u32 {
         let owners = targets.as_slice().iter().enumerate();
         owners.fold(0, |bits, (position, &owner)| {
-            let link = self.links.get(owner.index());
+            let link = self.peers.links.get(owner.index());
             let is_up = link.is_some_and(|link| link.data.is_up());
             let is_here = owner == self.view.me();
             match is_here || is_up && self.view.reachable(owner) {
@@ -287,7 +287,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         let own_origin = self.local.origin();
-        let Work::Write(work) = &mut self.pending[slot].work else {
+        let Work::Write(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         if work.version != version {
@@ -352,7 +352,7 @@ impl Coordinator {
         version: Version,
         now: UnixMs,
     ) {
-        if let Work::Write(work) = &mut self.pending[slot].work
+        if let Work::Write(work) = &mut self.operations.pending[slot].work
             && work.version == version
         {
             work.answers.open &= !work.targets.bit(node);
@@ -361,14 +361,14 @@ impl Coordinator {
     }
 
     fn check_write(&mut self, slot: usize, now: UnixMs) {
-        let (batch, index) = self.pending[slot].place;
-        let Work::Write(work) = &mut self.pending[slot].work else {
+        let (batch, index) = self.operations.pending[slot].place;
+        let Work::Write(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         let Answers { stored, held, .. } = work.answers;
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
-            let batch = self.batches[batch].as_ref();
+            let batch = self.operations.batches[batch].as_ref();
             let deletes = batch
                 .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
             let outcome = written(deletes, work.version);
@@ -380,7 +380,7 @@ impl Coordinator {
             self.send_write_again(slot, now);
         } else if !work.can_be_met(!spent) {
             if work.answers.refused && self.steady.now() < work.patience {
-                self.wait_for_rosters(slot);
+                self.operations.wait_for_rosters(slot);
                 return;
             }
             let outcome = work.targets.shortage(work.level, stored, held);
@@ -394,22 +394,22 @@ impl Coordinator {
     /// only its hint had won a tie.)
     pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
         let version = self.local.stamp(now);
-        let Work::Write(work) = &mut self.pending[slot].work else {
+        let Work::Write(work) = &mut self.operations.pending[slot].work else {
             return;
         };
         work.version = version;
-        let (batch_slot, index) = self.pending[slot].place;
+        let (batch_slot, index) = self.operations.pending[slot].place;
         // Take the batch out so it can be read while `self` is mutated.
-        let Some(held) = self.batches[batch_slot].take() else {
+        let Some(held) = self.operations.batches[batch_slot].take() else {
             return;
         };
         let command = held.batch.command(index);
         let partition = command.hash.partition();
         let targets = Targets::of(&self.view, partition);
-        let call = self.renew_call(slot);
+        let call = self.operations.renew_call(slot);
         let sent = self.send_write(&command, version, &targets, call, now);
-        self.batches[batch_slot] = Some(held);
-        if let Work::Write(work) = &mut self.pending[slot].work {
+        self.operations.batches[batch_slot] = Some(held);
+        if let Work::Write(work) = &mut self.operations.pending[slot].work {
             work.targets = targets;
             work.configuration = self.view.configuration(partition);
             // If the write no longer fits, no owner has this version.

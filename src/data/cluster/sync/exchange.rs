@@ -174,7 +174,7 @@ impl Coordinator {
         self.go_on(node, now);
         if self.sync.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
-            for index in 0..self.links.len() {
+            for index in 0..self.peers.links.len() {
                 let other = NodeIx(index as u16);
                 if self.sync.session(other).waits_for_others() {
                     self.go_on(other, now);

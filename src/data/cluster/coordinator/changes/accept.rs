@@ -85,7 +85,7 @@ impl Coordinator {
         whom: u32,
         now: UnixMs,
     ) {
-        let (call, configuration) = (self.call(slot), work.configuration);
+        let (call, configuration) = (self.operations.call(slot), work.configuration);
         let targets = work.targets;
         let me = targets.bit(self.view.me()) & whom;
         if me != 0 {

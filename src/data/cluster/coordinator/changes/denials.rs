@@ -53,7 +53,7 @@ impl Coordinator {
                 }
             }
         }
-        self.collected_bytes -= work.newest_bytes();
+        self.reads.collected_bytes -= work.newest_bytes();
         let denial = Held::of(Resident::denial(highest));
         work.newest = Some(Best::local(&denial, self.view.me()));
         work.same = work.deniers(|denial| denial.version == highest && denial.sure);
@@ -75,11 +75,11 @@ impl Coordinator {
 
     /// Turns a read that has met a dispute into a linearizable one.
     pub(in super::super) fn read_by_vote(&mut self, slot: usize) {
-        let (batch, index) = self.pending[slot].place;
+        let (batch, index) = self.operations.pending[slot].place;
         if let Some(hash) = self.with_batch(batch, |_, batch| batch.command(index).hash) {
-            self.renew_call(slot);
-            self.pending[slot].work = Work::Change(Box::new(self.new_change(hash)));
-            self.turns.ready.push(slot);
+            self.operations.renew_call(slot);
+            self.operations.pending[slot].work = Work::Change(Box::new(self.new_change(hash)));
+            self.changes.turns.ready.push(slot);
         }
     }
 
@@ -94,14 +94,17 @@ impl Coordinator {
             settles: Some(disputed),
             ..self.new_change(hash)
         };
-        let slot = self.next_slot();
-        self.wait(place, Work::Change(Box::new(work)));
-        self.turns.ready.push(slot);
+        let slot = self.operations.next_slot();
+        self.operations.wait(place, Work::Change(Box::new(work)));
+        self.changes.turns.ready.push(slot);
     }
 
     /// Whether this core is settling a dispute about the key.
     pub(in super::super) fn is_settling(&self, hash: KeyHash) -> bool {
         let settles = |work: &Work| matches!(work, Work::Change(work) if work.settles.is_some() && work.hash == hash);
-        self.pending.iter().any(|pending| settles(&pending.work))
+        self.operations
+            .pending
+            .iter()
+            .any(|pending| settles(&pending.work))
     }
 }

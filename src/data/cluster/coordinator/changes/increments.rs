@@ -47,10 +47,10 @@ impl Coordinator {
     /// The increments queued directly behind `first`.
     fn followers(&self, first: &ChangeWork) -> impl Iterator<Item = Addition> {
         let own = first.increments.addition.as_ref();
-        let queue = own.and_then(|_| self.turns.queues.get(&first.hash));
+        let queue = own.and_then(|_| self.changes.turns.queues.get(&first.hash));
         let slots = queue.into_iter().flat_map(|queue| &queue.slots);
         slots.skip(1).take(FOLLOWERS_MAX).map_while(move |&slot| {
-            let Work::Change(work) = &self.pending[slot].work else {
+            let Work::Change(work) = &self.operations.pending[slot].work else {
                 return None;
             };
             let ((key, _), (other, addition)) = own.zip(work.increments.addition.as_ref())?;
@@ -125,7 +125,7 @@ impl Coordinator {
         });
         let first = outcomes.next().unwrap_or(outcome);
         for outcome in outcomes {
-            let queue = self.turns.queues.get_mut(&hash);
+            let queue = self.changes.turns.queues.get_mut(&hash);
             if let Some(follower) = queue.and_then(|queue| queue.slots.remove(1)) {
                 self.with_change(follower, |_, _, work| work.queued = false);
                 self.finish_change(follower, outcome);

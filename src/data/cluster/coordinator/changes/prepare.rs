@@ -20,7 +20,7 @@ impl Coordinator {
         whom: u32,
         now: UnixMs,
     ) {
-        let call = self.call(slot);
+        let call = self.operations.call(slot);
         let (hash, key) = (command.hash, command.key);
         let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.local.origin()));
         let targets = work.targets;
@@ -91,13 +91,13 @@ impl Coordinator {
         let stamp = held.stamp();
         let known = work.newest.as_ref().map(Best::stamp);
         if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
-            self.collected_bytes -= work.newest_bytes();
-            let room = COLLECTED_BYTES_MAX.saturating_sub(self.collected_bytes);
+            self.reads.collected_bytes -= work.newest_bytes();
+            let room = COLLECTED_BYTES_MAX.saturating_sub(self.reads.collected_bytes);
             let newest = match node == self.view.me() {
                 true => Best::local(&held, node),
                 false => Best::from_held(&held, node, room),
             };
-            self.collected_bytes += newest.bytes();
+            self.reads.collected_bytes += newest.bytes();
             work.newest = Some(newest);
         } else if known == Some(stamp)
             && let Some(newest) = &mut work.newest
@@ -105,7 +105,7 @@ impl Coordinator {
             newest.made_from = newest.made_from.or(held.made_from);
             if held.body == HeldBody::Tombstone {
                 // A tag invalidated the item, and not all owners know yet.
-                self.collected_bytes -= newest.bytes();
+                self.reads.collected_bytes -= newest.bytes();
                 (newest.body, newest.expires_at) = (BestBody::Tombstone, held.expires_at);
             }
         }
