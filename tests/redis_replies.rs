@@ -375,10 +375,8 @@ fn clients_are_greeted_as_they_expect() {
         ("CLIENT GETNAME", "$2 me"),
         (
             "CLIENT TRACKING on",
-            "-ERR unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME and SETINFO; \
-             use INFO clients for the connection count",
+            "-ERR unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST and KILL",
         ),
-        ("CLIENT INFO", "$38 id=1 name=me db=0 user=default resp=2\n"),
         ("CONFIG GET save", "*2 $4 save $0 "),
         ("TIME", "*2 $10 1800000005 $1 0"),
         (

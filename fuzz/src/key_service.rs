@@ -225,6 +225,7 @@ impl<F: Format, J: Job<F>> Service for Core<F, J> {
                 }
                 // The threads of a node do that.
                 Step::Clear(_) => answer = Some(Answer::Cleared(Err(NotCleared::Busy))),
+                Step::Connections(_) => answer = Some(Answer::Connections(Vec::new())),
                 Step::Done => {
                     pipeline.fanout.reset();
                     return;

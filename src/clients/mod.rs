@@ -22,6 +22,7 @@
 //! Commands are the only way to access data. If a protocol needs something that no [`Command`]
 //! expresses, add an [`Action`] that all protocols can use.
 
+pub mod connected;
 pub mod http;
 pub mod keyspace;
 pub mod memcached;

@@ -51,6 +51,9 @@ pub trait KeyProtocol<S: KeyService> {
 
     /// Frees the memory allocated for a large request.
     fn shrink(&mut self) {}
+
+    /// Updates the connection's [`Profile`](super::connected::Profile), once for each pass.
+    fn publish(&self) {}
 }
 
 /// The result of [`KeyProtocol::handle`].
@@ -161,6 +164,7 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             handled += 1;
         };
         self.protocol.shrink();
+        self.protocol.publish();
         next
     }
 

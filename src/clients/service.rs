@@ -16,6 +16,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::connected::{Query, Selected};
 use super::keyspace::scan;
 use crate::auth::{Identity, Scope};
 use crate::clock::Version;
@@ -139,6 +140,8 @@ pub enum Step {
     Keys(scan::Request),
     /// A cluster-wide clear of one namespace, or of all (`None`).
     Clear(Option<Namespace>),
+    /// A query on the connections of this node.
+    Connections(Box<Query>),
     /// Nothing: the response is written.
     Done,
 }
@@ -149,6 +152,8 @@ pub enum Answer {
     Keys(Keys),
     /// After [`Step::Clear`].
     Cleared(Result<Version, NotCleared>),
+    /// After [`Step::Connections`], in the order of their ids.
+    Connections(Vec<Selected>),
 }
 
 /// The result of a cluster-wide key listing.

@@ -14,6 +14,7 @@ use std::sync::mpsc;
 use super::control::Clear;
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
+use super::core::register::Visit;
 use super::security::Security;
 use crate::clients::ClientProtocol;
 use crate::clients::keyspace::scan::KeyScan;
@@ -32,6 +33,8 @@ pub enum Task {
     Scan(Box<KeyScan>),
     /// Operations of another node.
     Frame(Box<PeerFrame>),
+    /// A query on the connections of clients.
+    Clients(Box<Visit>),
 }
 
 #[derive(Debug)]

@@ -75,6 +75,7 @@ struct Entry {
     wait: Wait,
     /// Orders idle connections by when they became idle.
     idle_turn: u64,
+    idle_since_ms: u64,
     expired: Option<Wait>,
     /// The bytes moved when the current period began. For a write that takes a system call, so it
     /// is `None` until a sweep finds the write still pending.
@@ -162,6 +163,7 @@ impl Deadlines {
             deadline_ms: u64::MAX,
             wait: Wait::Nothing,
             idle_turn: 0,
+            idle_since_ms: 0,
             expired: None,
             moved: None,
             read_ahead_budget: None,
@@ -192,6 +194,14 @@ impl Deadlines {
     /// How many connections timed out in this wait.
     pub fn expired(&self, wait: Wait) -> u64 {
         self.expired[wait as usize].get()
+    }
+
+    /// How long the connection in this [slot](Watch::slot) has been waiting for a request.
+    pub fn idle_time(&self, slot: usize) -> Duration {
+        let entries = self.entries.borrow();
+        let idle = entries.get(slot).filter(|entry| entry.wait == Wait::Idle);
+        let idle_ms = idle.map_or(0, |entry| self.now_ms().saturating_sub(entry.idle_since_ms));
+        Duration::from_millis(idle_ms)
     }
 
     pub fn displaced(&self) -> u64 {
@@ -348,6 +358,7 @@ impl Watch {
             let turns = &self.deadlines.idle_turns;
             turns.set(turns.get() + 1);
             entry.idle_turn = turns.get();
+            entry.idle_since_ms = self.deadlines.now_ms();
         }
         entry.deadline_ms = limit.map_or(u64::MAX, |limit| {
             let limit_ms = limit.as_millis() as u64;
@@ -362,6 +373,11 @@ impl Watch {
     /// Keeps receiving while a write is blocked: see [`read_ahead`](super::read_ahead).
     pub fn read_ahead_within(&self, budget: &Rc<CoreBudget>) {
         self.deadlines.entries.borrow_mut()[self.index].read_ahead_budget = Some(Rc::clone(budget));
+    }
+
+    /// A small number that no other open connection of these deadlines has.
+    pub fn slot(&self) -> usize {
+        self.index
     }
 
     pub fn socket(&self) -> Aborter {

@@ -146,8 +146,22 @@ impl Aborter {
 
     /// How many bytes the stream has received so far.
     #[inline]
-    pub(super) fn received(&self) -> u64 {
+    pub fn received(&self) -> u64 {
         self.0.received.get()
+    }
+
+    /// How many bytes the kernel has taken for sending so far.
+    pub fn written(&self) -> u64 {
+        self.0.written.get()
+    }
+
+    /// The address of the other end, and of this one.
+    pub fn addresses(&self) -> io::Result<(SocketAddr, SocketAddr)> {
+        let of_ip = |address: socket2::SockAddr| {
+            let address = address.as_socket().map(canonical);
+            address.ok_or(io::ErrorKind::InvalidData)
+        };
+        self.with_socket(|socket| Ok((of_ip(socket.peer_addr()?)?, of_ip(socket.local_addr()?)?)))
     }
 
     /// How many bytes the peer has acknowledged so far. Counting finished writes would not do: the

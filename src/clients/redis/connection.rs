@@ -14,6 +14,7 @@
 //! it has ended.
 
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use super::execution::command::Run;
@@ -24,6 +25,7 @@ use super::reply::Error;
 use super::{Job, RedisFormat, login, table};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::clients::connected::Profile;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::{Job as _, KeyService};
 use crate::namespace::Namespace;
@@ -68,6 +70,13 @@ impl Connection {
     pub fn within(mut self, buffer_limit: u64) -> Self {
         let bytes_max = (buffer_limit / 3).min(u32::MAX.into()) as usize;
         self.multi_key_bytes_max = bytes_max.max(self.request_bytes_max);
+        self
+    }
+
+    /// Shows the connection to operators through `profile`.
+    #[must_use]
+    pub fn known_as(mut self, profile: Rc<Profile>) -> Self {
+        self.session.profile = profile;
         self
     }
 
@@ -219,6 +228,7 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     };
     match admit(command.scope)? {
         None if command.also_reads(args) => admit(Some(Scope::Read)),
+        None if command.is_admin_request(args) => admit(Some(Scope::Admin)),
         next => Ok(next),
     }
 }
@@ -259,6 +269,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
         }
     }
+    session.last_command = Some(command.name);
     if session.queues(command, args, budget)? {
         // It gets its span when EXEC runs it.
         pipeline.measured.recording = None;
@@ -275,6 +286,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         session.authorization = Some(shown.into());
     }
+    session.commands += 1;
     let counters = service.counters().get(service.core_index());
     let counters = counters.map(|core| &core.protocols.commands[table::position(command)]);
     let timed = counters.and_then(|counters| Some((counters, counters.count()?, service.uptime())));
@@ -451,5 +463,10 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     #[inline]
     fn shrink(&mut self) {
         self.parser.shrink();
+    }
+
+    #[inline]
+    fn publish(&self) {
+        self.session.publish();
     }
 }

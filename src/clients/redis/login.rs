@@ -12,7 +12,7 @@ use crate::server::ApiError;
 const NO_NAME: &[u8] = b"default";
 
 /// The maximum length of a connection name. A hostname fits.
-const CLIENT_NAME_BYTES_MAX: usize = 256;
+pub const CLIENT_NAME_BYTES_MAX: usize = 256;
 
 /// The arguments of HELLO.
 pub struct Hello<'a> {

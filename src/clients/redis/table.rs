@@ -1,8 +1,8 @@
 //! The supported commands, one row each.
 
 use super::commands::{
-    connection, expiry, hashes, keys, leases, monitoring, numbers, scripts, server, strings,
-    transactions,
+    client, connection, expiry, hashes, keys, leases, monitoring, numbers, scripts, server,
+    strings, transactions,
 };
 use super::execution::command::Combine::{AllOk, Array, Count};
 use super::execution::command::Group::{
@@ -37,8 +37,8 @@ const COMMANDS: &[Command] = &[
         "Appends to a value, creating it if it is missing.").needs(Write, One),
     row(Connection, "auth [user] password", Handler(connection::ok),
         "Authenticates with a token, or with a user name and password.").logs_in().changes_session(),
-    row(Connection, "client subcommand [argument ...]", Handler(connection::client),
-        "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO)."),
+    row(Connection, "client subcommand [argument ...]", Handler(client::client),
+        "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO). With the admin scope, lists or closes the connections of the node (LIST, KILL).").needs_admin_for(&["list", "kill"]),
     row(Server, "command [subcommand [argument ...]]", Handler(server::command),
         "Describes the supported commands (INFO, DOCS, LIST, COUNT)."),
     row(Server, "config get [pattern ...]", Handler(server::config),

@@ -157,17 +157,24 @@ impl Core {
         watch: Watch,
         is_over_limit: bool,
     ) {
+        let session = Rc::new(session);
+        // A connection above the limit is no client's, and has its slot among other deadlines.
+        let slot = (!is_over_limit).then(|| watch.slot());
+        if slot.is_some() {
+            self.register.add(protocol, &session, &watch);
+        }
         match protocol {
-            ClientProtocol::Http => self.spawn_connection(is_over_limit, move |core| {
+            ClientProtocol::Http => self.spawn_connection(slot, move |core| {
                 core.serve_http(session, stream, watch, is_over_limit)
             }),
-            ClientProtocol::Redis => self.spawn_connection(is_over_limit, |core| {
+            ClientProtocol::Redis => self.spawn_connection(slot, |core| {
                 let shared = Rc::clone(&core.redis);
                 let protocol = redis::Connection::new(&shared.limits)
-                    .within(core.node.settings.buffer_limit.0);
+                    .within(core.node.settings.buffer_limit.0)
+                    .known_as(core.register.profile(&watch));
                 core.serve_keys(protocol, shared, session, stream, watch)
             }),
-            ClientProtocol::Memcached => self.spawn_connection(is_over_limit, |core| {
+            ClientProtocol::Memcached => self.spawn_connection(slot, |core| {
                 let shared = Rc::clone(&core.memcached);
                 let protocol = memcached::Connection::new(&shared.limits);
                 core.serve_keys(protocol, shared, session, stream, watch)
@@ -175,16 +182,20 @@ impl Core {
         }
     }
 
-    /// The future is made inside the task: one that is moved in would be stored twice.
+    /// The future is made inside the task: one that is moved in would be stored twice. `slot` is
+    /// the connection's place in the register, unless it is above the limit.
     fn spawn_connection<F: Future<Output = ()>>(
         self: &Rc<Self>,
-        is_over_limit: bool,
+        slot: Option<usize>,
         serve: impl FnOnce(Rc<Self>) -> F + 'static,
     ) {
         let core = Rc::clone(self);
         runtime::spawn(async move {
             serve(Rc::clone(&core)).await;
-            core.closed(is_over_limit);
+            if let Some(slot) = slot {
+                core.register.remove(slot);
+            }
+            core.closed(slot.is_none());
         });
     }
 
@@ -198,7 +209,7 @@ impl Core {
 
     fn serve_http(
         self: Rc<Self>,
-        session: Session,
+        session: Rc<Session>,
         stream: impl Transport,
         watch: Watch,
         is_over_limit: bool,

@@ -112,6 +112,9 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
                 Step::Clear(namespace) => {
                     answer = Some(Answer::Cleared(core.clear(namespace).await));
                 }
+                Step::Connections(query) => {
+                    answer = Some(Answer::Connections(core.query_clients(state, &query).await));
+                }
                 Step::Done => break,
             }
             now = core.now();
@@ -211,7 +214,7 @@ impl Core {
         self: Rc<Self>,
         protocol: impl KeyProtocol<KeyClients<F, J>>,
         shared: Rc<Shared<F>>,
-        session: Session,
+        session: Rc<Session>,
         stream: impl Transport,
         watch: Watch,
     ) -> impl Future<Output = ()> {

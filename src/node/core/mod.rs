@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this one | the core's state, and the loop that takes messages of other threads |
 //! | [`accept`] | accepts clients |
+//! | [`register`] | lists and closes their connections |
 //! | [`http_service`] | serves clients over HTTP |
 //! | [`key_service`] | serves Redis and memcached clients |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
@@ -39,6 +40,7 @@ mod other_cores;
 pub mod peer_links;
 pub mod peer_service;
 mod prefetch;
+pub mod register;
 mod slices;
 mod spans;
 mod stalls;
@@ -85,6 +87,7 @@ use other_cores::{ConnectionState, Connections, Credits, Sibling};
 use peer_links::PeerLinks;
 use peer_service::PeerService;
 use prefetch::Prefetcher;
+use register::Register;
 
 /// Hints, repair and listings may take so many times as long as requests of clients.
 const BULK_TIMEOUTS: u32 = 5;
@@ -135,6 +138,7 @@ pub struct Core {
     redis: Rc<Shared<RedisFormat>>,
     memcached: Rc<Shared<MemcachedFormat>>,
     deadlines: Rc<Deadlines>,
+    register: Register,
     /// Of connections above the limit.
     over_limit: Rc<Deadlines>,
     handshakes: Rc<Handshakes>,
@@ -209,6 +213,7 @@ impl Core {
             ),
             memcached: Shared::counting(limits::clients(settings), client_budget, &counters),
             deadlines: Deadlines::new(timeouts),
+            register: Register::default(),
             over_limit: accept::over_limit_deadlines(timeouts),
             handshakes: Handshakes::new(handshakes_max),
             listings: Credits::new(SCANS_MAX),

@@ -22,6 +22,8 @@ use super::Core;
 use super::admin::ADMIN_REQUESTS_MAX;
 use super::balance::MOVING_MAX;
 use super::peer_service::PeerFrame;
+use super::register::Visit;
+use crate::clients::connected::{Query, Selected};
 use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::UnixMs;
 use crate::commands::{Fanout, ReplyTo};
@@ -72,7 +74,7 @@ impl Sibling {
     fn credits(&self, task: &Task) -> &Credits {
         match task {
             Task::Batch(_) => &self.batches,
-            Task::Scan(_) => &self.scans,
+            Task::Scan(_) | Task::Clients(_) => &self.scans,
             Task::Frame(_) => &self.frames,
         }
     }
@@ -181,7 +183,7 @@ pub struct ConnectionState {
     /// Its number among the core's connections.
     index: usize,
     pub(super) answers: Rc<Answers>,
-    pub(super) session: Session,
+    pub(super) session: Rc<Session>,
     /// Where a peer speaks from.
     pub(super) ip: Option<IpAddr>,
     /// Whether it was accepted above the limit, for liveness probes only.
@@ -207,7 +209,7 @@ impl ConnectionState {
 }
 
 impl Core {
-    pub(super) fn connection(self: &Rc<Self>, session: Session) -> ConnectionState {
+    pub(super) fn connection(self: &Rc<Self>, session: impl Into<Rc<Session>>) -> ConnectionState {
         let answers = Rc::new(Answers::default());
         let mut connections = self.waiting.borrow_mut();
         let index = connections.free.pop().unwrap_or_else(|| {
@@ -219,7 +221,7 @@ impl Core {
             core: Rc::clone(self),
             index,
             answers,
-            session,
+            session: session.into(),
             ip: None,
             is_over_limit: false,
         }
@@ -361,6 +363,28 @@ impl Core {
         scans.chain([own]).collect()
     }
 
+    /// Runs a query on the connections of every core.
+    pub(super) async fn query_clients(
+        &self,
+        state: &ConnectionState,
+        query: &Query,
+    ) -> Vec<Selected> {
+        let is_needed = |&core: &CoreId| core != self.id && !query.is_about_asker();
+        for core in self.cores.cores().filter(is_needed) {
+            let (query, selected) = (query.clone(), Vec::new());
+            let visit = Box::new(Visit { query, selected });
+            self.ask(state, core, Task::Clients(visit)).await;
+        }
+        let mut selected = self.visit_clients(query).await;
+        for task in state.answers.take().await {
+            if let Task::Clients(visit) = task {
+                selected.extend(visit.selected);
+            }
+        }
+        selected.sort_unstable_by_key(|client| client.id);
+        selected
+    }
+
     /// Gives another core a task, once there is a credit for it.
     async fn ask(&self, state: &ConnectionState, core: CoreId, task: Task) {
         let credits = self.siblings[core.index()].credits(&task);
@@ -393,6 +417,14 @@ impl Core {
             Task::Frame(mut frame) => {
                 frame.execute(&mut self.cluster.borrow_mut(), self.now());
                 Task::Frame(frame)
+            }
+            Task::Clients(mut visit) => {
+                let core = Rc::clone(self);
+                return runtime::spawn(async move {
+                    visit.selected = core.visit_clients(&visit.query).await;
+                    let done = CoreMessage::Done(Task::Clients(visit), reply_to);
+                    core.send(reply_to.core, done);
+                });
             }
             Task::Scan(mut scan) => {
                 let core = Rc::clone(self);

@@ -1,6 +1,7 @@
 //! Redis clients on real nodes. tests/redis_replies.rs has the replies of each command.
 
 mod client;
+mod client_list;
 mod connections;
 mod errors;
 mod many_keys;

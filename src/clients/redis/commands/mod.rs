@@ -1,5 +1,6 @@
 //! The function of each command, by family. The [`table`](super::table) has their rows.
 
+pub mod client;
 pub mod connection;
 pub mod expiry;
 pub mod hashes;

@@ -30,6 +30,8 @@ pub struct Command {
     arity: i8,
     /// The required scope, or `None` if the command needs no authentication.
     pub scope: Option<Scope>,
+    /// Subcommands that need the admin scope as well.
+    admin_subcommands: &'static [&'static str],
     pub returns_value: ReturnsValue,
     keys: Keys,
     /// Whether the command runs immediately even between MULTI and EXEC.
@@ -162,6 +164,7 @@ impl Command {
             summary,
             arity,
             scope: None,
+            admin_subcommands: &[],
             returns_value: ReturnsValue::Never,
             keys: Keys::None,
             is_never_queued: false,
@@ -176,6 +179,11 @@ impl Command {
     pub const fn needs(mut self, scope: Scope, keys: Keys) -> Self {
         self.scope = Some(scope);
         self.keys = keys;
+        self
+    }
+
+    pub const fn needs_admin_for(mut self, subcommands: &'static [&'static str]) -> Self {
+        self.admin_subcommands = subcommands;
         self
     }
 
@@ -350,6 +358,13 @@ impl Command {
                 .from(3)
                 .any(|option| option.eq_ignore_ascii_case(b"GET")),
         }
+    }
+
+    /// Whether the request's subcommand needs the admin scope.
+    #[inline]
+    pub fn is_admin_request(&self, args: Args<'_>) -> bool {
+        let mut names = self.admin_subcommands.iter();
+        names.any(|name| args.get(1).eq_ignore_ascii_case(name.as_bytes()))
     }
 
     /// Whether the command modifies data.

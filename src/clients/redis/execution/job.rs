@@ -1,6 +1,6 @@
 //! Requests that take several steps.
 
-use super::{flush, listing, multi_key, plan, script, transaction};
+use super::{connections, flush, listing, multi_key, plan, script, transaction};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::service::{self, Answer, Step};
 use crate::clients::update::Update;
@@ -22,6 +22,8 @@ pub enum Job {
     Keys(listing::Work),
     /// A flush of one database, or of all.
     Clear(flush::Work),
+    /// CLIENT INFO, LIST or KILL.
+    Connections(connections::Work),
 }
 
 impl service::Job<RedisFormat> for Job {
@@ -29,7 +31,7 @@ impl service::Job<RedisFormat> for Job {
         match self {
             Self::Change(_) | Self::Script(_) | Self::Transaction(_) => Operation::Put,
             Self::Several(work) => work.kind().operation(),
-            Self::Keys(_) => Operation::List,
+            Self::Keys(_) | Self::Connections(_) => Operation::List,
             Self::Clear(_) => Operation::BatchDelete,
         }
     }
@@ -40,7 +42,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Script(work) => work.weight(),
             Self::Several(work) => work.weight(),
             Self::Keys(work) => work.weight,
-            Self::Transaction(_) | Self::Clear(_) => 0,
+            Self::Transaction(_) | Self::Clear(_) | Self::Connections(_) => 0,
         }
     }
 
@@ -65,6 +67,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Transaction(commit) => Ok(commit.step(pipeline, context)),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(work) => work.step(pipeline, answer),
+            Self::Connections(work) => work.step(pipeline, answer),
         };
         step.unwrap_or_else(|error| {
             error.answer(&mut pipeline.responses);

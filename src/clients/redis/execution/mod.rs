@@ -10,12 +10,14 @@
 //! | [`transaction`] | MULTI and EXEC |
 //! | [`script`] | runs and stores scripts |
 //! | [`listing`], [`flush`] | requests on all keys |
+//! | [`connections`] | requests on the node's connections |
 //! | [`job`] | requests that take several steps |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
 pub mod call;
 pub mod command;
+pub mod connections;
 pub mod draft;
 pub mod effect;
 pub mod flush;

@@ -1,9 +1,11 @@
 //! What a connection remembers between requests.
 
 use std::borrow::Cow;
+use std::rc::Rc;
 
 use super::multi_key::ArrayRest;
 use super::transaction::{Exec, Queue, Watched};
+use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
@@ -17,8 +19,11 @@ pub struct Session {
     pub resp: Resp,
     /// The credentials from AUTH or HELLO, as an HTTP `Authorization` value.
     pub authorization: Option<Box<[u8]>>,
-    /// The connection's name, visible only to this client.
-    pub name: Box<[u8]>,
+    /// What CLIENT LIST shows of the connection.
+    pub profile: Rc<Profile>,
+    pub last_command: Option<&'static str>,
+    /// How many commands have run.
+    pub commands: u64,
     /// The selected database.
     pub database: Namespace,
     /// The requests queued since MULTI.
@@ -68,8 +73,32 @@ impl Session {
         error.answer(&mut pipeline.responses);
     }
 
+    /// Returns to the state of a new connection, which is still the same one to an operator.
+    pub fn reset(&mut self) {
+        self.profile.labels.borrow_mut().name = Box::default();
+        *self = Self {
+            profile: Rc::clone(&self.profile),
+            last_command: self.last_command,
+            commands: self.commands,
+            ..Self::default()
+        };
+    }
+
+    /// Updates the profile.
+    #[inline]
+    pub fn publish(&self) {
+        self.profile.activity.set(Some(Activity {
+            database: self.database.name().parse().unwrap_or(0),
+            resp: self.resp.number() as u8,
+            queued: self.queue.as_ref().map(|it| it.requests.count() as u32),
+            last_command: self.last_command,
+            commands: self.commands,
+        }));
+    }
+
     pub fn held(&self) -> usize {
-        let told = self.name.len() + self.authorization.as_ref().map_or(0, |shown| shown.len());
+        let told = self.profile.labels.borrow().held()
+            + self.authorization.as_ref().map_or(0, |shown| shown.len());
         told + self.array.as_ref().map_or(0, |array| array.held())
             + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
             + self.exec.as_ref().map_or(0, |exec| exec.held())

@@ -1,0 +1,139 @@
+//! The open connections of clients, as an operator lists and closes them.
+//!
+//! Each core keeps a register of its own connections. A [`Query`] visits the cores, so a connection
+//! shares nothing with another thread.
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::ClientProtocol;
+
+/// What a connection's protocol shows of it. The connection and its core's register share it.
+#[derive(Debug)]
+pub struct Profile {
+    /// Unique in the process, and larger for later connections.
+    pub id: u64,
+    pub labels: RefCell<Labels>,
+    /// As of the last requests that were handled. `None` before the first, and for protocols that
+    /// have no session.
+    pub activity: Cell<Option<Activity>>,
+}
+
+impl Profile {
+    pub fn new(id: u64) -> Self {
+        Self {
+            id,
+            labels: RefCell::default(),
+            activity: Cell::default(),
+        }
+    }
+}
+
+impl Default for Profile {
+    /// For a connection that is in no register, and so the only one.
+    fn default() -> Self {
+        Self::new(1)
+    }
+}
+
+/// What a client says about itself.
+#[derive(Debug, Default)]
+pub struct Labels {
+    pub name: Box<[u8]>,
+    pub library: Box<[u8]>,
+    pub library_version: Box<[u8]>,
+}
+
+impl Labels {
+    pub fn held(&self) -> usize {
+        self.name.len() + self.library.len() + self.library_version.len()
+    }
+}
+
+/// The session of a Redis connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Activity {
+    pub database: u8,
+    pub resp: u8,
+    /// How many commands are queued since MULTI.
+    pub queued: Option<u32>,
+    pub last_command: Option<&'static str>,
+    pub commands: u64,
+}
+
+/// One connection, at the time of a query.
+pub struct Client<'a> {
+    pub profile: &'a Profile,
+    pub protocol: ClientProtocol,
+    pub address: SocketAddr,
+    pub local_address: SocketAddr,
+    /// The identity behind its last request.
+    pub user: &'a str,
+    pub age: Duration,
+    /// How long it has been waiting for a request.
+    pub idle: Duration,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+/// Selects the connections that meet all of its conditions.
+#[derive(Clone, Debug, Default)]
+pub struct Filter {
+    /// Sorted.
+    pub ids: Option<Vec<u64>>,
+    pub address: Option<SocketAddr>,
+    pub local_address: Option<SocketAddr>,
+    pub user: Option<Box<[u8]>>,
+    pub age_min: Duration,
+    pub except_id: Option<u64>,
+}
+
+impl Filter {
+    /// The part of [`Filter::matches`] that needs no system call.
+    pub fn matches_id(&self, id: u64) -> bool {
+        let is_named = |ids: &Vec<u64>| ids.binary_search(&id).is_ok();
+        self.except_id != Some(id) && self.ids.as_ref().is_none_or(is_named)
+    }
+
+    pub fn matches(&self, client: &Client<'_>) -> bool {
+        self.matches_id(client.profile.id)
+            && self.address.is_none_or(|it| it == client.address)
+            && (self.local_address).is_none_or(|it| it == client.local_address)
+            && (self.user.as_deref()).is_none_or(|it| it == client.user.as_bytes())
+            && client.age >= self.age_min
+    }
+}
+
+/// What to do with each connection that a filter selects.
+#[derive(Clone, Copy, Debug)]
+pub enum Action {
+    /// Describe it with this function, on its own core.
+    Describe(fn(&Client<'_>) -> String),
+    /// Close it. The connection that asks is only reported: it has yet to send its reply.
+    Close,
+}
+
+/// A request about the connections of a node.
+#[derive(Clone, Debug)]
+pub struct Query {
+    /// The id of the connection that asks.
+    pub asker: u64,
+    pub filter: Filter,
+    pub action: Action,
+}
+
+impl Query {
+    /// Whether the asker's core can answer alone.
+    pub fn is_about_asker(&self) -> bool {
+        self.filter.ids.as_deref() == Some(&[self.asker])
+    }
+}
+
+/// A connection that a query has selected.
+#[derive(Debug)]
+pub struct Selected {
+    pub id: u64,
+    /// Empty if the action was to close it.
+    pub description: String,
+}

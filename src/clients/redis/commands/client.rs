@@ -1,0 +1,208 @@
+//! CLIENT: names this connection, and lists and closes the connections of the node.
+
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::clients::ClientProtocol;
+use crate::clients::connected::{Action, Client, Filter, Query};
+use crate::clients::redis::execution::connections::{Reply, Work};
+use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::login::{CLIENT_NAME_BYTES_MAX, client_name};
+use crate::clients::redis::parser::integer;
+use crate::clients::redis::reply::{Error, push_bulk, push_integer, push_null};
+
+/// CLIENT
+pub fn client(call: Call<'_, '_>) -> Called {
+    let (profile, args) = (&call.session.profile, call.args);
+    let out = &mut call.pipeline.responses.bytes;
+    match (args.get(1).to_ascii_uppercase().as_slice(), args.len()) {
+        (b"ID", 2) => push_integer(out, profile.id as i64),
+        (b"GETNAME", 2) => match &*profile.labels.borrow().name {
+            b"" => push_null(out, call.session.resp),
+            name => push_bulk(out, name),
+        },
+        (b"SETNAME", 3) => {
+            profile.labels.borrow_mut().name = client_name(args.get(2))?.into();
+            return call.ok();
+        }
+        (b"SETINFO", 4) => return set_info(call),
+        (b"INFO", 2) => {
+            let own = Filter {
+                ids: Some(vec![profile.id]),
+                ..Filter::default()
+            };
+            return query(&call, own, Action::Describe(info_line), Reply::Text);
+        }
+        (b"LIST", _) => return list(&call),
+        (b"KILL", 3..) => return kill(&call),
+        (b"ID" | b"GETNAME" | b"SETNAME" | b"SETINFO" | b"INFO" | b"KILL", _) => {
+            return Err(call.command.wrong_arity());
+        }
+        _ => {
+            return Err(Error::new(
+                "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST and KILL",
+            ));
+        }
+    }
+    Ok(None)
+}
+
+/// Libraries send this when they connect, so nothing about it is an error.
+fn set_info(call: Call<'_, '_>) -> Called {
+    let value = call.args.get(3);
+    let value = value[..value.len().min(CLIENT_NAME_BYTES_MAX)].into();
+    let labels = &call.session.profile.labels;
+    match call.args.get(2).to_ascii_uppercase().as_slice() {
+        b"LIB-NAME" => labels.borrow_mut().library = value,
+        b"LIB-VER" => labels.borrow_mut().library_version = value,
+        _ => {}
+    }
+    call.ok()
+}
+
+fn list(call: &Call<'_, '_>) -> Called {
+    let filter = parse_filter(call, false)?;
+    query(call, filter, Action::Describe(list_line), Reply::Text)
+}
+
+fn kill(call: &Call<'_, '_>) -> Called {
+    let (mut filter, reply) = match call.args.len() {
+        3 => {
+            let filter = Filter {
+                address: Some(address(call.args.get(2))?),
+                ..Filter::default()
+            };
+            (filter, Reply::OkIfAny)
+        }
+        _ => (parse_filter(call, true)?, Reply::Count),
+    };
+    // Closing its own connection would leave a transaction half done.
+    if call.session.exec.is_some() {
+        filter.except_id = Some(call.session.profile.id);
+    }
+    query(call, filter, Action::Close, reply)
+}
+
+fn query(call: &Call<'_, '_>, filter: Filter, action: Action, reply: Reply) -> Called {
+    let query = Query {
+        asker: call.session.profile.id,
+        filter,
+        action,
+    };
+    Ok(Some(Job::Connections(Work::new(query, reply))))
+}
+
+/// Parses the filters of LIST and KILL. `skips_own` is the default of SKIPME.
+fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Error> {
+    let mut filter = Filter::default();
+    let mut is_of_other_type = false;
+    let mut args = call.args.from(2).peekable();
+    while let Some(name) = args.next() {
+        let value = args.next().ok_or_else(Error::syntax)?;
+        match name.to_ascii_uppercase().as_slice() {
+            b"ID" => {
+                let ids = filter.ids.get_or_insert_default();
+                ids.push(id(value)?);
+                while let Some(next) = args.next_if(|next| integer(next).is_ok()) {
+                    ids.push(id(next)?);
+                }
+                ids.sort_unstable();
+            }
+            b"ADDR" => filter.address = Some(address(value)?),
+            b"LADDR" => filter.local_address = Some(address(value)?),
+            b"USER" => filter.user = Some(value.into()),
+            b"MAXAGE" => {
+                let seconds = u64::try_from(integer(value)?).ok().filter(|&it| it > 0);
+                let seconds = seconds.ok_or_else(|| Error::new("MAXAGE must be greater than 0"))?;
+                filter.age_min = Duration::from_secs(seconds);
+            }
+            b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => skips_own = true,
+            b"SKIPME" if value.eq_ignore_ascii_case(b"no") => skips_own = false,
+            b"TYPE" => is_of_other_type |= !is_normal(value)?,
+            _ => return Err(Error::syntax()),
+        }
+    }
+    if is_of_other_type {
+        filter.ids = Some(Vec::new());
+    }
+    filter.except_id = skips_own.then_some(call.session.profile.id);
+    Ok(filter)
+}
+
+/// Whether a TYPE is `normal`, as every client connection is.
+fn is_normal(name: &[u8]) -> Result<bool, Error> {
+    match name.to_ascii_lowercase().as_slice() {
+        b"normal" => Ok(true),
+        b"master" | b"primary" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        _ => Err(Error::new(
+            "unknown client type: expected normal, master, replica or pubsub",
+        )),
+    }
+}
+
+fn id(text: &[u8]) -> Result<u64, Error> {
+    let id = integer(text).ok().and_then(|id| u64::try_from(id).ok());
+    id.filter(|&id| id > 0)
+        .ok_or_else(|| Error::new("client-id should be greater than 0"))
+}
+
+fn address(text: &[u8]) -> Result<SocketAddr, Error> {
+    let address = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
+    address.ok_or_else(|| Error::new("invalid address: expected ip:port, as CLIENT LIST shows it"))
+}
+
+/// Only fields that Redis 7.2 has: go-redis rejects a reply to CLIENT INFO with any other.
+fn info_line(client: &Client<'_>) -> String {
+    let labels = client.profile.labels.borrow();
+    let activity = client.profile.activity.get();
+    let queued = activity.and_then(|it| it.queued);
+    let mut line = format!(
+        "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub=0 psub=0 multi={} \
+         cmd={} user={}",
+        client.profile.id,
+        client.address,
+        client.local_address,
+        word(&labels.name),
+        client.age.as_secs(),
+        client.idle.as_secs(),
+        if queued.is_some() { 'x' } else { 'N' },
+        activity.map_or(0, |it| it.database),
+        queued.map_or(-1, i64::from),
+        activity.and_then(|it| it.last_command).unwrap_or("NULL"),
+        word(client.user.as_bytes()),
+    );
+    if client.protocol == ClientProtocol::Redis {
+        let _ = write!(
+            line,
+            " resp={} lib-name={} lib-ver={}",
+            activity.map_or(2, |it| it.resp),
+            word(&labels.library),
+            word(&labels.library_version),
+        );
+    }
+    line
+}
+
+fn list_line(client: &Client<'_>) -> String {
+    let mut line = info_line(client);
+    let (received, sent) = (client.received_bytes, client.sent_bytes);
+    let _ = write!(line, " tot-net-in={received} tot-net-out={sent}");
+    if client.protocol == ClientProtocol::Redis {
+        let commands = client.profile.activity.get().map_or(0, |it| it.commands);
+        let _ = write!(line, " tot-cmds={commands}");
+    }
+    line + " protocol=" + client.protocol.name()
+}
+
+/// Escapes what would end a field or a line, so that no client can forge another's entry.
+fn word(bytes: &[u8]) -> String {
+    let mut word = String::with_capacity(bytes.len());
+    for &byte in bytes {
+        match byte.is_ascii_graphic() {
+            true => word.push(byte.into()),
+            false => word += &format!("\\x{byte:02x}"),
+        }
+    }
+    word
+}
