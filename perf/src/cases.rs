@@ -7,9 +7,11 @@ use std::io;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
+use clap::ValueEnum;
 use hypercache_perf::fail;
 
 use crate::load::Load;
+use crate::redis_commands::{FIELD_BYTES, RedisCommand};
 use crate::report::Table;
 
 /// Bytes of all values together, at most: of large ones there are fewer keys.
@@ -30,6 +32,12 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().filter(|seconds| *seconds >= 0.01);
     let duration = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
     duration.ok_or_else(|| "expected a number from 0.01".to_owned())
+}
+
+/// What a choice is called on the command line.
+pub fn name_of(choice: &impl ValueEnum) -> String {
+    let value = choice.to_possible_value();
+    value.map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
 /// How many seconds something takes.
@@ -62,7 +70,10 @@ pub const SCENARIOS: &str = "\
 A scenario is get, put or mix (10 % PUT), and what differs from 10,000 keys of 100 bytes, used alike, \
 over 64 connections, one request at a time on each, as many as the server answers: \
 get-16b, get-64k, get-million (keys), get-zipf (0.99), get-c1000 (connections), get-p16 (pipelined), get-m100 (by MGET), \
-get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.";
+get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.
+
+For servers that speak RESP it can also be incr, expire, limiter (a script), hget, hset, sadd or zadd: \
+incr-p16, limiter-hot (one key), hset-n10 (members; 100 by default).";
 
 /// A scenario by its name.
 impl FromStr for Load {
@@ -72,22 +83,38 @@ impl FromStr for Load {
         let mut load = Load::default();
         for (index, part) in name.split('-').enumerate() {
             let (count, unit): (String, String) = part.chars().partition(char::is_ascii_digit);
+            let is_plain = load.command.is_none();
             match (index, &*unit, count.parse().unwrap_or(0)) {
                 (0, "get", 0) => {}
                 (0, "put", 0) => load.put_percent = 100,
                 (0, "mix", 0) => load.put_percent = 10,
+                (0, name, 0)
+                    if let Ok(command) = <RedisCommand as ValueEnum>::from_str(name, false) =>
+                {
+                    load.command = Some(command);
+                    match command {
+                        RedisCommand::Hget => load.value_bytes = FIELD_BYTES,
+                        _ => load.put_percent = 100,
+                    }
+                }
+                (1.., "hot", 0) => load.keys = 0..1,
+                (1.., "n", members @ 1..) if !is_plain => load.members = members,
                 (1.., "zipf", 0) => load.zipf = 0.99,
                 (1.., "million", 0) => load.keys = 0..1_000_000,
-                (1.., "b", bytes @ 1..) => load.value_bytes = bytes,
-                (1.., "k", kib @ 1..) => load.value_bytes = kib << 10,
+                (1.., "b", bytes @ 1..) if is_plain => load.value_bytes = bytes,
+                (1.., "k", kib @ 1..) if is_plain => load.value_bytes = kib << 10,
                 (1.., "c", connections @ 1..) => load.connections = connections,
                 (1.., "p", pipeline @ 1..) => load.pipeline = pipeline,
-                (1.., "m", keys @ 1..) => (load.pipeline, load.is_mget) = (keys, true),
+                (1.., "m", keys @ 1..) if is_plain => (load.pipeline, load.is_mget) = (keys, true),
                 (1.., "/s", rate @ 1..) => load.rate = u32::try_from(rate).ok(),
                 _ => return Err(format!("{part:?} is no part of a scenario: see --help")),
             }
         }
-        load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / load.value_bytes);
+        let item_bytes = match load.command {
+            None => load.value_bytes,
+            Some(_) => load.members.saturating_mul(2 * FIELD_BYTES),
+        };
+        load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / item_bytes).max(1);
         load.name = name.to_owned();
         Ok(load)
     }
@@ -105,6 +132,19 @@ mod tests {
         assert_eq!((load.connections, load.pipeline), (1000, 16));
         assert_eq!(load.rate, Some(50_000));
         for wrong in ["", "zipf", "get-", "get-got", "get-c0", "get-put", "get-16"] {
+            assert!(wrong.parse::<Load>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_scenario_can_name_a_redis_command() {
+        let load: Load = "zadd-hot-n10-p16".parse().unwrap();
+        assert_eq!((load.command, load.members), (Some(RedisCommand::Zadd), 10));
+        assert_eq!(
+            (load.keys, load.pipeline, load.put_percent),
+            (0..1, 16, 100)
+        );
+        for wrong in ["get-n10", "hget-16k", "incr-m100", "get-incr"] {
             assert!(wrong.parse::<Load>().is_err(), "{wrong}");
         }
     }

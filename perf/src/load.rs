@@ -25,6 +25,7 @@ use rustix::event::{Timespec, epoll::Event};
 use rustls::ClientConfig;
 
 use crate::protocol::{Answers, Protocol};
+use crate::redis_commands::RedisCommand;
 use crate::socket::Socket;
 
 /// How long the load runs before the measurement begins.
@@ -50,6 +51,9 @@ const DRAWN_BYTES_MAX: usize = 512 << 20;
 const STORE_REQUESTS: usize = 64;
 const STORE_BYTES: usize = 64 << 10;
 
+/// Each write of a collection is undone so many requests later, beyond the usual pipeline.
+const UNDO_DISTANCE: usize = 16;
+
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 
@@ -63,6 +67,10 @@ pub struct Load {
     /// Where the servers listen; connections are spread over them.
     pub targets: Vec<String>,
     pub protocol: Protocol,
+    /// What is sent instead of GET and SET.
+    pub command: Option<RedisCommand>,
+    /// The size of that command's collections.
+    pub members: usize,
     /// How many of a hundred requests write instead of reading.
     pub put_percent: usize,
     pub keys: Range<usize>,
@@ -94,6 +102,8 @@ impl Default for Load {
             pids: Vec::new(),
             targets: Vec::new(),
             protocol: Protocol::Http,
+            command: None,
+            members: 100,
             put_percent: 0,
             keys: 0..10_000,
             zipf: 0.0,
@@ -267,6 +277,30 @@ impl Load {
         Ok(outcome)
     }
 
+    /// Sends about so many requests on one connection, a pipeline at a time, after a warm-up and a
+    /// call of `warmed_up`. Returns their number.
+    pub fn send(
+        &self,
+        requests: usize,
+        warmed_up: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<usize> {
+        let (keys, mut pipeline) = (Vec::from_iter(self.keys.clone()), self.open()?);
+        let zipf = Zipf::new(self.zipf, keys.len());
+        let alone = self.variant("", |load| load.connections = 1);
+        let drawn = alone.draw(pipeline.stream, 0, &keys, &zipf);
+        pipeline.stream = drawn.stream;
+        let ends = Vec::from_iter(drawn.places.into_iter().step_by(self.pipeline));
+        let mut pipelines = ends.windows(2).cycle();
+        let mut send = |count: usize| {
+            let mut next = pipelines.by_ref().take(count);
+            next.try_for_each(|ends| pipeline.ask(&drawn.bytes[ends[0]..ends[1]], self.pipeline))
+        };
+        let count = requests.div_ceil(self.pipeline);
+        send(count.div_ceil(10))?;
+        warmed_up()?;
+        send(count).map(|()| count * self.pipeline)
+    }
+
     /// Opens all connections and draws their requests.
     fn connect(&self) -> io::Result<Vec<Connection<'_>>> {
         // By the core that has them, where that matters.
@@ -310,13 +344,26 @@ impl Load {
             due: VecDeque::new(),
         };
         let mut random = Random::new(index as u64);
+        let mut to_undo = [(0, 0); UNDO_DISTANCE];
         for number in 0..count {
             let key = keys[zipf.draw(&mut random)];
             let put = random.below(100) < self.put_percent;
             if number % self.pipeline == 0 {
                 self.begin_pipeline(&mut connection.bytes);
             }
-            self.write(key, put, &mut connection.bytes);
+            match self.command {
+                None => self.write(key, put, &mut connection.bytes),
+                Some(command) => {
+                    let undoes = command.is_undone() && number / UNDO_DISTANCE % 2 == 1;
+                    let (place, member) = (number % UNDO_DISTANCE, random.below(self.members));
+                    if !undoes {
+                        to_undo[place] = (key, member);
+                    }
+                    let (key, member) = to_undo[place];
+                    let request = command.request(&format!("key{key}"), member, undoes);
+                    connection.bytes.extend(request);
+                }
+            }
             if (number + 1) % self.pipeline == 0 {
                 self.end_pipeline(&mut connection.bytes);
             }

@@ -9,25 +9,33 @@ mod compare;
 mod conditional;
 mod copy;
 mod cores;
+mod faults;
 mod floor;
 mod full;
 mod fullness;
 mod hop;
+mod instructions;
 mod large_answers;
 mod load;
 mod members;
 mod memory;
+mod peer;
 mod peers;
 mod profile;
 mod protocol;
 mod quorum;
+mod redis_commands;
 mod report;
+mod resp;
 mod rolling_restart;
+mod slots;
 mod snapshot;
 mod soak;
 mod socket;
+mod stale_reads;
 mod stalls;
 mod stampede;
+mod tail;
 mod tls;
 
 #[path = "../../tests/support/certificates.rs"]
@@ -61,6 +69,9 @@ struct Program {
 enum Command {
     Compare(compare::Options),
     Peers(peers::Options),
+    Instructions(instructions::Options),
+    Tail(tail::Options),
+    StaleReads(stale_reads::Options),
     /// Measures what it costs that a key belongs to another core
     Hop(Timing),
     Cores(cores::Options),
@@ -117,6 +128,9 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
     match command {
         Command::Compare(options) => compare::run(&options),
         Command::Peers(options) => peers::run(&options, targets),
+        Command::Instructions(options) => instructions::run(&options),
+        Command::Tail(options) => tail::run(&options, targets),
+        Command::StaleReads(options) => stale_reads::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),
         Command::Cores(options) => cores::run(&options, targets),
         Command::Quorum(timing) => quorum::run(timing, targets),

@@ -14,7 +14,7 @@ use hypercache_perf::servers::{Cluster, pin, resident_bytes};
 use crate::cases::seconds;
 use crate::files::Folder;
 use crate::load::Load;
-use crate::peers::Peer;
+use crate::peer::Peer;
 use crate::report::{Table, Targets};
 use crate::tls;
 

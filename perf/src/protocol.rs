@@ -29,7 +29,7 @@ pub enum Protocol {
 pub enum Answer {
     /// With a value, or any other body, of so many bytes.
     Value(usize),
-    /// That says a value was stored.
+    /// That says a value was stored or changed.
     Stored,
     /// The same of a primary alone. [`Answers`] holds it back.
     Unreplicated,
@@ -38,8 +38,12 @@ pub enum Answer {
 }
 
 impl Load {
-    /// Writes the request that reads a key, or stores it.
+    /// Writes the request that reads a key, or stores it. For a Redis command it always stores.
     pub fn write(&self, key: usize, put: bool, out: &mut Vec<u8>) {
+        if let Some(command) = self.command {
+            let key = format!("key{key}");
+            return out.extend(command.setup(&key, self.members, self.value_bytes));
+        }
         let (bytes, query, headers) = (self.value_bytes, self.query, self.headers);
         let head = match (self.protocol, put) {
             (Protocol::Http, false) => {
@@ -97,7 +101,7 @@ impl Protocol {
             return Ok(None);
         };
         let value = match (self, bytes[..end].strip_suffix(b"\r")) {
-            (Self::Resp, Some(b"+OK")) | (Self::Memcached, Some(b"HD")) => {
+            (Self::Resp, Some(b"+OK" | [b':', ..])) | (Self::Memcached, Some(b"HD")) => {
                 return Ok(Some((Answer::Stored, end + 1, 0)));
             }
             (Self::RespWait, Some(b"+OK")) => return Ok(Some((Answer::Unreplicated, end + 1, 0))),

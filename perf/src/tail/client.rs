@@ -1,0 +1,459 @@
+//! An open-loop client of a cluster.
+//!
+//! Requests are due at a fixed rate, whatever the servers do, and each latency counts from then.
+//! Like a cluster client of Valkey it follows `MOVED`, reloads the slots, and sends a request
+//! again when its connection breaks.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Write};
+use std::time::{Duration, Instant};
+
+use hypercache_perf::chance::{Random, Zipf};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::latencies::{Latencies, TIMEOUT};
+use crate::faults::{KEYS, VALUE_BYTES, key};
+use crate::resp::{Connection, Value, request};
+use crate::slots::{Slots, slot};
+
+/// Connections to each server. A request waits behind another only if all of them are busy.
+const POOL: usize = 16;
+
+/// How long to wait before asking again after a connection broke.
+const RETRY: Duration = Duration::from_millis(10);
+
+/// How often to reload Valkey's slots.
+const RELOAD: Duration = Duration::from_millis(100);
+
+const COUNTERS: usize = 1_000;
+const MGET_KEYS: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    Get,
+    Set,
+    Incr,
+    Mget,
+}
+
+impl Command {
+    pub const ALL: [Self; 4] = [Self::Get, Self::Set, Self::Incr, Self::Mget];
+
+    pub fn name(self) -> &'static str {
+        ["GET", "SET", "INCR", "MGET"][self as usize]
+    }
+
+    fn accepts(self, reply: &Value) -> bool {
+        match (self, reply) {
+            (Self::Get | Self::Mget, Value::Null) | (Self::Incr, Value::Integer(_)) => true,
+            (Self::Get | Self::Mget, Value::Text(value)) => value.len() == VALUE_BYTES,
+            (Self::Mget, Value::Array(values)) => values.iter().all(|one| Self::Get.accepts(one)),
+            (Self::Set, Value::Text(word)) => word == "OK",
+            _ => false,
+        }
+    }
+}
+
+/// Draws requests.
+pub struct Mix {
+    keys: Zipf,
+    random: Random,
+}
+
+impl Mix {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            keys: Zipf::new(0.9, KEYS),
+            random: Random::new(seed),
+        }
+    }
+
+    /// The words of any of the commands.
+    pub fn draw(&mut self) -> (Command, Vec<String>) {
+        let command = Command::ALL[self.random.below(Command::ALL.len())];
+        let mut words = vec![command.name().to_owned()];
+        let mut any_key = || key(self.keys.draw(&mut self.random));
+        match command {
+            Command::Get => words.push(any_key()),
+            Command::Set => words.extend([any_key(), "v".repeat(VALUE_BYTES)]),
+            Command::Mget => words.extend((0..MGET_KEYS).map(|_| any_key())),
+            Command::Incr => words.push(format!("counter{}", self.random.below(COUNTERS))),
+        }
+        (command, words)
+    }
+}
+
+/// Which server gets a request.
+pub enum Routing {
+    /// Each of these in turn.
+    RoundRobin(Vec<usize>),
+    /// The primary of its key. The first server is asked for the slots, so it must stay healthy.
+    BySlot(Slots),
+}
+
+/// When requests are due.
+#[derive(Clone, Copy)]
+pub struct Schedule {
+    pub per_second: u32,
+    pub start: Instant,
+    /// Requests that are due earlier are not counted.
+    pub measured_from: Instant,
+    pub end: Instant,
+}
+
+/// What the client saw.
+#[derive(Default)]
+pub struct Report {
+    /// For each of [`Command::ALL`].
+    pub latencies: [Latencies; 4],
+    /// How late the client itself was with each request.
+    pub sent_late: Latencies,
+    pub hits: usize,
+    pub first_error: Option<String>,
+}
+
+struct Request {
+    command: Command,
+    due: Instant,
+    /// How many of its parts have no reply yet.
+    open_parts: usize,
+    has_error: bool,
+}
+
+/// What goes to one server: a request, or one key of an MGET that spans slots.
+struct Part {
+    /// `None` for `CLUSTER SLOTS`.
+    request: Option<usize>,
+    slot: usize,
+    bytes: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Link {
+    connection: Option<Connection>,
+    unwritten: Vec<u8>,
+    awaited: VecDeque<Part>,
+}
+
+pub struct Client {
+    servers: Vec<String>,
+    routing: Routing,
+    schedule: Schedule,
+    /// [`POOL`] for each server.
+    links: Vec<Link>,
+    requests: Vec<Request>,
+    open_requests: usize,
+    retries: VecDeque<(Instant, Part)>,
+    turn: usize,
+    report: Report,
+}
+
+impl Client {
+    pub fn new(servers: Vec<String>, routing: Routing, schedule: Schedule) -> Self {
+        Self {
+            links: Vec::from_iter((0..servers.len() * POOL).map(|_| Link::default())),
+            servers,
+            routing,
+            schedule,
+            requests: Vec::new(),
+            open_requests: 0,
+            retries: VecDeque::new(),
+            turn: 0,
+            report: Report::default(),
+        }
+    }
+
+    /// Sends all requests, and waits until each has its reply or has timed out.
+    pub fn run(mut self) -> io::Result<Report> {
+        let Schedule { start, end, .. } = self.schedule;
+        let interval = Duration::from_secs(1) / self.schedule.per_second;
+        // The kernel would otherwise wake this thread up to 50 us late.
+        rustix::thread::set_current_timer_slack(1.try_into().ok())?;
+        let (mut mix, mut due, mut reload) = (Mix::new(0), start, start);
+        loop {
+            let now = Instant::now();
+            while due <= now && due < end {
+                self.begin(mix.draw(), due);
+                due += interval;
+            }
+            if due >= end && (self.open_requests == 0 || now >= end + TIMEOUT) {
+                return Ok(self.finish());
+            }
+            if now >= reload && matches!(self.routing, Routing::BySlot(_)) {
+                reload = now + RELOAD;
+                self.send(Part {
+                    request: None,
+                    slot: 0,
+                    bytes: request(&["CLUSTER", "SLOTS"]),
+                });
+            }
+            while let Some((_, part)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
+                self.send(part);
+            }
+            self.exchange(if due < end { due } else { now + RETRY })?;
+        }
+    }
+
+    fn begin(&mut self, (command, words): (Command, Vec<String>), due: Instant) {
+        let parts = match (&self.routing, command) {
+            // Valkey Cluster refuses an MGET across slots, so its clients ask for each key.
+            (Routing::BySlot(_), Command::Mget) => {
+                let keys = words[1..].iter();
+                Vec::from_iter(keys.map(|key| (slot(key), request(&["GET", key]))))
+            }
+            _ => vec![(slot(&words[1]), request(&words))],
+        };
+        let request = Some(self.requests.len());
+        self.requests.push(Request {
+            command,
+            due,
+            open_parts: parts.len(),
+            has_error: false,
+        });
+        self.open_requests += 1;
+        for (slot, bytes) in parts {
+            self.send(Part {
+                request,
+                slot,
+                bytes,
+            });
+        }
+        if due >= self.schedule.measured_from {
+            self.report.sent_late.record(due.elapsed());
+        }
+    }
+
+    /// Queues a part on a connection to its server, unless its request has timed out.
+    fn send(&mut self, part: Part) {
+        let has_timed_out = |request: usize| self.requests[request].due.elapsed() > TIMEOUT;
+        if part.request.is_some_and(has_timed_out) {
+            return;
+        }
+        self.turn += 1;
+        let server = match (&self.routing, part.request) {
+            (_, None) => 0,
+            (Routing::RoundRobin(servers), _) => servers[self.turn % servers.len()],
+            (Routing::BySlot(slots), _) => slots.server(part.slot),
+        };
+        // The parts of one request share a connection, as a pipeline.
+        let waits_behind = |index: &usize| match self.links[*index].awaited.back() {
+            Some(last) if last.request == part.request => 0,
+            _ => self.links[*index].awaited.len(),
+        };
+        let pool = server * POOL..(server + 1) * POOL;
+        let index = pool.min_by_key(waits_behind).unwrap_or_default();
+        let link = &mut self.links[index];
+        link.unwritten.extend_from_slice(&part.bytes);
+        link.awaited.push_back(part);
+    }
+
+    /// Writes what is queued, and takes the replies that come first, by `deadline` at the latest.
+    fn exchange(&mut self, deadline: Instant) -> io::Result<()> {
+        for index in 0..self.links.len() {
+            if self.links[index]
+                .write(&self.servers[index / POOL])
+                .is_err()
+            {
+                self.close(index);
+            }
+        }
+        let open = self.links.iter().enumerate().filter_map(|(index, link)| {
+            let stream = &link.connection.as_ref()?.stream;
+            Some((index, PollFd::new(stream, PollFlags::IN)))
+        });
+        let (indices, mut sockets): (Vec<_>, Vec<_>) = open.unzip();
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
+        rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&timeout)))?;
+        let ready = indices.into_iter().zip(sockets);
+        let ready = ready.filter(|(_, socket)| !socket.revents().is_empty());
+        for index in Vec::from_iter(ready.map(|(index, _)| index)) {
+            match self.links[index].read() {
+                Ok(replies) => (replies.into_iter()).try_for_each(|reply| self.take(reply))?,
+                Err(_) => self.close(index),
+            }
+        }
+        Ok(())
+    }
+
+    /// Drops a broken connection. What it awaited is sent again.
+    fn close(&mut self, index: usize) {
+        let parts = std::mem::take(&mut self.links[index]).awaited;
+        let at = Instant::now() + RETRY;
+        self.retries
+            .extend(parts.into_iter().map(|part| (at, part)));
+    }
+
+    fn take(&mut self, (part, reply): (Part, Value)) -> io::Result<()> {
+        if let Routing::BySlot(slots) = &mut self.routing {
+            match &reply {
+                _ if part.request.is_none() => return slots.update(&reply, &self.servers),
+                Value::Error(error) if slots.follow(error, &self.servers)? => {
+                    self.send(part);
+                    return Ok(());
+                }
+                _ => {}
+            }
+        }
+        let request = &mut self.requests[part.request.unwrap_or_default()];
+        let is_measured = request.due >= self.schedule.measured_from;
+        if !request.command.accepts(&reply) {
+            request.has_error = true;
+            self.report.first_error.get_or_insert(format!("{reply:?}"));
+        }
+        request.open_parts -= 1;
+        self.open_requests -= usize::from(request.open_parts == 0);
+        if request.open_parts == 0 && is_measured {
+            let latencies = &mut self.report.latencies[request.command as usize];
+            match request.has_error {
+                true => latencies.errors += 1,
+                false => latencies.record(request.due.elapsed()),
+            }
+            let is_hit = request.command == Command::Get && matches!(reply, Value::Text(_));
+            self.report.hits += usize::from(is_hit);
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Report {
+        for request in &self.requests {
+            if request.open_parts > 0 && request.due >= self.schedule.measured_from {
+                self.report.latencies[request.command as usize].timeouts += 1;
+            }
+        }
+        self.report
+    }
+}
+
+impl Link {
+    /// Connects if need be, and writes as much as the socket takes.
+    fn write(&mut self, address: &str) -> io::Result<()> {
+        if self.unwritten.is_empty() {
+            return Ok(());
+        }
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            None => {
+                let connection = Connection::open(address)?;
+                connection.stream.set_nonblocking(true)?;
+                self.connection.insert(connection)
+            }
+        };
+        match connection.stream.write(&self.unwritten) {
+            Ok(count) => drop(self.unwritten.drain(..count)),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Reads once, and returns the parts that have their reply now.
+    fn read(&mut self) -> io::Result<Vec<(Part, Value)>> {
+        let mut replies = Vec::new();
+        if let Some(connection) = &mut self.connection {
+            connection.receive()?;
+            while let Some(reply) = connection.next_reply()? {
+                replies.extend(self.awaited.pop_front().map(|part| (part, reply)));
+            }
+        }
+        Ok(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::thread;
+
+    use super::*;
+
+    /// Starts a server that gives each request the reply of `answer`, or closes the connection.
+    fn server(answer: impl Fn(&str) -> Option<String> + Clone + Send + 'static) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let answer = answer.clone();
+                thread::spawn(move || {
+                    let (mut received, mut chunk) = (Vec::new(), [0; 4096]);
+                    while let Ok(count @ 1..) = io::Read::read(&mut stream, &mut chunk) {
+                        received.extend_from_slice(&chunk[..count]);
+                        while let Some((words, length)) = crate::resp::parse(&received).unwrap() {
+                            received.drain(..length);
+                            let Value::Text(name) = &words.elements()[0] else {
+                                return;
+                            };
+                            let Some(reply) = answer(name) else { return };
+                            let _ = stream.write_all(reply.as_bytes());
+                        }
+                    }
+                });
+            }
+        });
+        address
+    }
+
+    fn succeed(name: &str) -> Option<String> {
+        Some(String::from(match name {
+            "SET" => "+OK\r\n",
+            "INCR" => ":1\r\n",
+            _ => "$-1\r\n",
+        }))
+    }
+
+    /// Runs 200 requests, all of which were due before `ago`.
+    fn run(servers: Vec<String>, routing: Routing, ago: Duration) -> Report {
+        let end = Instant::now() - ago;
+        let start = end - Duration::from_millis(20);
+        let schedule = Schedule {
+            per_second: 10_000,
+            start,
+            measured_from: start,
+            end,
+        };
+        Client::new(servers, routing, schedule).run().unwrap()
+    }
+
+    fn total(report: &Report, count: impl Fn(&Latencies) -> usize) -> usize {
+        report.latencies.iter().map(count).sum()
+    }
+
+    #[test]
+    fn latency_counts_from_when_a_request_was_due() {
+        let ago = Duration::from_millis(100);
+        let report = run(vec![server(succeed)], Routing::RoundRobin(vec![0]), ago);
+        assert_eq!(total(&report, Latencies::count), 200);
+        for latencies in &report.latencies {
+            assert!(latencies.percentile(0.0).unwrap() >= ago);
+        }
+    }
+
+    #[test]
+    fn an_error_reply_is_counted_for_its_command() {
+        let refuse_incr = |name: &str| match name {
+            "INCR" => Some("-ERR no\r\n".to_owned()),
+            _ => succeed(name),
+        };
+        let routing = Routing::RoundRobin(vec![0]);
+        let report = run(vec![server(refuse_incr)], routing, Duration::ZERO);
+        let incr = &report.latencies[Command::Incr as usize];
+        assert!(incr.errors > 0 && incr.errors == incr.count());
+        assert_eq!(total(&report, |one| one.errors), incr.errors);
+    }
+
+    #[test]
+    fn a_request_that_gets_no_reply_times_out() {
+        let silent = server(|_| Some(String::new()));
+        let ago = TIMEOUT - Duration::from_millis(100);
+        let report = run(vec![silent], Routing::RoundRobin(vec![0]), ago);
+        assert_eq!(total(&report, |one| one.timeouts), 200);
+    }
+
+    #[test]
+    fn a_broken_connection_sends_its_requests_to_the_next_server() {
+        let servers = vec![server(|_| None), server(succeed)];
+        let report = run(servers, Routing::RoundRobin(vec![0, 1]), Duration::ZERO);
+        assert_eq!(total(&report, Latencies::count), 200);
+        assert_eq!(total(&report, Latencies::failed), 0);
+    }
+}

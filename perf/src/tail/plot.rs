@@ -1,0 +1,128 @@
+//! The latencies of all runs as an SVG picture: a panel for each command, a row for each fault.
+
+use super::Run;
+use super::client::Command;
+use super::latencies::{Latencies, TIMEOUT};
+use crate::faults::{Fault, System};
+
+const COMMANDS: [Command; 3] = [Command::Get, Command::Set, Command::Incr];
+
+/// The left end of the logarithmic axis, which ends at the timeout.
+const AXIS_MIN_MS: f64 = 0.03;
+
+/// Sizes in pixels.
+const LEFT: f64 = 120.0;
+const TOP: f64 = 84.0;
+const AXIS: f64 = 170.0;
+const PANEL: f64 = AXIS + 90.0;
+const ROW: f64 = 44.0;
+const LINE: f64 = 15.0;
+
+pub fn svg(runs: &[Run], caption: &str) -> String {
+    let mut faults = Vec::from_iter(runs.iter().map(|run| run.fault));
+    faults.dedup();
+    let bottom = TOP + ROW * faults.len() as f64;
+    let (width, height) = (LEFT + PANEL * COMMANDS.len() as f64, bottom + 50.0);
+    let mut svg = format!(
+        "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
+         font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
+    );
+    let title = "Latency when one node has a fault: further left is better";
+    svg += &text(LEFT, 22.0, "font-size='15' font-weight='bold'", title);
+    let key = "Lines run from p50 to p99.9. The dot and the number are p99.";
+    svg += &text(LEFT + 220.0, 44.0, "fill='#57606a'", key);
+    svg += &text(LEFT, height - 10.0, "fill='#57606a'", caption);
+    for (x, system) in [(LEFT, System::Hypercache), (LEFT + 100.0, System::Valkey)] {
+        let (name, color) = style(system);
+        svg += &text(x, 44.0, &format!("fill='{color}' font-weight='bold'"), name);
+    }
+    for (row, &fault) in faults.iter().enumerate() {
+        let y = TOP + ROW * (row as f64 + 0.5) + 4.0;
+        svg += &text(LEFT - 12.0, y, "text-anchor='end'", label(fault));
+    }
+    for (column, command) in COMMANDS.into_iter().enumerate() {
+        let left = LEFT + PANEL * column as f64;
+        svg += &text(left, TOP - 10.0, "font-weight='bold'", command.name());
+        svg += &grid(left, bottom);
+        for run in runs {
+            let row = faults.iter().position(|&fault| fault == run.fault);
+            let middle = TOP + ROW * (row.unwrap_or_default() as f64 + 0.5);
+            let y = middle + LINE * (run.system as usize as f64 - 0.5);
+            let latencies = &run.report.latencies[command as usize];
+            svg += &range(left, y, latencies, style(run.system).1);
+        }
+    }
+    svg + "</svg>\n"
+}
+
+fn style(system: System) -> (&'static str, &'static str) {
+    match system {
+        System::Hypercache => ("hypercache", "#1f6feb"),
+        System::Valkey => ("Valkey Cluster", "#bc4c00"),
+    }
+}
+
+fn label(fault: Fault) -> &'static str {
+    match fault {
+        Fault::Healthy => "all healthy",
+        Fault::Slow => "one is slow",
+        Fault::Frozen => "one is frozen",
+        Fault::Killed => "one is killed",
+        Fault::Restarting => "one restarts",
+    }
+}
+
+/// The distance of a latency from the left end of the axis. Failures are at its right end.
+fn offset(ms: f64) -> f64 {
+    let decades = |ms: f64| (ms / AXIS_MIN_MS).log10();
+    (AXIS * decades(ms) / decades(TIMEOUT.as_secs_f64() * 1e3)).clamp(0.0, AXIS)
+}
+
+fn grid(left: f64, bottom: f64) -> String {
+    let ticks = [(0.1, "0.1"), (1.0, "1"), (10.0, "10"), (100.0, "100")];
+    let lines = ticks.into_iter().chain([(1e3, "1,000 ms")]);
+    let lines = lines.map(|(ms, name)| {
+        let x = left + offset(ms);
+        let anchor = if ms < 1e3 { "middle" } else { "start" };
+        let style = format!("text-anchor='{anchor}' fill='#57606a'");
+        let shift = if ms < 1e3 { 0.0 } else { -14.0 };
+        format!("<path d='M{x:.1} {TOP}V{bottom}' stroke='#d8dee4'/>\n")
+            + &text(x + shift, bottom + 15.0, &style, name)
+    });
+    lines.collect()
+}
+
+fn range(left: f64, y: f64, latencies: &Latencies, color: &str) -> String {
+    let [p50, p99, p999] = [50.0, 99.0, 99.9].map(|percent| left + offset(latencies.ms(percent)));
+    let failed = 100.0 * latencies.failed() as f64 / latencies.count() as f64;
+    let label = match latencies.ms(99.0) {
+        f64::INFINITY => format!("{failed:.0} % fail"),
+        ms @ 10.0.. => format!("{ms:.0} ms"),
+        ms => format!("{ms:.1} ms"),
+    };
+    format!(
+        "<path d='M{p50:.1} {y}H{p999:.1}' stroke='{color}' stroke-width='2'/>\n\
+         <circle cx='{p99:.1}' cy='{y}' r='4' fill='{color}'/>\n"
+    ) + &text(p999 + 8.0, y + 4.0, &format!("fill='{color}'"), &label)
+}
+
+fn text(x: f64, y: f64, style: &str, text: &str) -> String {
+    format!("<text x='{x:.1}' y='{y:.1}' {style}>{text}</text>\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_range_is_labelled_with_p99_or_with_its_failures() {
+        let mut latencies = Latencies::default();
+        (1..=100).for_each(|ms| latencies.record(Duration::from_millis(ms)));
+        assert!(range(0.0, 0.0, &latencies, "red").contains(">99 ms<"));
+        latencies.timeouts = 25;
+        let failing = range(0.0, 0.0, &latencies, "red");
+        assert!(failing.contains(">20 % fail<") && failing.contains(&format!("cx='{AXIS:.1}'")));
+    }
+}
