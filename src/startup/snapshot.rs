@@ -238,11 +238,11 @@ fn open(path: &Path, me: &Identity) -> Result<(Saved<Reader>, Checkpoint), Strin
     let from = &checkpoint.message.from;
     if (&from.id, host(from)) != (&me.id, host(me)) {
         return Err(format!(
-            "it belongs to {} at {}",
+            "the file belongs to {} at {}",
             from.id, from.peer_address
         ));
     }
-    fs::remove_file(path).map_err(|error| format!("it cannot be removed: {error}"))?;
+    fs::remove_file(path).map_err(|error| format!("cannot remove the file: {error}"))?;
     Ok((saved, checkpoint))
 }
 

@@ -47,20 +47,20 @@ const ALPN: &[u8] = b"http/1.1";
 /// What is wrong with some PEM bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    #[error("this is not PEM: {0}")]
+    #[error("invalid PEM: {0}")]
     Malformed(String),
-    #[error("there is no certificate in it")]
+    #[error("no certificate found")]
     NoCertificate,
     /// One of the certificates, counted from 1.
-    #[error("certificate {0} in it cannot be used: {1}")]
+    #[error("certificate {0} is invalid: {1}")]
     BadCertificate(usize, String),
-    #[error("there is no private key in it")]
+    #[error("no private key found")]
     NoKey,
-    #[error("the private key in it is encrypted")]
+    #[error("encrypted private keys are not supported")]
     EncryptedKey,
-    #[error("the private key in it cannot be used: {0}")]
+    #[error("the private key is invalid: {0}")]
     BadKey(String),
-    #[error("the private key is not the one of the first certificate")]
+    #[error("the private key does not match the first certificate")]
     KeyMismatch,
     #[error("{0}")]
     Other(String),
@@ -218,7 +218,7 @@ impl ClientCertVerifier for ClientVerifier {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the client shows more than {CHAIN_MAX} certificates")]
+#[error("the client's chain has more than {CHAIN_MAX} certificates")]
 struct ChainTooLong;
 
 /// Leaves out certificates whose subject an earlier one has.
@@ -310,7 +310,7 @@ fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     let mut first = i64::MAX;
     for (index, der) in chain.iter().enumerate() {
         let certificate = Certificate::read(der)
-            .ok_or_else(|| ConfigError::BadCertificate(index + 1, "it is not X.509".into()))?;
+            .ok_or_else(|| ConfigError::BadCertificate(index + 1, "not X.509".into()))?;
         first = first.min(certificate.expires_unix_s());
     }
     Ok(first)

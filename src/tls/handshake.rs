@@ -58,11 +58,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 pub enum HandshakeError {
     #[error("too many TLS handshakes are in progress")]
     Refused,
-    #[error("the TLS handshake took too long")]
+    #[error("the TLS handshake timed out")]
     TimedOut,
-    #[error("the peer left during the TLS handshake")]
+    #[error("the connection closed during the TLS handshake")]
     Closed,
-    #[error("the TLS handshake takes too many bytes")]
+    #[error("the TLS handshake is too large")]
     TooLong,
     #[error("the TLS handshake failed: {0}")]
     Tls(#[from] SessionError),

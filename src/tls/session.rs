@@ -61,7 +61,7 @@ pub enum SessionError {
     /// What rustls says.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    #[error("the peer sends too much that carries no data")]
+    #[error("the peer sent too many TLS records without data")]
     Flood,
 }
 

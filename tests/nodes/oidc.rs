@@ -166,7 +166,7 @@ fn tokens_are_accepted_while_the_issuer_is_down() {
     let mut client = trusting.connect(&token);
     issuer.set_mood(Mood::Status(503));
     issuer.rotate(&[&new]);
-    until(|| trusting.node.has_logged("answers 503"));
+    until(|| trusting.node.has_logged("HTTP status 503"));
     let mut management = Client::connect(&trusting.node.mgmt);
     until(|| {
         let metrics = get(&mut management, "/metrics", &token).text();

@@ -764,7 +764,7 @@ fn a_failure_is_told_when_it_changes() {
     assert!(node.wait().success());
     assert!(node.has_logged_soon("stopped"));
     assert_eq!(node.times_logged("telemetry export failed"), 2);
-    assert_eq!(node.times_logged("it answers 503"), 1);
+    assert_eq!(node.times_logged("HTTP status 503"), 1);
 }
 
 #[test]
@@ -839,7 +839,7 @@ fn what_the_headers_hold_is_not_told() {
         ("HYPERCACHE_LOG_LEVEL", "debug"),
     ];
     let mut node = Node::start(&env(&collector.endpoint(), &debug));
-    assert!(node.has_logged_soon("it answers 401"));
+    assert!(node.has_logged_soon("HTTP status 401"));
     for path in ["/config", "/metrics", "/dist/metrics"] {
         let answer = Client::connect(&node.mgmt).get(path);
         assert!(!answer.text().contains(SECRET), "{path}");

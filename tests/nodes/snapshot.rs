@@ -127,13 +127,13 @@ fn files_of_another_node_and_of_another_release_are_left_alone() {
     let dir = folder.path("");
 
     let node = Node::start(&keeping(&dir));
-    assert!(node.has_logged("no snapshot that this release knows"));
+    assert!(node.has_logged("unknown snapshot format"));
     assert_eq!(items(&node), 0);
     assert!(fs::read(&files[1]).unwrap() == later);
 
     let other = [keeping(&dir)[0], ("HYPERCACHE_NODE_ID", "other")];
     let node = Node::start(&other);
-    assert!(node.has_logged("it belongs to test-node"));
+    assert!(node.has_logged("the file belongs to test-node"));
     assert_eq!(items(&node), 0);
 }
 

@@ -421,7 +421,7 @@ fn files_that_cannot_be_used_stop_the_start_with_one_line() {
         ("CERT", &empty, "no certificate"),
         ("CERT", &text, "PEM"),
         ("KEY", &empty, "no private key"),
-        ("KEY", &key, "not the one of the first certificate"),
+        ("KEY", &key, "does not match the first certificate"),
         ("CLIENT_CA", &empty, "no certificate"),
     ] {
         let mut env = setup.settings("API", MUTUAL);

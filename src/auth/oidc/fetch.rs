@@ -95,9 +95,9 @@ impl Drop for Fetcher {
 /// Why it cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("not certificates in PEM")]
+    #[error("expected certificates in PEM format")]
     Authorities,
-    #[error("no thread to fetch keys on: {0}")]
+    #[error("cannot start the thread that fetches keys: {0}")]
     Thread(io::Error),
 }
 
@@ -305,9 +305,9 @@ enum FetchError {
     Slow(String),
     #[error("{0}: TLS: {1}")]
     Tls(String, String),
-    #[error("{0}: answers {1}")]
+    #[error("{0}: HTTP status {1}")]
     Status(String, u16),
-    #[error("{0}: answers {1}: HYPERCACHE_OIDC_TOKEN_FILE must name a token that it accepts")]
+    #[error("{0}: HTTP status {1}: HYPERCACHE_OIDC_TOKEN_FILE must name a token that it accepts")]
     Denied(String, u16),
     #[error("HYPERCACHE_OIDC_TOKEN_FILE: {0}")]
     TokenFile(io::Error),

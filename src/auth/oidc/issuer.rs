@@ -62,17 +62,17 @@ pub enum Scheme {
 /// What is wrong with a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
-    #[error("it is not a URL with a host")]
+    #[error("expected a URL with a host")]
     Form,
-    #[error("it does not begin with https://")]
+    #[error("the URL must start with https://")]
     Scheme,
-    #[error("it uses http, which is less secure than the issuer's URL")]
+    #[error("the URL must use https, as the issuer's does")]
     Plaintext,
-    #[error("it must not name a user")]
+    #[error("the URL must not contain a user name")]
     User,
-    #[error("it must not have a query")]
+    #[error("the URL must not have a query")]
     Query,
-    #[error("it must not have a fragment")]
+    #[error("the URL must not have a fragment")]
     Fragment,
 }
 

@@ -111,7 +111,7 @@ impl PartialEq for KeySet {
 pub enum KeysError {
     #[error("not a key set")]
     Document,
-    #[error("{0} keys are more than {KEYS_MAX}")]
+    #[error("too many keys: {0}, and the limit is {KEYS_MAX}")]
     TooMany(usize),
 }
 

@@ -54,10 +54,10 @@ const WRITTEN_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum Unusable {
     /// Not a snapshot, or from a later release.
-    #[error("it is no snapshot that this release knows")]
+    #[error("unknown snapshot format")]
     Unknown,
     /// Corrupt or truncated.
-    #[error("it is damaged, or was not written to its end")]
+    #[error("the file is damaged or incomplete")]
     Torn,
     /// An I/O error.
     #[error("{0}")]

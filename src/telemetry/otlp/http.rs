@@ -116,7 +116,7 @@ impl Poster {
             Err(error) => return Answer::Later(reason(&error), None),
         };
         let status = answer.status().as_u16();
-        let reason = format!("it answers {status}");
+        let reason = format!("HTTP status {status}");
         match status {
             200..=299 => {
                 let body = answer.body_mut().with_config().limit(ANSWER_BYTES_MAX);

@@ -30,52 +30,52 @@ fn an_error_says_what_is_wrong() {
     let cut = &one.cert[..one.cert.len() / 2];
     let second_bad = format!("{}{no_der}", one.cert);
     for (cert, key, ca, why) in [
-        ("", &*one.key, None, "there is no certificate in it"),
-        (&*one.key, &one.key, None, "there is no certificate in it"),
-        (cut, &one.key, None, "this is not PEM: "),
+        ("", &*one.key, None, "no certificate found"),
+        (&*one.key, &one.key, None, "no certificate found"),
+        (cut, &one.key, None, "invalid PEM: "),
         (
             no_der,
             &one.key,
             None,
-            "certificate 1 in it cannot be used: ",
+            "certificate 1 is invalid: ",
         ),
         (
             &second_bad,
             &one.key,
             None,
-            "certificate 2 in it cannot be used: ",
+            "certificate 2 is invalid: ",
         ),
-        (&one.cert, "", None, "there is no private key in it"),
-        (&one.cert, &one.cert, None, "there is no private key in it"),
+        (&one.cert, "", None, "no private key found"),
+        (&one.cert, &one.cert, None, "no private key found"),
         (
             &one.cert,
             encrypted,
             None,
-            "the private key in it is encrypted",
+            "encrypted private keys are not supported",
         ),
         (
             &one.cert,
             no_key,
             None,
-            "the private key in it cannot be used: ",
+            "the private key is invalid: ",
         ),
         (
             &one.cert,
             &other.key,
             None,
-            "the private key is not the one of the first certificate",
+            "the private key does not match the first certificate",
         ),
         (
             &one.cert,
             &one.key,
             Some(""),
-            "there is no certificate in it",
+            "no certificate found",
         ),
         (
             &one.cert,
             &one.key,
             Some(no_der),
-            "certificate 1 in it cannot be used: ",
+            "certificate 1 is invalid: ",
         ),
     ] {
         let error = server(cert, key, ca).err().unwrap().to_string();

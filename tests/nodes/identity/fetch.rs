@@ -349,10 +349,10 @@ fn another_fault_than_before_is_logged_again() {
     let issuer = Issuer::start(&[&Signer::es256("a")]);
     issuer.set_mood(Mood::Status(503));
     let fetching = Fetching::start(&issuer);
-    fetching.wait_until(|_| logged(&issuer, "answers 503") == 1);
+    fetching.wait_until(|_| logged(&issuer, "HTTP status 503") == 1);
     issuer.set_mood(Mood::CutOff);
     fetching.wait_until(|_| logged(&issuer, FAILURE) == 2);
-    assert_eq!(logged(&issuer, "answers 503"), 1);
+    assert_eq!(logged(&issuer, "HTTP status 503"), 1);
 }
 
 #[test]

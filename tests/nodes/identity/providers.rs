@@ -66,7 +66,7 @@ fn keys_are_fetched_with_a_token_that_is_read_anew_each_time() {
     ]);
     assert_eq!(provider.me(&node, json!({})).status, 200);
     provider.issuer.set_mood(Mood::Kubernetes("second".into()));
-    assert!(node.has_logged_soon("answers 403: HYPERCACHE_OIDC_TOKEN_FILE"));
+    assert!(node.has_logged_soon("HTTP status 403: HYPERCACHE_OIDC_TOKEN_FILE"));
     provider.folder.file("token", "second");
     assert!(node.has_logged_soon("fetching OIDC keys works again"));
 }
