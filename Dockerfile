@@ -17,10 +17,11 @@ COPY Cargo.toml Cargo.lock ./
 COPY .cargo .cargo
 COPY src/data/Cargo.toml src/data/Cargo.toml
 COPY perf/Cargo.toml perf/Cargo.toml
+COPY tests/support/Cargo.toml tests/support/Cargo.toml
 RUN sed -i '/^\[\[/,/^$/d' Cargo.toml \
     && mkdir -p perf/src \
     && echo 'fn main() {}' > src/main.rs \
-    && touch src/lib.rs src/data/lib.rs perf/src/lib.rs \
+    && touch src/lib.rs src/data/lib.rs perf/src/lib.rs tests/support/lib.rs \
     && rustc --print host-tuple > /target \
     && cargo build --profile dist --locked --bin hypercache --target "$(cat /target)"
 

@@ -5,9 +5,6 @@
 //! hits. Without arguments each trace is replayed in small.
 #![allow(missing_docs)]
 
-#[path = "../tests/support/trace.rs"]
-mod trace;
-
 use std::fs::File;
 use std::io::{self, BufWriter};
 use std::process::ExitCode;
@@ -17,7 +14,7 @@ use hypercache_data::hash::{CoreCount, KeyHash};
 use hypercache_data::store::{
     Attributes, Content, EvictionPolicy, Shard, ShardConfig, ValueIn, Write,
 };
-use trace::{Disturbance, Shape, write_oracle_general};
+use hypercache_test_support::trace::{Disturbance, Shape, write_oracle_general};
 
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
 const SEED: u64 = 8;

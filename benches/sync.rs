@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use hypercache::clock::{NodeHash, Origin, UnixMs};
 use hypercache::cluster::coordinator::{Config, Lane};
-use hypercache::cluster::hints::HintLimits;
 use hypercache::cluster::membership::{PROTOCOL, State};
 use hypercache::cluster::view::Node;
 use hypercache::cluster::{Coordinator, LocalStore, NodeIx, View};
@@ -150,26 +149,9 @@ fn node(me: u16) -> Option<Coordinator> {
         eviction: EvictionPolicy::Sieve,
     });
     let config = Config {
-        core: CoreId::new(0),
-        cores: CoreCount::ONE,
-        hints: HintLimits {
-            ttl_ms: 30_000,
-            per_node: 100,
-            per_node_bytes: 1 << 20,
-            total: 100,
-            total_bytes: 1 << 20,
-        },
-        hint_replay_ms: 200,
         sync_interval_ms: INTERVAL_MS,
-        rebalance_interval_ms: 200,
         sync_interval_ms_max: INTERVAL_MS,
-        patience_ms: 1_000,
-        ack_window_ms: 5_000,
-        promises_kept: 0,
-        transfer_rate: 0,
-        drop_grace_ms: 30_000,
-        bootstrap_timeout_ms: 30_000,
-        copies_bytes_max: 0,
+        ..hypercache_test_support::configs::COORDINATOR
     };
     let origin = Origin::of(&format!("n{me}"), 0);
     let local = LocalStore::new(shard.ok()?, origin);

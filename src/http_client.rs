@@ -9,7 +9,7 @@ use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 use ureq::typestate::AgentScope;
 use ureq::{Agent, Error};
 
-use super::config::{ConfigError, certificates, certified_key, provider, roots};
+use crate::tls::config::{ConfigError, certificates, certified_key, provider, roots};
 
 /// The largest head of a response that is read.
 const HEAD_BYTES_MAX: usize = 32 << 10;

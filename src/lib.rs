@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! cli ► startup ► admin ► node ► clients ► server ► peers ► settings ► auth ► telemetry
-//!         ► cluster ► commands ► store ► tls ► http ► runtime ► budget, clock, hash, …
+//!         ► cluster ► commands ► store ► http_client ► tls ► http ► runtime ► budget, clock, hash, …
 //! ```
 
 pub mod admin;
@@ -14,6 +14,7 @@ pub mod auth;
 pub mod cli;
 pub mod clients;
 pub mod http;
+pub mod http_client;
 pub mod node;
 pub mod peers;
 pub mod runtime;

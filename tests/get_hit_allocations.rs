@@ -4,7 +4,6 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail")]
 
-use std::alloc::{GlobalAlloc, Layout, System};
 use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,8 +13,8 @@ use std::time::{Duration, Instant};
 use hypercache::settings::{Invocation, Settings};
 use hypercache::startup;
 use hypercache_perf::servers::claim_network;
-
-include!("support/guard.rs");
+use hypercache_test_support::GUARD;
+use hypercache_test_support::allocations::Counting;
 
 const HTTP: u16 = 18080;
 const REDIS: u16 = 18082;
@@ -23,8 +22,6 @@ const MEMCACHED: u16 = 18083;
 
 /// Requests in one series: many times the period of anything that is sampled, such as hot keys.
 const REQUESTS: usize = 256;
-
-struct Counting;
 
 static CORE_CALLS: AtomicUsize = AtomicUsize::new(0);
 
@@ -38,24 +35,8 @@ fn count_if_on_core() {
     }
 }
 
-// SAFETY: every call is passed on to the system allocator unchanged. The default `realloc` and
-// `alloc_zeroed` use these two.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count_if_on_core();
-        // SAFETY: as the caller promises.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        count_if_on_core();
-        // SAFETY: as the caller promises.
-        unsafe { System.dealloc(block, layout) }
-    }
-}
-
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: Counting = Counting::with(count_if_on_core);
 
 /// Starts a node with one core, which runs until this process ends.
 fn start_node(host: &str) {

@@ -12,20 +12,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-#[path = "support/clients.rs"]
-mod clients;
-#[path = "support/cluster.rs"]
-mod cluster;
-#[path = "support/history.rs"]
-mod history;
-#[path = "support/names.rs"]
-mod names;
-#[path = "support/network.rs"]
-mod network;
-#[path = "support/node.rs"]
-mod node;
-#[path = "support/skip.rs"]
-mod skip;
+use hypercache_test_support::{clients, cluster, history, names, network, node, skip};
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::panic::catch_unwind;

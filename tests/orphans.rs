@@ -12,12 +12,7 @@
     reason = "a test may fail"
 )]
 
-#[path = "support/files.rs"]
-mod files;
-#[path = "support/node.rs"]
-mod node;
-#[path = "support/skip.rs"]
-mod skip;
+use hypercache_test_support::{files, node, skip};
 
 use std::fs;
 use std::io::{BufRead, BufReader, PipeWriter, Write, pipe};

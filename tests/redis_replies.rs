@@ -8,20 +8,12 @@
     reason = "the wire is written to panic, and shared with the fuzz targets"
 )]
 
-#[path = "../fuzz/src/cuts.rs"]
-mod cuts;
-#[path = "support/files.rs"]
-mod files;
-#[path = "support/guard.rs"]
-mod guard;
-#[path = "../fuzz/src/key_service.rs"]
-mod key_service;
-#[path = "support/node.rs"]
-mod node;
-#[path = "../fuzz/src/redis.rs"]
-mod redis;
-#[path = "../fuzz/src/wire.rs"]
-mod wire;
+#[allow(dead_code, reason = "only the Redis connection is used")]
+#[path = "../fuzz/src/lib.rs"]
+mod laws;
+
+use hypercache_test_support::{GUARD, files, node};
+use laws::redis;
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -54,7 +46,7 @@ fn converse_with(node: &node::Node, exchanges: &[(&str, &str)]) {
 fn connect(node: &node::Node) -> TcpStream {
     let address = node.serving["redis"].as_str().unwrap();
     let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(guard::GUARD)).unwrap();
+    stream.set_read_timeout(Some(GUARD)).unwrap();
     stream
 }
 

@@ -4,77 +4,24 @@
 
 #![allow(clippy::unwrap_used)] // A test that cannot go on fails.
 
-#[path = "support/store.rs"]
-mod store_support;
-
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
-
 use hypercache_data::clock::{UnixMs, Version};
 use hypercache_data::hash::{KeyHash, PartitionId};
 use hypercache_data::store::{Content, EvictionPolicy, Shard, ShardConfig};
-use store_support::*;
-
-struct Counting;
-
-thread_local! {
-    static BYTES: Cell<isize> = const { Cell::new(0) };
-    static CALLS: Cell<usize> = const { Cell::new(0) };
-}
-
-/// What a block really takes: its usable bytes and malloc's own 8.
-fn real(block: *mut u8) -> isize {
-    // SAFETY: the block is live and came from the system's malloc.
-    unsafe { libc::malloc_usable_size(block.cast()) as isize + 8 }
-}
-
-// SAFETY: everything is handed on to `System`; counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise is the one `System` asks for.
-        let block = unsafe { System.alloc(layout) };
-        BYTES.with(|bytes| bytes.set(bytes.get() + real(block)));
-        CALLS.with(|calls| calls.set(calls.get() + 1));
-        block
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promise is the one `System` asks for.
-        let block = unsafe { System.alloc_zeroed(layout) };
-        BYTES.with(|bytes| bytes.set(bytes.get() + real(block)));
-        CALLS.with(|calls| calls.set(calls.get() + 1));
-        block
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        BYTES.with(|bytes| bytes.set(bytes.get() - real(block)));
-        CALLS.with(|calls| calls.set(calls.get() + 1));
-        // SAFETY: the caller's promise is the one `System` asks for.
-        unsafe { System.dealloc(block, layout) }
-    }
-
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let before = real(block);
-        // SAFETY: the caller's promise is the one `System` asks for.
-        let block = unsafe { System.realloc(block, layout, size) };
-        BYTES.with(|bytes| bytes.set(bytes.get() - before + real(block)));
-        CALLS.with(|calls| calls.set(calls.get() + 1));
-        block
-    }
-}
+use hypercache_test_support::allocations::{self, Counting};
+use hypercache_test_support::store::*;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: Counting = Counting::new();
 
 /// Fills a boxed shard by `fill` and compares; the shard's belief must be within a tenth.
 fn compare(mix: &str, config: ShardConfig, fill: impl FnOnce(&mut Shard)) {
-    let before = BYTES.get();
+    let before = allocations::bytes();
     let mut shard = Box::new(Shard::new(config).unwrap());
     fill(&mut shard);
-    let real = BYTES.get() - before + shard.page_bytes() as isize;
+    let real = allocations::bytes() - before + shard.page_bytes() as isize;
     let believed = shard.bytes() as isize;
     drop(shard);
-    let left = BYTES.get() - before;
+    let left = allocations::bytes() - before;
     // Printing allocates too, so it comes last.
     println!("{mix}: {real} bytes really, {believed} believed");
     let off = (real - believed).abs();
@@ -148,7 +95,7 @@ fn memory_is_as_charged_after_churn() {
             ..roomy()
         };
         compare(eviction.name(), config, |shard| {
-            let real = |shard: &Shard| BYTES.get() + shard.page_bytes() as isize;
+            let real = |shard: &Shard| allocations::bytes() + shard.page_bytes() as isize;
             let before = real(shard) - shard.bytes() as isize;
             for n in 0..200_000_u64 {
                 let key = (n * 7919 % 60_000).to_le_bytes();
@@ -197,14 +144,14 @@ fn a_hit_allocates_nothing() {
         .unwrap();
         fill(&mut shard, 10_000, |n| value(&BLOCK[..n as usize * 3]));
         let keys: Vec<_> = (0..11_000_u64).map(u64::to_le_bytes).collect();
-        let before = CALLS.get();
+        let before = allocations::calls();
         let mut hits = 0;
         for key in &keys {
             hits += usize::from(shard.get(KeyHash::of(key), key, NOW).is_some());
         }
         assert_eq!(hits, 10_000);
         assert_eq!(
-            CALLS.get(),
+            allocations::calls(),
             before,
             "{eviction}: a get called the allocator"
         );

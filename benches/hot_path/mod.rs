@@ -17,7 +17,6 @@ use std::sync::Arc;
 use hypercache::clients::http::{HttpFormat, Request, handle, router};
 use hypercache::clock::{Origin, UnixMs};
 use hypercache::cluster::coordinator::Config;
-use hypercache::cluster::hints::HintLimits;
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::{Batch, Fanout, ReplyTo};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
@@ -357,24 +356,7 @@ fn coordinator(
     let config = Config {
         core,
         cores,
-        hints: HintLimits {
-            ttl_ms: 1,
-            per_node: 1,
-            per_node_bytes: 1,
-            total: 1,
-            total_bytes: 1,
-        },
-        hint_replay_ms: 1,
-        sync_interval_ms: 1,
-        rebalance_interval_ms: 200,
-        sync_interval_ms_max: 1_000,
-        patience_ms: 1,
-        ack_window_ms: 5_000,
-        promises_kept: 0,
-        transfer_rate: 0,
-        drop_grace_ms: 1,
-        bootstrap_timeout_ms: 1,
-        copies_bytes_max: 0,
+        ..hypercache_test_support::configs::COORDINATOR
     };
     let shard = shard.map_err(|_| "the shard has no room")?;
     let local = LocalStore::new(shard, Origin::of("n", 0));

@@ -10,8 +10,6 @@ use hypercache::auth::{Identity, Scope};
 use hypercache::clients::requests::{KeyProtocol, Requests};
 use hypercache::clients::service::{Answer, Job, KeyService, Keys, Step};
 use hypercache::clock::{Origin, UnixMs};
-use hypercache::cluster::coordinator::Config;
-use hypercache::cluster::hints::HintLimits;
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::{Fanout, NotCleared, ReplyTo};
 use hypercache::hash::{CoreCount, CoreId};
@@ -22,6 +20,7 @@ use hypercache::server::{ApiError, Calendar, Context, Pipeline};
 use hypercache::settings::{Invocation, Settings};
 use hypercache::store::{EvictionPolicy, Shard, ShardConfig};
 use hypercache::telemetry::counters::CoreCounters;
+use hypercache_test_support::configs::COORDINATOR;
 
 use super::wire::{Wire, run_connection};
 
@@ -49,34 +48,12 @@ pub fn lone_core(now: UnixMs, bytes_max: usize) -> Coordinator {
         tombstone_ttl_ms: 60_000,
         eviction: EvictionPolicy::default(),
     });
-    let config = Config {
-        core,
-        cores,
-        hints: HintLimits {
-            ttl_ms: 30_000,
-            per_node: 10,
-            per_node_bytes: 1 << 16,
-            total: 10,
-            total_bytes: 1 << 16,
-        },
-        hint_replay_ms: 200,
-        sync_interval_ms: 10_000,
-        rebalance_interval_ms: 200,
-        sync_interval_ms_max: 10_000,
-        patience_ms: 1_000,
-        ack_window_ms: 5_000,
-        promises_kept: 0,
-        transfer_rate: 0,
-        drop_grace_ms: 1_000,
-        bootstrap_timeout_ms: 30_000,
-        copies_bytes_max: 0,
-    };
     // Nothing changes it, and it takes most of the time to make.
     thread_local! {
         static VIEW: Arc<View> = Arc::new(View::alone("n0", 1, 1));
     }
     let local = LocalStore::new(shard.expect("there is room"), Origin::of("n0", 0));
-    Coordinator::new(config, local, VIEW.with(Arc::clone), 1, now)
+    Coordinator::new(COORDINATOR, local, VIEW.with(Arc::clone), 1, now)
 }
 
 /// What a core thinks of what a client has shown.

@@ -11,7 +11,6 @@ use hypercache::cluster::membership::{
     ACTIONS_MAX, Action, Config, Identity, MEMBERS_MAX, Membership, Message, ProcessId, Seed,
 };
 use hypercache::cluster::rng::Rng;
-use hypercache::cluster::zone::Zone;
 
 /// Messages of one input.
 const MESSAGES_MAX: usize = 32;
@@ -56,12 +55,10 @@ pub fn law(bytes: &[u8]) {
 const CONFIG: Config = Config {
     heartbeat_ms: 100,
     gossip_interval_ms: 300,
-    indirect_probes: 2,
     dead_grace_ms: 1_000,
     join_timeout_ms: 1_000,
     remember_ms: 4_000,
-    replication: 3,
-    zone: Zone::NONE,
+    ..hypercache_test_support::configs::MEMBERSHIP
 };
 
 fn identity() -> Identity {

@@ -1,11 +1,5 @@
 //! Makes authorities and certificates, and blocking TLS clients that use them.
 
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::sync::Arc;
 
 use rcgen::{

@@ -1,10 +1,6 @@
 //! Files that settings name, in a folder that is removed at the end.
 
-#![allow(
-    dead_code,
-    clippy::expect_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
+#![allow(clippy::new_without_default, reason = "`new` creates files")]
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -2,11 +2,14 @@
 //! checks its answers. perf/README.md tells what is measured.
 
 pub mod cache_client;
+pub mod certificates;
 pub mod chance;
 pub mod checked;
 pub mod checked_full;
+pub mod files;
 pub mod http;
 pub mod servers;
+pub mod wall_clocks;
 
 use std::{io, thread};
 

@@ -38,18 +38,12 @@ mod stampede;
 mod tail;
 mod tls;
 
-#[path = "../../tests/support/certificates.rs"]
-mod certificates;
-#[path = "../../tests/support/files.rs"]
-mod files;
-#[path = "../../tests/support/wall_clocks.rs"]
-mod wall_clocks;
-
 use std::io;
 use std::process::{self, ExitCode, Stdio};
 
 use clap::Parser;
 use hypercache_perf::servers::output;
+use hypercache_perf::{certificates, files, wall_clocks};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::cases::Timing;

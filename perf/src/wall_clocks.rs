@@ -1,6 +1,6 @@
 //! Wall clocks of real nodes, each of which can be set.
 
-#![allow(clippy::expect_used, reason = "a failure here is a failed test")]
+#![allow(clippy::new_without_default, reason = "`new` creates files")]
 
 use std::process::Command;
 

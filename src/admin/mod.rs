@@ -25,8 +25,6 @@ use serde_json::{Value, json};
 
 use crate::auth::Scope;
 use crate::budget::{Budget, CoreBudget};
-use crate::clients::http::invalidate;
-use crate::clients::http::owners::{Members, OwnerIds};
 use crate::clients::keyspace::keys;
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, PartitionId};
@@ -40,6 +38,7 @@ use crate::node::{LocalNode, limits};
 use crate::runtime::{self, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time};
 use crate::server::connection::{self, Service, Shared};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
+use crate::server::owners::{Members, OwnerIds};
 use crate::server::pipeline::NoFormat;
 use crate::server::response::{as_text, to_json};
 use crate::server::routes as endpoints;
@@ -329,7 +328,7 @@ impl Admin {
     /// Clears everything, or one namespace.
     async fn clear(&self, namespace: Option<Namespace>) -> Result<Value, ApiError> {
         let cleared = self.control.clear(namespace).await;
-        let version = cleared.map_err(invalidate::refused)?.version;
+        let version = cleared.map_err(ApiError::from)?.version;
         Ok(json!({"cleared": true, "version": version.get()}))
     }
 }

@@ -11,8 +11,8 @@ use ureq::http::{HeaderMap, Request, Uri};
 use super::access::Access;
 use super::failure::Failure;
 use super::retry::retrying;
+use crate::http_client;
 use crate::namespace::Namespace;
-use crate::tls::blocking;
 
 /// The largest value in base64, with room to spare.
 const RESPONSE_BYTES_MAX: u64 = 2 << 30;
@@ -84,12 +84,13 @@ impl Server {
         };
         let pair = access.cert_and_key_pem.as_ref();
         let pair = pair.map(|(cert, key)| (&cert[..], &key[..]));
-        let config = blocking::client_with(access.ca_pem.as_deref(), pair, access.verifies_server)
-            .map_err(|error| Failure::Usage(format!("a TLS file cannot be used: {error}")))?
-            .timeout_global(Some(access.timeout))
-            .max_idle_connections(IDLE_CONNECTIONS_MAX)
-            .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
-            .user_agent(concat!("hypercache/", env!("CARGO_PKG_VERSION")));
+        let config =
+            http_client::client_with(access.ca_pem.as_deref(), pair, access.verifies_server)
+                .map_err(|error| Failure::Usage(format!("a TLS file cannot be used: {error}")))?
+                .timeout_global(Some(access.timeout))
+                .max_idle_connections(IDLE_CONNECTIONS_MAX)
+                .max_idle_connections_per_host(IDLE_CONNECTIONS_MAX)
+                .user_agent(concat!("hypercache/", env!("CARGO_PKG_VERSION")));
         Ok(Self {
             agent: config.build().into(),
             url,
@@ -195,7 +196,7 @@ impl Server {
 
     fn failure(&self, error: &ureq::Error) -> Failure {
         let url = &self.url;
-        match (blocking::tls_failure(error), error) {
+        match (http_client::tls_failure(error), error) {
             (Some(why), _) => Failure::Failed(format!(
                 "TLS with {url} failed: {why}; see --cacert, --cert and --key"
             )),

@@ -68,7 +68,7 @@ pub struct CoreId(u16);
 
 impl CoreId {
     /// The core numbered `index`.
-    pub fn new(index: u16) -> Self {
+    pub const fn new(index: u16) -> Self {
         Self(index)
     }
 

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::auth::Refusal;
 use crate::clock::Version;
-use crate::commands::Outcome;
+use crate::commands::{NotCleared, Outcome};
 use crate::http::{RequestError, Status};
 use crate::store::ValueView;
 
@@ -314,5 +314,17 @@ impl From<RequestError> for ApiError {
             _ => "BAD_REQUEST",
         };
         Self::new(status, code, error.message())
+    }
+}
+
+impl From<NotCleared> for ApiError {
+    fn from(not_cleared: NotCleared) -> Self {
+        let message = not_cleared.to_string();
+        match not_cleared {
+            NotCleared::TooMany | NotCleared::TableFull => {
+                Self::new(Status::Conflict, "CONFLICT", message)
+            }
+            _ => Self::unavailable(message),
+        }
     }
 }

@@ -8,6 +8,7 @@
 //! | [`response`] | writes HTTP responses |
 //! | [`errors`] | the errors clients see |
 //! | [`checks`], [`parameters`] | reject headers and query parameters that are unsafe to ignore |
+//! | [`owners`] | the members, and the owners of a key, as the client and management listeners report them |
 //! | [`routes`] | tables of endpoints, for listeners with fixed paths |
 //! | [`accept`](accept()) | accepts connections |
 //! | [`input`] | the receive buffer |
@@ -23,6 +24,7 @@ pub mod connection;
 pub mod errors;
 pub mod http;
 pub mod input;
+pub mod owners;
 pub mod parameters;
 pub mod pipeline;
 pub mod response;

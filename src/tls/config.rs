@@ -261,12 +261,12 @@ pub fn check_client_files(
     Ok(())
 }
 
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
 /// The certificates in some PEM bytes: at least one.
-pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(ConfigError::NoCertificate),
@@ -286,7 +286,7 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, ConfigError> {
 }
 
 /// A chain with its private key, and when the first of its certificates expires.
-pub(super) fn certified_key(
+pub(crate) fn certified_key(
     cert_pem: &[u8],
     key_pem: &[u8],
 ) -> Result<(CertifiedKey, i64), ConfigError> {
@@ -316,7 +316,7 @@ fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     Ok(first)
 }
 
-pub(super) fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
+pub(crate) fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for (index, certificate) in certificates(ca_pem)?.into_iter().enumerate() {
         roots

@@ -3,12 +3,10 @@
 //! * [`config`]: TLS configurations from PEM files, and what certificates say.
 //! * [`handshake`]: handshakes, as server and as client, that do not stall a core.
 //! * [`stream`]: [`TlsStream`], the [`Transport`](crate::runtime::Transport) that results.
-//! * [`blocking`]: the HTTP client for threads that may block.
 //!
 //! [`session`] is one endpoint without its socket, and pure. Cryptography and protocol are
 //! rustls's, always with the provider named here, never with a default of the process.
 
-pub mod blocking;
 pub mod config;
 pub mod handshake;
 mod session;
@@ -21,5 +19,4 @@ pub use self::stream::TlsStream;
 pub use self::x509::CertificateNames;
 
 #[cfg(test)]
-#[path = "../../tests/support/certificates.rs"]
-mod certificates;
+use hypercache_test_support::certificates;

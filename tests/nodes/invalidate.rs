@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use hypercache::clock::Version;
 use hypercache::cluster::membership::{Action, Config, Identity, Membership, ProcessId, Seed};
 use hypercache::cluster::rng::Rng;
-use hypercache::cluster::zone::Zone;
 use hypercache::peers::MEMBERSHIP_PATH;
 use serde_json::json;
 
@@ -398,14 +397,11 @@ fn who_counts_meanwhile_counts_from_nothing_once_a_namespace_is_invalidated() {
 /// cannot write fast enough for that, so a starting node tells it of a clear.
 fn move_clock(cluster: &Cluster, node: usize, version: Version) {
     let config = Config {
-        heartbeat_ms: 1_000,
-        gossip_interval_ms: 1_000,
         indirect_probes: 0,
         dead_grace_ms: 1_000,
         join_timeout_ms: 1_000,
         remember_ms: 1_000,
-        replication: 3,
-        zone: Zone::NONE,
+        ..crate::support::configs::MEMBERSHIP
     };
     let me = Identity {
         id: "starting".into(),

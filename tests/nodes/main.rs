@@ -3,8 +3,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
 
-#[path = "../support/mod.rs"]
-mod support;
+use hypercache_test_support as support;
 
 mod attributes;
 mod auth;

@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "cluster",
     "commands",
     "store",
+    "http_client",
     "tls",
     "http",
     "runtime",

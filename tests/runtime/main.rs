@@ -2,13 +2,19 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
 
-#[path = "../support/certificates.rs"]
-mod certificates;
-#[path = "../support/runtime.rs"]
-mod support;
+use hypercache_test_support::allocations::Counting;
+use hypercache_test_support::certificates;
 
 mod mailbox;
 mod peer_client;
+mod refused;
 mod sockets;
+mod support;
+mod tls_memory;
+mod tls_server;
+mod tls_stream;
 mod turns;
 mod wake_model;
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting::new();

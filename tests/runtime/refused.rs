@@ -2,43 +2,15 @@
 //! best driver left, say why, and serve. Each case runs in a child process, this test
 //! binary again with one test named and an environment variable set, because seccomp
 //! filters, limits and user ids cannot be taken back.
-#![allow(clippy::unwrap_used)]
-
-#[path = "support/runtime.rs"]
-mod support;
 
 use std::env;
 use std::io;
-use std::process::Command;
 
+use crate::support::{in_child, pair, read_exactly};
 use hypercache::runtime::{DriverChoice, DriverKind, DriverReport, Transport, run_core, spawn};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, apply_filter};
-use support::{pair, read_exactly};
 
-const CHILD: &str = "RUNTIME_REFUSED_CHILD";
 const NOBODY: libc::uid_t = 65534;
-
-/// Runs `body` in a child process, as test `name` again.
-fn in_child(name: &str, body: impl FnOnce()) {
-    if env::var_os(CHILD).is_some() {
-        body();
-        return;
-    }
-    let child = Command::new(env::current_exe().unwrap())
-        .args(["--exact", name, "--nocapture", "--test-threads=1"])
-        .env(CHILD, "1")
-        .output()
-        .unwrap();
-    let (out, err) = (
-        String::from_utf8_lossy(&child.stdout),
-        String::from_utf8_lossy(&child.stderr),
-    );
-    assert!(child.status.success(), "{}\n{out}\n{err}", child.status);
-    assert!(
-        out.contains("1 passed"),
-        "the child ran another test:\n{out}"
-    );
-}
 
 /// From here on this thread gets `errno` for `io_uring_setup`.
 fn refuse_io_uring(errno: i32) {
@@ -111,43 +83,49 @@ fn expect_refusal(errno: i32) {
 
 #[test]
 fn a_forbidden_io_uring_means_epoll_and_the_reason() {
-    in_child("a_forbidden_io_uring_means_epoll_and_the_reason", || {
-        expect_refusal(libc::EPERM)
-    });
+    in_child(
+        "refused::a_forbidden_io_uring_means_epoll_and_the_reason",
+        || expect_refusal(libc::EPERM),
+    );
 }
 
 #[test]
 fn an_absent_io_uring_means_epoll_and_the_reason() {
-    in_child("an_absent_io_uring_means_epoll_and_the_reason", || {
-        expect_refusal(libc::ENOSYS)
-    });
+    in_child(
+        "refused::an_absent_io_uring_means_epoll_and_the_reason",
+        || expect_refusal(libc::ENOSYS),
+    );
 }
 
 #[test]
 fn io_uring_without_memory_for_its_rings_means_epoll() {
-    in_child("io_uring_without_memory_for_its_rings_means_epoll", || {
-        expect_refusal(libc::ENOMEM)
-    });
+    in_child(
+        "refused::io_uring_without_memory_for_its_rings_means_epoll",
+        || expect_refusal(libc::ENOMEM),
+    );
 }
 
 #[test]
 fn little_lockable_memory_still_gives_a_driver() {
-    in_child("little_lockable_memory_still_gives_a_driver", || {
-        lock_little_memory();
-        if cfg!(feature = "glommio") {
-            let refused = serve(DriverChoice::Auto).unwrap_err();
-            assert!(
-                refused.to_string().to_lowercase().contains("memlock"),
-                "{refused}"
+    in_child(
+        "refused::little_lockable_memory_still_gives_a_driver",
+        || {
+            lock_little_memory();
+            if cfg!(feature = "glommio") {
+                let refused = serve(DriverChoice::Auto).unwrap_err();
+                assert!(
+                    refused.to_string().to_lowercase().contains("memlock"),
+                    "{refused}"
+                );
+                return;
+            }
+            // Which driver depends on the kernel: since 5.12 rings are not counted as locked.
+            let report = serve(DriverChoice::Auto).unwrap();
+            assert_eq!(
+                report.kind == DriverKind::IoUringTuned,
+                report.fallback_reason.is_none()
             );
-            return;
-        }
-        // Which driver depends on the kernel: since 5.12 rings are not counted as locked.
-        let report = serve(DriverChoice::Auto).unwrap();
-        assert_eq!(
-            report.kind == DriverKind::IoUringTuned,
-            report.fallback_reason.is_none()
-        );
-        println!("{report:?}");
-    });
+            println!("{report:?}");
+        },
+    );
 }

@@ -307,6 +307,12 @@ fn the_end_of_writing_is_the_end_of_reading() {
 
 #[test]
 fn dropping_a_pending_read_trips_the_guard() {
+    // The count belongs to the process, and other tests expect it to stay 0.
+    let name = "sockets::dropping_a_pending_read_trips_the_guard";
+    crate::support::in_child(name, drop_a_pending_read);
+}
+
+fn drop_a_pending_read() {
     on_each_driver(async || {
         let (here, mut there) = pair().await;
         let before = dropped_pending_io();

@@ -1,10 +1,11 @@
 //! What the tests of the runtime module share.
-#![allow(dead_code)]
 
 use std::cell::Cell;
+use std::env;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
+use std::process::Command;
 use std::rc::Rc;
 use std::sync::mpsc;
 use std::thread;
@@ -15,7 +16,7 @@ use hypercache::runtime::{
     yield_to_io,
 };
 
-include!("guard.rs");
+pub use hypercache_test_support::GUARD;
 
 /// A timeout that no passing test reaches.
 pub const LONG: Duration = GUARD;
@@ -117,4 +118,28 @@ impl Flag {
             yield_to_io().await;
         }
     }
+}
+
+/// Runs `body` in a child process, as test `name` again.
+pub fn in_child(name: &str, body: impl FnOnce()) {
+    const CHILD: &str = "RUNTIME_TEST_CHILD";
+    if env::var_os(CHILD).is_some() {
+        body();
+        return;
+    }
+    let child = Command::new(env::current_exe().unwrap())
+        .args(["--exact", name])
+        .args(["--nocapture", "--test-threads=1"])
+        .env(CHILD, "1")
+        .output()
+        .unwrap();
+    let (out, err) = (
+        String::from_utf8_lossy(&child.stdout),
+        String::from_utf8_lossy(&child.stderr),
+    );
+    assert!(child.status.success(), "{}\n{out}\n{err}", child.status);
+    assert!(
+        out.contains("1 passed"),
+        "the child ran another test:\n{out}"
+    );
 }

@@ -1,14 +1,6 @@
 //! What connections under TLS hold on to: little while they are idle, and little of a
 //! large answer that its client does not take.
 
-#![allow(clippy::unwrap_used, reason = "a test may fail")]
-
-#[path = "support/certificates.rs"]
-mod certificates;
-#[path = "support/runtime.rs"]
-mod support;
-
-use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::{Cell, RefCell};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,54 +9,17 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use certificates::{Authority, client_config};
+use crate::certificates::{Authority, client_config};
+use crate::support::{LONG, choices, finishes};
 use hypercache::runtime::{
     Deadlines, Listener, Segment, Timeouts, Transport, bind_reuseport, run_core, sleep, spawn,
     yield_to_io,
 };
 use hypercache::tls::{ClientAuth, Handshakes, ServerTls, TlsStream, accept, server_config};
+use hypercache_test_support::allocations;
 use rustls::pki_types::ServerName;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use support::{LONG, choices, finishes};
-
-/// Counts the bytes that each thread holds.
-struct Counting;
-
-thread_local! {
-    static LIVE: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
-}
-
-fn count(bytes: isize) {
-    let live = LIVE.get() + bytes;
-    LIVE.set(live);
-    PEAK.set(PEAK.get().max(live));
-}
-
-// SAFETY: every call is passed on to the system allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size() as isize);
-        // SAFETY: as the caller promises.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        count(-(layout.size() as isize));
-        // SAFETY: as the caller promises.
-        unsafe { System.dealloc(block, layout) }
-    }
-
-    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size as isize - layout.size() as isize);
-        // SAFETY: as the caller promises.
-        unsafe { System.realloc(block, layout, size) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
 
 /// Connections of the test of idle ones.
 const CONNECTIONS: usize = 100;
@@ -160,7 +115,7 @@ fn an_idle_connection_holds_no_buffer_of_its_own() {
 async fn idle(listener: Listener, tls: ServerTls) -> usize {
     let handshakes = Handshakes::new(10);
     let served = Rc::new(Cell::new(0));
-    let before = LIVE.get();
+    let before = allocations::bytes();
     for _ in 0..CONNECTIONS {
         let mut stream = accept_one(&listener, &tls, &handshakes).await;
         let served = Rc::clone(&served);
@@ -186,7 +141,7 @@ async fn idle(listener: Listener, tls: ServerTls) -> usize {
     for _ in 0..100 {
         yield_to_io().await;
     }
-    let held = usize::try_from(LIVE.get() - before).unwrap();
+    let held = usize::try_from(allocations::bytes() - before).unwrap();
     held / CONNECTIONS - BUFFER
 }
 
@@ -232,8 +187,8 @@ async fn send(mut stream: TlsStream, go_on: mpsc::Sender<()>) -> usize {
     let parts = vec![Segment::from(b"head".to_vec()), Segment::from(body)];
     let sent: Rc<RefCell<Option<std::io::Result<()>>>> = Rc::default();
     let done = Rc::clone(&sent);
-    let before = LIVE.get();
-    PEAK.set(before);
+    let before = allocations::bytes();
+    allocations::reset_peak();
     spawn(async move {
         let (written, parts) = stream.write_vectored_all(parts).await;
         done.replace(Some(written));
@@ -249,5 +204,5 @@ async fn send(mut stream: TlsStream, go_on: mpsc::Sender<()>) -> usize {
         sleep(Duration::from_millis(1)).await;
     }
     sent.take().unwrap().unwrap();
-    usize::try_from(PEAK.get() - before).unwrap()
+    usize::try_from(allocations::peak_bytes() - before).unwrap()
 }

@@ -1,11 +1,5 @@
 //! A TLS server on a core of its own, and blocking clients for it.
 
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::rc::Rc;
@@ -22,7 +16,7 @@ use hypercache::tls::{HandshakeError, Handshakes, ServerTls, TlsStream, accept};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
 
-include!("guard.rs");
+use hypercache_test_support::GUARD;
 
 /// How long a handshake may take, by the clock that the test moves.
 pub const HANDSHAKE_MS: u64 = 1000;

@@ -1,15 +1,6 @@
 //! TLS on real sockets: what every runtime and driver must do alike. A program of its own, because it counts
 //! the operations that the process has left pending.
 
-#![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
-
-#[path = "support/certificates.rs"]
-mod certificates;
-#[path = "support/runtime.rs"]
-mod support;
-#[path = "support/tls.rs"]
-mod tls;
-
 use std::cell::Cell;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -26,9 +17,9 @@ use rustls::time_provider::TimeProvider;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ProtocolVersion};
 
-use certificates::{Authority, Identity, client_config};
-use support::choices;
-use tls::{HANDSHAKE_MS, Server, client, echo, expect_echo};
+use crate::certificates::{Authority, Identity, client_config};
+use crate::support::choices;
+use crate::tls_server::{HANDSHAKE_MS, Server, client, echo, expect_echo};
 
 /// An authority and a server of it.
 fn authority_and_server() -> (Authority, ServerTls) {
@@ -140,7 +131,7 @@ fn it_works_one_byte_at_a_time() {
     let (authority, tls) = authority_and_server();
     on_each_driver_and_version(&authority, None, |choice, config| {
         let server = Server::start(choice, &tls, echo);
-        let tls::Client { conn, sock, .. } = client(config, server.tcp());
+        let crate::tls_server::Client { conn, sock, .. } = client(config, server.tcp());
         let mut client = rustls::StreamOwned::new(conn, Dribble(sock));
         expect_echo(&mut client, &pattern(100));
         expect_echo(&mut client, &pattern(5000));
@@ -348,7 +339,7 @@ fn a_handshake_has_one_deadline_however_its_bytes_come() {
         server.advance(HANDSHAKE_MS / 4);
         for _ in 0..3 {
             let why = server.shaken().unwrap_err();
-            assert!(why.contains("too long"), "{why}");
+            assert!(why.contains("timed out"), "{why}");
         }
         for mut tcp in [silent, dribbling] {
             assert!(matches!(tcp.read(&mut [0]), Ok(0) | Err(_)));
@@ -377,12 +368,12 @@ fn a_handshake_of_too_many_records_is_given_up() {
         // The server may be gone before the last.
         let _ = tcp.write_all(&fragments);
         let why = server.shaken().unwrap_err();
-        assert!(why.contains("too many"), "{why}");
+        assert!(why.contains("too large"), "{why}");
     }
 }
 
 /// A client that sends its first message and no more.
-fn half(config: &Arc<ClientConfig>, server: &Server) -> tls::Client {
+fn half(config: &Arc<ClientConfig>, server: &Server) -> crate::tls_server::Client {
     let mut half = client(config, server.tcp());
     half.conn.write_tls(&mut half.sock).unwrap();
     half

@@ -8,28 +8,18 @@ use std::sync::Arc;
 use hypercache_data::clock::{Origin, UnixMs};
 use hypercache_data::cluster::LocalStore;
 use hypercache_data::cluster::membership::{
-    Action, Config, Confirmation, Identity, Membership, Message, ProcessId, Seed,
+    Action, Confirmation, Identity, Membership, Message, ProcessId, Seed,
 };
 use hypercache_data::cluster::rng::Rng;
-use hypercache_data::cluster::zone::Zone;
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash};
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::{
     EvictionPolicy, Name, NewAttributes, Shard, ShardConfig, Tag, ValueIn,
 };
+use hypercache_test_support::configs::MEMBERSHIP;
 
 const NODES: usize = 3;
 const START_MS: u64 = 1_700_000_000_000;
-const CONFIG: Config = Config {
-    heartbeat_ms: 1_000,
-    gossip_interval_ms: 1_000,
-    indirect_probes: 2,
-    dead_grace_ms: 60_000,
-    join_timeout_ms: 5_000,
-    remember_ms: 300_000,
-    replication: 3,
-    zone: Zone::NONE,
-};
 
 struct Cluster {
     members: Vec<Membership>,
@@ -53,7 +43,7 @@ fn member(node: usize) -> Membership {
         id: Some(name_of(seed)),
         address: name_of(seed),
     });
-    let mut member = Membership::new(CONFIG, me, START_MS, seeds.collect(), START_MS);
+    let mut member = Membership::new(MEMBERSHIP, me, START_MS, seeds.collect(), START_MS);
     member.set_wall(START_MS, UnixMs(START_MS));
     member
 }
@@ -66,7 +56,7 @@ fn store(node: usize) -> LocalStore {
         bytes_max: 16 << 20,
         value_bytes_max: 100,
         tombstones_max: 100,
-        tombstone_ttl_ms: CONFIG.remember_ms,
+        tombstone_ttl_ms: MEMBERSHIP.remember_ms,
         eviction: EvictionPolicy::ALL[0],
     });
     LocalStore::new(shard.unwrap(), Origin::of(&name_of(node), 0))

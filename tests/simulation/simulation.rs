@@ -8,9 +8,6 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
 mod confirmations;
-#[path = "../support/history.rs"]
-mod history;
-
 mod floors;
 mod full;
 mod leases;
@@ -26,6 +23,7 @@ mod world;
 mod zones;
 
 use history::{Broken, Done, Expiry, Kind, Request};
+use hypercache_test_support::{configs, history};
 use register::{Ask, Came};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -468,15 +468,14 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         },
         hint_replay_ms: 100,
         sync_interval_ms: settings.sync_interval_ms,
-        rebalance_interval_ms: 200,
         sync_interval_ms_max: NEVER_MS,
         patience_ms: PEER_TIMEOUT_MS,
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
-        transfer_rate: 0,
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,
         copies_bytes_max: 1 << 20,
+        ..crate::configs::COORDINATOR
     }
 }
 
@@ -581,12 +580,12 @@ impl World {
         let config = membership::Config {
             heartbeat_ms: HEARTBEAT_MS,
             gossip_interval_ms: HEARTBEAT_MS,
-            indirect_probes: 2,
             dead_grace_ms: self.settings.dead_grace_ms,
             join_timeout_ms: 1_000,
             remember_ms: self.settings.remember_ms,
             replication: self.settings.replication,
             zone: self.zone(index, life),
+            ..crate::configs::MEMBERSHIP
         };
         let incarnation = (wall.0 % (1 << 50)) * 1000 + self.rng.below(1000) as u64;
         let mut membership =

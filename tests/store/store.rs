@@ -2,8 +2,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
 
-#[path = "../support/store.rs"]
-mod support;
+use hypercache_test_support::store as support;
 
 mod defects;
 mod model;

@@ -1,11 +1,5 @@
 //! Concurrent clients of a cluster, which record what they did and saw.
 
-#![allow(
-    dead_code,
-    clippy::unwrap_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -14,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use hypercache::clock::Version;
-use hypercache::cluster::rng::Rng;
-use hypercache::commands::Consistency;
+use hypercache_data::clock::Version;
+use hypercache_data::cluster::rng::Rng;
+use hypercache_data::commands::Consistency;
 use serde_json::Value;
 
 use super::cluster::{Cluster, until};

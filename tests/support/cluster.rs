@@ -1,11 +1,5 @@
 //! Starts clusters of real nodes, each on an address of its own.
 
-#![allow(
-    dead_code,
-    clippy::expect_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::net::TcpListener;
 use std::process::Command;
 use std::sync::Arc;

@@ -1,12 +1,6 @@
 //! An OpenTelemetry collector on a loopback address, as far as exporters can tell: it takes
 //! OTLP over HTTP or gRPC, reads it by the official definitions, and misbehaves on demand.
 
-#![allow(
-    dead_code,
-    clippy::expect_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -28,8 +22,7 @@ use rustls::ServerConfig;
 use super::opened::opened;
 
 mod grpc;
-
-include!("guard.rs");
+pub use crate::GUARD;
 
 /// A request that has arrived whole.
 #[derive(Clone, Debug)]

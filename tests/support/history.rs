@@ -1,7 +1,5 @@
 //! What clients did and saw, and whether it keeps the promises of docs/consistency.md.
 
-#![allow(dead_code, reason = "each test uses its part of it")]
-
 use hypercache_data::clock::{UnixMs, Version};
 use hypercache_data::commands::Consistency;
 

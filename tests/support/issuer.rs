@@ -2,12 +2,6 @@
 //! key set over https, signs tokens with whatever header and claims a test chooses, and
 //! misbehaves on demand.
 
-#![allow(
-    dead_code,
-    clippy::expect_used,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard};
@@ -30,8 +24,7 @@ use serde_json::{Value, json};
 
 use super::certificates::Authority;
 use super::opened::opened;
-
-include!("guard.rs");
+pub use crate::GUARD;
 
 /// Whom the issuer's tokens are for, unless a test says otherwise.
 pub const AUDIENCE: &str = "hypercache-test";

@@ -3,11 +3,6 @@
 //! Nodes ask the system's resolver, which asks whom `/etc/resolv.conf` names. This process and
 //! its children see another such file, in a mount namespace that ends with them.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a failure here is a failed test, or one that cannot run"
-)]
-
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::io;

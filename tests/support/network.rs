@@ -13,11 +13,6 @@
 //! it: the kernel removes them with the last process and descriptor that hold them. And it kills
 //! the nodes with the thread that started them.
 
-#![allow(
-    clippy::expect_used,
-    reason = "a failure here is a failed test, or one that cannot run"
-)]
-
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::{self, File};
@@ -33,7 +28,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use hypercache::cluster::rng::Rng;
+use hypercache_data::cluster::rng::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{getegid, geteuid};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};

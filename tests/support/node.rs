@@ -1,29 +1,21 @@
 //! Starts real nodes and speaks HTTP to them byte by byte.
 
-#![allow(
-    dead_code,
-    unused_imports,
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::zombie_processes,
-    reason = "each test uses its part of it, and a failure here is a failed test"
-)]
-
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use hypercache::hash::{CoreCount, KeyHash};
+use hypercache_data::hash::{CoreCount, KeyHash};
 use hypercache_perf::http;
 pub use hypercache_perf::http::{Answer, request};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use socket2::{Domain, Socket, Type};
 
-include!("guard.rs");
+pub use crate::GUARD;
 
 /// Tells threads of a scope to stop, also when what it is held for fails: or the scope
 /// would wait for them forever, and nobody would learn what has failed.
@@ -48,7 +40,14 @@ pub struct Node {
 
 /// The command of a node on free ports with two cores.
 pub fn command(env: &[(&str, &str)]) -> Command {
-    command_of(env!("CARGO_BIN_EXE_hypercache"), env)
+    command_of(binary().to_str().expect("a plain path"), env)
+}
+
+/// The node's binary, which cargo puts above the folder of the running test.
+fn binary() -> PathBuf {
+    let test = std::env::current_exe().expect("the test has a path");
+    let folder = test.ancestors().nth(2).expect("the test is in deps/");
+    folder.join("hypercache")
 }
 
 /// The same for another binary, such as that of a release.

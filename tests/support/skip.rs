@@ -1,7 +1,5 @@
 //! Reports a test that this machine cannot run.
 
-#![allow(clippy::expect_used, reason = "a failure here is a failed test")]
-
 use std::fs::OpenOptions;
 use std::io::{Write, stderr};
 

@@ -1,6 +1,4 @@
 //! What the tests of the store share: short ways to make shards and writes.
-#![allow(dead_code)] // Each test binary uses a part of it.
-#![allow(clippy::unwrap_used)]
 
 use hypercache_data::clock::{Origin, UnixMs, Version};
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};

@@ -4,8 +4,8 @@
 //! form `oracleGeneral` of libCacheSim, which tells for each request when its key is asked for
 //! next: what Belady's rule has to know.
 
-#![allow(dead_code, reason = "each user takes a part")]
-
+// Included, because depending on perf/ would bring TLS into the unit tests of the store.
+#[allow(dead_code, reason = "perf/ uses the rest")]
 #[path = "../../perf/src/chance.rs"]
 mod chance;
 

@@ -27,9 +27,9 @@ use super::keys::{self, KeySet, KeysError};
 use super::refresh::Refresh;
 use super::token::TOKEN_BYTES_MAX;
 use crate::clock::SteadyMs;
+use crate::http_client;
 use crate::runtime;
 use crate::telemetry::counters::SecurityCounters;
-use crate::tls::blocking;
 
 /// Kubernetes serves its keys only as the first (RFC 7517, section 8.5).
 const KEYS_TYPES: &str = "application/jwk-set+json, application/json";
@@ -46,7 +46,8 @@ impl Fetcher {
         counters: &Arc<SecurityCounters>,
         publish: impl FnMut(Arc<KeySet>) + Send + 'static,
     ) -> Result<Self, StartError> {
-        let client = blocking::client(config.ca_pem.as_deref()).ok_or(StartError::Authorities)?;
+        let client =
+            http_client::client(config.ca_pem.as_deref()).ok_or(StartError::Authorities)?;
         let agent = client
             .https_only(config.scheme() == Scheme::Https)
             .timeout_resolve(Some(config.connect_timeout))
@@ -326,7 +327,7 @@ enum FetchError {
 impl FetchError {
     fn of(url: &str, error: ureq::Error) -> Self {
         let url = url.to_owned();
-        if let Some(why) = blocking::tls_failure(&error) {
+        if let Some(why) = http_client::tls_failure(&error) {
             return Self::Tls(url, why);
         }
         match error {

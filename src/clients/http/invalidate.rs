@@ -6,8 +6,6 @@ use super::json::parse;
 use super::tags;
 use crate::auth::{Identity, Scope};
 use crate::clients::keyspace::keys;
-use crate::commands::NotCleared;
-use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
 use crate::store::{Name, PREFIX_BYTES_MAX};
@@ -78,17 +76,6 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
             soft.ok_or_else(too_long)
         }
         _ => names,
-    }
-}
-
-/// The error for a failed invalidation.
-pub fn refused(not_cleared: NotCleared) -> ApiError {
-    let message = not_cleared.to_string();
-    match not_cleared {
-        NotCleared::TooMany | NotCleared::TableFull => {
-            ApiError::new(Status::Conflict, "CONFLICT", message)
-        }
-        _ => ApiError::unavailable(message),
     }
 }
 

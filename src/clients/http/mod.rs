@@ -14,7 +14,7 @@
 //! | [`leases`] | stampede protection |
 //! | [`list`] | key listings |
 //! | [`scan`], [`transfer`] | all keys, and whole items, for `hypercache copy` |
-//! | [`owners`], [`identity`] | key owners, cluster members, the caller's identity |
+//! | [`identity`] | the caller's identity |
 //! | [`prefetch`] | for speed only |
 
 pub mod batch;
@@ -26,7 +26,6 @@ mod json;
 pub mod key_requests;
 pub mod leases;
 pub mod list;
-pub mod owners;
 pub mod prefetch;
 pub mod render;
 pub mod router;
@@ -47,6 +46,7 @@ use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
 use crate::http::{Head, Status};
 use crate::namespace::Namespace;
+use crate::server::owners;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
 use crate::store::{NAME_BYTES_MAX, Name};
 use render::Body;

@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Serialize, Serializer};
 
 use super::leases::{Notes, TOKEN};
-use super::owners::{OwnerIds, origin_name};
 use super::prefetch;
 use crate::clock::Version;
 use crate::commands::{Found, LeaseToken, Outcome};
@@ -15,6 +14,7 @@ use crate::http::{self, Status, push_number};
 use crate::namespace;
 use crate::server::calendar::Rfc3339;
 use crate::server::http::Form;
+use crate::server::owners::{OwnerIds, origin_name};
 use crate::server::pipeline::Format;
 use crate::server::response::{as_text, push_text};
 use crate::server::{ApiError, Context, ResponseWriter, Responses};

@@ -18,7 +18,7 @@ use super::peer_links::{address_of, keys_of};
 use super::{Core, spans};
 use crate::auth::Scope;
 use crate::clients::http::{
-    self, HttpFormat, Job, Request, Route, batch, invalidate, leases, list, prefetch, router,
+    self, HttpFormat, Job, Request, Route, batch, leases, list, prefetch, router,
 };
 use crate::clients::keyspace::scan;
 use crate::clock::UnixMs;
@@ -260,7 +260,7 @@ impl Core {
                         json!({"invalidated": true, "version": version, "everywhere": everywhere});
                     writer.json(Status::Ok, &body);
                 }
-                Err(not_cleared) => writer.error(&invalidate::refused(not_cleared)),
+                Err(not_cleared) => writer.error(&not_cleared.into()),
             }
         });
         let via = match self.view().solo() {

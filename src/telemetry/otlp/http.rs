@@ -21,7 +21,7 @@ use ureq::{Agent, Error};
 
 use super::client::{Answer, Payload, Pems, RETRY_AFTER_MAX, user_agent};
 use super::config::Target;
-use crate::tls::blocking;
+use crate::http_client;
 
 /// The largest response that is read. It only says how much was rejected.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
@@ -35,7 +35,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(target: &Target, pems: &Pems, resource: &Resource) -> Result<Self, String> {
-        let client = blocking::client_with(pems.ca.as_deref(), pems.identity(), true);
+        let client = http_client::client_with(pems.ca.as_deref(), pems.identity(), true);
         let client = client.map_err(|error| error.to_string())?;
         let poster = Poster {
             agent: client.user_agent(user_agent()).build().new_agent(),
@@ -159,7 +159,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 /// Why there is no answer.
 fn reason(error: &Error) -> String {
-    if let Some(why) = blocking::tls_failure(error) {
+    if let Some(why) = http_client::tls_failure(error) {
         return format!("TLS: {why}");
     }
     match error {

@@ -33,18 +33,8 @@ fn an_error_says_what_is_wrong() {
         ("", &*one.key, None, "no certificate found"),
         (&*one.key, &one.key, None, "no certificate found"),
         (cut, &one.key, None, "invalid PEM: "),
-        (
-            no_der,
-            &one.key,
-            None,
-            "certificate 1 is invalid: ",
-        ),
-        (
-            &second_bad,
-            &one.key,
-            None,
-            "certificate 2 is invalid: ",
-        ),
+        (no_der, &one.key, None, "certificate 1 is invalid: "),
+        (&second_bad, &one.key, None, "certificate 2 is invalid: "),
         (&one.cert, "", None, "no private key found"),
         (&one.cert, &one.cert, None, "no private key found"),
         (
@@ -53,24 +43,14 @@ fn an_error_says_what_is_wrong() {
             None,
             "encrypted private keys are not supported",
         ),
-        (
-            &one.cert,
-            no_key,
-            None,
-            "the private key is invalid: ",
-        ),
+        (&one.cert, no_key, None, "the private key is invalid: "),
         (
             &one.cert,
             &other.key,
             None,
             "the private key does not match the first certificate",
         ),
-        (
-            &one.cert,
-            &one.key,
-            Some(""),
-            "no certificate found",
-        ),
+        (&one.cert, &one.key, Some(""), "no certificate found"),
         (
             &one.cert,
             &one.key,

@@ -1,17 +1,14 @@
 //! Each policy against its paper's algorithm, written the slow and obvious way.
 
-#[path = "../../../../tests/support/trace.rs"]
-mod trace;
-
 use super::super::slab::tests::add;
 use super::super::{Attributes, Content, Shard, ShardConfig, ValueIn, Write};
 use super::*;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash};
+use hypercache_test_support::trace::{Disturbance, Shape};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use std::collections::{HashMap, HashSet, VecDeque};
-use trace::{Disturbance, Shape};
 
 /// A policy as its paper describes it, over plain numbers.
 trait Model {
