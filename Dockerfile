@@ -8,6 +8,10 @@
 # time zones.
 
 FROM rust:1.95-slim AS build
+# Luau, which runs the scripts of Redis clients, is C++.
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends g++ \
+    && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 
@@ -28,6 +32,7 @@ RUN sed -i '/^\[\[/,/^$/d' Cargo.toml \
 # With their times as they are, the sources might be older than what was built just now.
 # A node serves its runbooks itself.
 COPY docs/operations.md docs/operations.md
+COPY build.rs build.rs
 COPY src src
 # The commit that --version names.
 ARG REVISION

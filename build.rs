@@ -1,4 +1,4 @@
-//! Finds the commit that `--version` names.
+//! Finds the commit that `--version` names, and makes Luau print numbers as Redis does.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,8 @@ use std::process::Command;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    // Sends the calls of `luai_num2str` to `write_number` in src/clients/redis/lua/stack.rs.
+    println!("cargo::rustc-link-arg=-Wl,--wrap=_Z12luai_num2strPcd");
     if let Some(commit) = of_package().or_else(of_checkout) {
         println!("cargo::rustc-env=BUILD_COMMIT={commit}");
     }

@@ -347,10 +347,18 @@ fn locks_are_kept_by_the_scripts_of_their_libraries() {
             "EVALSHA f335028e570b0f7f958d558097d9857b8dd9b09b 1 lock me",
             "-NOSCRIPT No matching script. Please use EVAL.",
         ),
+        ("EVAL 'return 1' 0", ":1"),
         (
-            "EVAL 'return 1' 0",
-            "-ERR a script needs at least one key, which determines where it runs",
+            "EVAL 'return 1' -1",
+            "-ERR Number of keys can't be negative",
         ),
+        (
+            "EVAL 'return redis.call(\"get\", \"\")' 0",
+            "-ERR a script may access only keys that it declares in KEYS",
+        ),
+        ("FUNCTION FLUSH", "+OK"),
+        ("FUNCTION LIST", "*0"),
+        ("SCRIPT KILL", "-NOTBUSY No scripts in execution right now."),
     ]);
 }
 
@@ -501,16 +509,16 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
         (&format!("EVALSHA {hash} 1 n 1"), "*3 :8 $1 1 :1"),
         (&format!("SCRIPT EXISTS {hash} x"), "*2 :1 :0"),
         (
-            "EVAL 'return redis.call(\"lpush\", KEYS[1], 1)' 1 l",
-            "-ERR unknown command 'lpush': this cache stores only strings; see COMMAND LIST",
+            "EVAL 'return redis.pcall(\"xadd\", KEYS[1], 1)' 1 l",
+            "-ERR Unknown Redis command called from script ('xadd')",
         ),
         (
             "EVAL 'return redis.call(\"del\", KEYS[1], \"other\")' 1 n",
-            "-ERR 'del' accepts only one key in a script",
+            "-ERR a script may access only KEYS[1]",
         ),
         (
-            "SCRIPT LOAD 'while true do end'",
-            "-ERR cannot run script: 'while' is not supported",
+            "SCRIPT LOAD 'while true do'",
+            "-ERR Error compiling script (new function): user_script:1: Expected 'end' (to close 'do' at column 36), got <eof>",
         ),
         (
             "SCRIPT LOAD 'return redis.call(\"get\", KEYS[1])'",
@@ -637,7 +645,7 @@ fn reads_that_return_arrays_work_in_scripts_and_after_watch() {
         ("SET s v", "+OK"),
         (
             "EVAL 'return redis.call(\"hget\", KEYS[1], \"data\")' 1 s",
-            "-WRONGTYPE Operation against a key holding the wrong kind of value",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value script: 39bffda09d02e0cdafea38f1da60715ed6d87cf6, on @user_script:1.",
         ),
         ("WATCH s", "+OK"),
         ("MULTI", "+OK"),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -22,6 +22,12 @@ pub fn wall_time() -> UnixMs {
 pub fn boot_ms() -> u64 {
     let since = clock_gettime(ClockId::Boottime);
     since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
+}
+
+/// The CPU time that this thread has used. Unlike the other clocks, this one takes a system call.
+pub fn thread_cpu_time() -> Duration {
+    let used = clock_gettime(ClockId::ThreadCPUTime);
+    Duration::new(used.tv_sec as u64, used.tv_nsec as u32)
 }
 
 /// Names the time since the machine started, by which two readings of [`boot_ms`] belong together; 0 if nothing does.

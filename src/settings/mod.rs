@@ -22,7 +22,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 pub use table::{Setting, Settings, TABLE};
-pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning};
+pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, Scripts};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;

@@ -170,6 +170,15 @@ settings! {
             "consistency level for reads and writes of memcached clients; auto uses the default levels";
     }
 
+    "Scripts" {
+        pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "single-key",
+            accepts("single-key, multi-key or off", scripts),
+            "which Lua scripts Redis clients may run; multi-key commits each key on its own, so such scripts are not atomic";
+        pub script_cpu_limit: Duration = "HYPERCACHE_SCRIPT_CPU_LIMIT", "5ms",
+            accepts("a duration from 1ms to 1s", |v| (INTERVAL.parse)(v).filter(|&limit| limit <= Duration::from_secs(1))),
+            "CPU time after which a script is stopped; its core serves nobody else meanwhile";
+    }
+
     "CPUs" {
         pub cores: Option<usize> = "HYPERCACHE_CORES", "auto",
             accepts("auto, or a whole number from 1 to 1024", |v| none_if("auto", v, |v| number(v, 1..=1024))),

@@ -310,6 +310,23 @@ pub enum Pinning {
     Required,
 }
 
+/// Which scripts Redis clients may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scripts {
+    Off,
+    /// A script accesses only its first key, atomically.
+    SingleKey,
+    /// It may access all its declared keys, and each is committed on its own.
+    MultiKey,
+}
+
+pub(super) fn scripts(text: &str) -> Option<Scripts> {
+    use Scripts::{MultiKey, Off, SingleKey};
+    // YAML turns an unquoted `off` into `false`.
+    let switched = boolean(text).map(|is_on| if is_on { SingleKey } else { Off });
+    switched.or_else(|| word(text, &[("single-key", SingleKey), ("multi-key", MultiKey)]))
+}
+
 pub(super) fn node_id(text: &str) -> Option<String> {
     let fits = (1..=253).contains(&text.len());
     let plain = text

@@ -185,6 +185,8 @@ fn copied() -> BTreeSet<String> {
 fn what_the_build_copies_is_there_and_is_sent_and_nothing_else_is() {
     let copied = copied();
     assert!(copied.contains("src"), "{copied:?}");
+    // Without it the build succeeds, and scripts print numbers differently.
+    assert!(copied.contains("build.rs"), "{copied:?}");
     for path in &copied {
         assert!(Path::new(ROOT).join(path).exists(), "{path}");
         assert!(is_sent(path), "{path} is kept back by .dockerignore");

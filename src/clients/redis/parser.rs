@@ -106,20 +106,37 @@ impl OwnedArgs {
         }
     }
 
-    /// Builds the arguments from separate byte strings.
-    pub fn of(parts: &[impl AsRef<[u8]>]) -> Self {
-        let mut bytes = Vec::new();
-        let spans = parts.iter().map(|part| {
-            let start = bytes.len() as u32;
-            bytes.extend_from_slice(part.as_ref());
-            let end = bytes.len() as u32;
-            Span { start, end }
-        });
-        let spans = spans.collect();
-        Self {
-            bytes: bytes.into(),
-            spans,
+    pub fn get(&self) -> Args<'_> {
+        Args {
+            bytes: &self.bytes,
+            spans: &self.spans,
         }
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        self.bytes.len() + size_of_val(&*self.spans)
+    }
+}
+
+/// Arguments that are put together one by one. The caller keeps their size below 4 GiB.
+#[derive(Debug, Default)]
+pub struct ArgsBuffer {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+impl ArgsBuffer {
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.spans.clear();
+    }
+
+    pub fn push(&mut self, argument: &[u8]) {
+        let start = self.bytes.len() as u32;
+        self.bytes.extend_from_slice(argument);
+        let end = self.bytes.len() as u32;
+        self.spans.push(Span { start, end });
     }
 
     pub fn get(&self) -> Args<'_> {
@@ -131,7 +148,7 @@ impl OwnedArgs {
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        self.bytes.len() + size_of_val(&*self.spans)
+        self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
 }
 

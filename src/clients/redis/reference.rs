@@ -3,8 +3,8 @@
 use std::fmt::Write;
 use std::{env, fs};
 
-use super::execution::Command;
 use super::execution::command::ReturnsValue;
+use super::execution::{Command, script};
 use super::table::TABLE;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis-commands.md");
@@ -13,10 +13,10 @@ const UPDATE: &str = "WRITE_REFERENCE=1 cargo test --lib redis::reference";
 
 const INTRODUCTION: &str = "\
 These are all the commands of the Redis listener; any other returns an error that names it. The
-[client guide](clients.md#redis) describes connections, transactions, scripts, error codes and what differs from Redis.
+[client guide](clients.md#redis) describes connections, transactions, error codes and what differs from Redis.
 
-*Scope* is what an [identity](security.md#identities) needs. *In scripts* marks the commands that `redis.call` can run on
-the script's first key.";
+*Scope* is what an [identity](security.md#identities) needs. *In scripts* marks the commands that `redis.call` can run in
+a [script](scripts.md).";
 
 fn row(command: &Command) -> String {
     let name = command.name.to_uppercase();
@@ -29,7 +29,8 @@ fn row(command: &Command) -> String {
         ReturnsValue::Always => " and read",
         ReturnsValue::IfAsked => "; with `GET` also read",
     };
-    let in_scripts = command.check_part().map_or("", |()| "yes");
+    let is_callable = command.check_part().is_ok() || script::runs_without_key(command);
+    let in_scripts = if is_callable { "yes" } else { "" };
     let (syntax, summary) = (syntax.replace('|', "\\|"), command.summary);
     format!("| `{syntax}` | {summary} | {scope}{also} | {in_scripts} |\n")
 }

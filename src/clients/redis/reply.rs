@@ -52,14 +52,9 @@ impl Error {
         Self { code, message }
     }
 
-    /// Reads back the line of an error that a command wrote as its reply.
-    pub fn parse(line: &[u8]) -> Self {
-        let line = String::from_utf8_lossy(line);
-        match line.split_once(' ') {
-            Some(("WRONGTYPE", message)) => Self::coded("WRONGTYPE", message.to_owned()),
-            Some(("ERR", message)) => Self::new(message.to_owned()),
-            _ => Self::new(line.into_owned()),
-        }
+    /// An error that a script raised. Its first word is its code, which may be any.
+    pub fn of_script(line: String) -> Self {
+        Self::coded("", line)
     }
 
     pub fn syntax() -> Self {
@@ -137,8 +132,10 @@ impl Error {
     /// Writes the error as it is. The caller knows that a retry repeats no work.
     pub fn write_with_code(&self, out: &mut Vec<u8>) {
         out.push(b'-');
-        out.extend_from_slice(self.code.as_bytes());
-        out.push(b' ');
+        if !self.code.is_empty() {
+            out.extend_from_slice(self.code.as_bytes());
+            out.push(b' ');
+        }
         // Replace control characters: a newline would end the reply early.
         let bytes = self.message.bytes();
         out.extend(bytes.map(|byte| if byte < b' ' { b' ' } else { byte }));

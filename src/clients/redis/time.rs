@@ -1,9 +1,12 @@
 //! Expiries as commands give and report them, and the time at which a request runs.
 
+use std::time::Duration;
+
 use super::parser::{Args, integer};
-use super::reply::Error;
+use super::reply::{Error, push_array, push_bulk};
 use crate::clock::UnixMs;
 use crate::server::{Calendar, Context};
+use crate::settings::Scripts;
 
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
@@ -13,6 +16,8 @@ pub struct Moment {
     /// Converts between cluster time and wall-clock time.
     pub calendar: Calendar,
     pub value_bytes_max: u64,
+    pub scripts: Scripts,
+    pub script_cpu_limit: Duration,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
 }
@@ -24,8 +29,18 @@ impl Moment {
             now: context.now,
             calendar: *context.calendar,
             value_bytes_max: context.settings.value_limit.0,
+            scripts: context.settings.scripts,
+            script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
         }
+    }
+
+    /// Writes the reply to TIME.
+    pub fn push_time(&self, out: &mut Vec<u8>) {
+        let ms = self.calendar.shown(self.now).0.0;
+        push_array(out, 2);
+        push_bulk(out, (ms / 1000).to_string().as_bytes());
+        push_bulk(out, (ms % 1000 * 1000).to_string().as_bytes());
     }
 }
 

@@ -65,7 +65,7 @@ fn each_redis_command_has_one_span_whichever_core_has_its_key() {
              EVAL \"return redis.error_reply('secret x')\" 0\r\nSELECT 3\r\nPING\r\n"
         );
         let spans = spans_of("redis", &[], &requests, "+PONG");
-        let expected = "DEL ok, EVAL ERR, EXEC ok, GET ok, INCR ERR, KEYS ok, MULTI ok, PING ok, SELECT ok, SET ok";
+        let expected = "DEL ok, EVAL _OTHER, EXEC ok, GET ok, INCR ERR, KEYS ok, MULTI ok, PING ok, SELECT ok, SET ok";
         assert_eq!(outcomes(&spans).join(", "), expected);
         assert_eq!(
             attribute_of(only(&spans, "GET"), "hypercache.value_bytes"),

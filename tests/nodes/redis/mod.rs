@@ -8,4 +8,5 @@ mod many_keys;
 mod monitoring;
 mod pipelines;
 mod scripts;
+mod scripts_on_several_keys;
 mod transactions;

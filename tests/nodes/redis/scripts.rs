@@ -1,4 +1,6 @@
-//! Loaded scripts stay loaded.
+//! Scripts on one key: they stay loaded, and within their limits.
+
+use std::collections::HashSet;
 
 use super::client::{Client, LISTENS, cluster, request};
 use crate::support::node::Node;
@@ -30,5 +32,97 @@ fn a_loaded_script_is_not_evicted_even_after_flushall() {
         assert_eq!(client.reply(), "OK");
         assert_eq!(client.ask(&run), "1");
         assert_eq!(client.ask("FLUSHALL"), "OK");
+    }
+}
+
+pub fn eval(client: &mut Client, script: &str, keys: &[&str]) -> String {
+    let count = keys.len().to_string();
+    client.send(request(["EVAL", script, &count].iter().chain(keys)));
+    client.reply()
+}
+
+#[test]
+fn a_flush_on_any_node_ends_a_script_that_a_connection_has_just_run() {
+    let cluster = cluster();
+    let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
+    for flusher in 0..2 {
+        let run = format!("EVALSHA {} 1 n{flusher}", clients[0].ask(LOAD));
+        assert_eq!([(); 2].map(|()| clients[0].ask(&run)), ["1", "2"]);
+        assert_eq!(clients[flusher].ask("SCRIPT FLUSH"), "OK");
+        assert!(clients[0].ask(&run).starts_with("-NOSCRIPT "));
+    }
+}
+
+#[test]
+fn a_script_that_exceeds_a_limit_changes_nothing() {
+    let cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask("SET k before"), "OK");
+    for (excess, error) in [
+        ("while true do end", "HYPERCACHE_SCRIPT_CPU_LIMIT"),
+        ("string.rep('x', 1e9)", "MiB"),
+        (
+            "while true do redis.pcall('get', KEYS[1]) end",
+            "nothing was changed",
+        ),
+        ("redis.pcall('get', 'undeclared')", "only KEYS[1]"),
+    ] {
+        let script =
+            format!("redis.call('set', KEYS[1], 'after') pcall(function() {excess} end) return 1");
+        let reply = eval(&mut client, &script, &["k"]);
+        assert!(reply.contains(error), "{excess}: {reply}");
+        assert_eq!(client.ask("GETEX k PERSIST"), "before");
+    }
+}
+
+#[test]
+fn a_lock_that_gets_its_expiry_from_a_second_command_is_not_evicted() {
+    let node = Node::start(&[
+        LISTENS,
+        ("HYPERCACHE_CAPACITY", "200"),
+        ("HYPERCACHE_EVICTION", "lru"),
+    ]);
+    let mut client = Client::of(&node);
+    let take = "redis.call('incr', KEYS[1]) return redis.call('pexpire', KEYS[1], 600000)";
+    let grow = "return redis.call('append', KEYS[1], ('x'):rep(300))";
+    assert_eq!(eval(&mut client, take, &["lock"]), "1");
+    assert_eq!(eval(&mut client, take, &["grown"]), "1");
+    assert_eq!(eval(&mut client, grow, &["grown"]), "301");
+    let pairs = (0..2000).flat_map(|key| [key.to_string(), "v".to_owned()]);
+    client.send(request(["MSET".to_owned()].into_iter().chain(pairs)));
+    assert_eq!(client.reply(), "OK");
+    assert_eq!(client.ask("MGET lock grown"), "[1 nil]");
+}
+
+#[test]
+fn each_request_draws_its_own_random_numbers() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let draw = "EVAL 'return math.random(1e9)' 1 k";
+    let replies = [
+        client.ask(draw),
+        client.ask(draw),
+        client.transaction(&[draw, draw]),
+    ]
+    .join(" ");
+    let numbers: HashSet<_> = replies
+        .split([' ', '[', ']'])
+        .flat_map(str::parse::<u32>)
+        .collect();
+    assert_eq!(numbers.len(), 4, "{replies}");
+}
+
+#[test]
+fn scripts_can_be_turned_off() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", "off")]);
+    let mut client = Client::of(&node);
+    let refusal = "-ERR scripts are turned off on this server; see HYPERCACHE_SCRIPTS";
+    let by_hash = format!("EVALSHA_RO {} 1 k", "0".repeat(40));
+    for line in [LOAD, "EVAL 'return 1' 0", "EVAL 'return 1' 1 k", &by_hash] {
+        assert_eq!(client.ask(line), refusal);
+        assert_eq!(
+            client.transaction(&["GET k", line]),
+            format!("[nil {refusal}]")
+        );
     }
 }

@@ -10,12 +10,12 @@ use crate::clients::redis::reply::{Error, push_array};
 use crate::commands::{Action, Command, Consistency};
 use crate::namespace::Namespace;
 
-/// EVAL
+/// EVAL and EVAL_RO
 pub fn eval(args: Args<'_>) -> Source<'_> {
     Source::Text(args.get(1))
 }
 
-/// EVALSHA
+/// EVALSHA and EVALSHA_RO
 pub fn evalsha(args: Args<'_>) -> Source<'_> {
     Source::Hash(args.get(1))
 }
@@ -50,8 +50,34 @@ pub fn script(call: Call<'_, '_>) -> Called {
             }
             flush::flush(&call, 2, Some(Namespace::SCRIPTS))
         }
+        b"KILL" if args.len() == 2 => Err(not_busy()),
+        b"DEBUG" if args.len() == 3 && args.get(2).eq_ignore_ascii_case(b"NO") => call.ok(),
         _ => Err(Error::new(
-            "SCRIPT supports only LOAD script, EXISTS sha1 and FLUSH",
+            "SCRIPT supports only LOAD script, EXISTS sha1, FLUSH and KILL",
         )),
     }
+}
+
+/// FUNCTION. Tools flush and list functions while they set up or inspect a server.
+pub fn function(call: Call<'_, '_>) -> Called {
+    let args = call.args;
+    let is_mode =
+        |word: &[u8]| word.eq_ignore_ascii_case(b"SYNC") || word.eq_ignore_ascii_case(b"ASYNC");
+    match args.get(1).to_ascii_uppercase().as_slice() {
+        b"FLUSH" if args.len() <= 3 && args.from(2).all(is_mode) => call.ok(),
+        b"FLUSH" => Err(Error::new("FUNCTION FLUSH only supports SYNC|ASYNC option")),
+        b"LIST" => {
+            push_array(&mut call.pipeline.responses.bytes, 0);
+            Ok(None)
+        }
+        b"KILL" => Err(not_busy()),
+        _ => Err(Error::new(
+            "functions are not supported; use EVAL, or SCRIPT LOAD and EVALSHA",
+        )),
+    }
+}
+
+/// Scripts end by themselves before a request to kill one could arrive.
+fn not_busy() -> Error {
+    Error::coded("NOTBUSY", "No scripts in execution right now.")
 }

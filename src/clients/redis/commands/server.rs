@@ -39,12 +39,7 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
 
 /// TIME
 pub fn time(call: Call<'_, '_>) -> Called {
-    let moment = call.moment();
-    let ms = moment.calendar.shown(moment.now).0.0;
-    let out = &mut call.pipeline.responses.bytes;
-    push_array(out, 2);
-    push_bulk(out, (ms / 1000).to_string().as_bytes());
-    push_bulk(out, (ms % 1000 * 1000).to_string().as_bytes());
+    call.moment().push_time(&mut call.pipeline.responses.bytes);
     Ok(None)
 }
 

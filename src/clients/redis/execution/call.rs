@@ -68,7 +68,10 @@ impl Call<'_, '_> {
     pub fn answer(self) -> Called {
         match self.command.run {
             Run::Handler(respond) => respond(self),
-            Run::Script(source) => script::begin(&self, source(self.args)),
+            Run::Script(source) => {
+                let source = source(self.args);
+                script::begin(self, source)
+            }
             Run::ReadModifyWrite(_) => self.read_modify_write(),
             Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
             Run::OnEachKey(translate, _) if !self.command.has_one_key(self.args) => {
@@ -169,7 +172,7 @@ impl Call<'_, '_> {
             return Ok(Some(Job::Change(self.update(&key, work))));
         }
         let resp = self.session.resp;
-        let mut plan = Plan::new(work, self.table, self.moment(), resp);
+        let mut plan = Plan::new(work, self.moment(), resp);
         if waiting > 0 {
             plan = plan.within(self.budget.core().budget());
         }
@@ -209,6 +212,6 @@ impl Call<'_, '_> {
     /// Creates the job that runs `work` atomically on `key`, given in stored form.
     pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
         let (moment, resp) = (self.moment(), self.session.resp);
-        Update::new(key, Plan::new(work, self.table, moment, resp))
+        Update::new(key, Plan::new(work, moment, resp))
     }
 }

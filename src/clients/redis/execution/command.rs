@@ -301,6 +301,11 @@ impl Command {
         }
     }
 
+    /// Whether the request runs a script that declares no key, and so can access none.
+    pub fn is_script_without_keys(&self, args: Args<'_>) -> bool {
+        matches!(self.keys, Keys::OfScript) && args.get(2) == b"0"
+    }
+
     /// How many arguments belong to each key of a multi-key request.
     #[inline]
     pub fn arguments_per_key(&self) -> usize {
@@ -340,6 +345,8 @@ impl Command {
             Keys::One => 1..2,
             Keys::All | Keys::Pairs => 1..end,
             Keys::OfSubcommand => 2..3,
+            Keys::OfScript if self.is_script_without_keys(args) => 0..0,
+            // A script that turns to its other keys authorizes them then.
             Keys::OfScript => 3..4,
             // An out-of-range index yields the empty prefix.
             Keys::Database => end..end + 1,

@@ -3,12 +3,13 @@
 //! The total work is limited, because it blocks the key's core.
 
 use super::{Command, Effect, Lookup};
+use crate::clients::redis::entry::Entry;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clock::{Origin, Version};
-use crate::commands::change::{Change, Condition, Made, Present};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::commands::change::{Change, Condition, LOCK_BYTES_MAX, Made, Present};
 use crate::commands::{Action, Found, Outcome};
 use crate::server::ApiError;
 use crate::store::{Attributes, TooLarge, ValueView};
@@ -81,6 +82,43 @@ impl<'a> Draft<'a> {
     /// The write to commit, or `None` if the key is unchanged.
     pub fn finish(self) -> Option<Made<'static>> {
         self.made
+    }
+
+    pub fn moment(&self) -> Moment {
+        self.moment
+    }
+
+    /// Sets the protocol version of the next replies.
+    pub fn set_resp(&mut self, resp: Resp) {
+        self.resp = resp;
+    }
+
+    /// Whether a request has written the key.
+    pub fn is_changed(&self) -> bool {
+        self.made.is_some()
+    }
+
+    /// Continues with what is left of another draft's budget.
+    pub fn take_budget_of(&mut self, other: &Self) {
+        self.bytes_left = other.bytes_left;
+    }
+
+    /// Protects a script's result from eviction if it looks like a lock: it is short and expires. No
+    /// single command can tell, as a lock may get its expiry from a second one.
+    pub fn protect_lock(&mut self) {
+        let Some(made) = &mut self.made else { return };
+        let is_lock = |value: &[u8], expires_at: Option<UnixMs>| {
+            // Entries of .NET's cache are written by scripts too.
+            expires_at.is_some() && value.len() <= LOCK_BYTES_MAX && Entry::of(value).is_none()
+        };
+        let is = (made.value.as_ref()).is_some_and(|value| is_lock(value, made.expires_at));
+        let was = (self.present).is_some_and(|known| is_lock(known.value, known.expires_at));
+        // A sliding window starts as small as a lock, and must not take their room once it has grown.
+        let has_grown = was && (made.value.as_ref()).is_some_and(|it| it.len() > LOCK_BYTES_MAX);
+        let attributes = Attributes::of(&made.attributes);
+        if (is || has_grown) && attributes.is_kept() != is {
+            made.attributes = attributes.with_kept(is).into();
+        }
     }
 
     /// Runs a script's commands, and undoes them all if it fails.

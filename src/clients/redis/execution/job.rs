@@ -48,6 +48,7 @@ impl service::Job<RedisFormat> for Job {
 
     fn collected(&self) -> usize {
         match self {
+            Self::Script(work) => work.collected(),
             Self::Keys(work) => work.collected(),
             Self::Clear(work) => work.collected(),
             _ => 0,

@@ -1,14 +1,13 @@
-//! Atomic read-modify-write on one key, for commands such as GETDEL and for scripts.
+//! Atomic read-modify-write on one key, for commands such as GETDEL.
 //!
 //! A [`Plan`] applies its request to a [`Draft`], and the result is committed as one
 //! [`update`](crate::clients::update).
 
 use std::sync::Arc;
 
+use super::Command;
 use super::draft::Draft;
-use super::{Command, Table, script};
 use crate::budget::{Budget, CopyBudget, CopyGrant};
-use crate::clients::redis::lua::Script;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
@@ -28,8 +27,6 @@ pub type Seen = Arc<Shared<Option<Option<Version>>>>;
 pub enum Work {
     /// A command.
     Command(&'static Command, OwnedArgs),
-    /// A script and the arguments for [`script::run`].
-    Script(Script, OwnedArgs),
     /// WATCH: records the key's version.
     Watch(Seen),
 }
@@ -38,7 +35,6 @@ pub enum Work {
 #[derive(Debug)]
 pub struct Plan {
     work: Work,
-    table: &'static Table,
     moment: Moment,
     resp: Resp,
     reply: Shared<Vec<u8>>,
@@ -54,9 +50,6 @@ impl Decide for Plan {
         reply.clear();
         let done = match &self.work {
             Work::Command(command, args) => draft.request(command, args.get(), reply),
-            Work::Script(script, args) => {
-                script::run(script, args.get(), self.table, &mut draft, self.resp, reply)
-            }
             Work::Watch(seen) => {
                 *seen.get() = Some(version);
                 reply.extend_from_slice(OK);
@@ -89,10 +82,9 @@ impl Replier for Plan {
 }
 
 impl Plan {
-    pub fn new(work: Work, table: &'static Table, moment: Moment, resp: Resp) -> Self {
+    pub fn new(work: Work, moment: Moment, resp: Resp) -> Self {
         Self {
             work,
-            table,
             moment,
             resp,
             reply: Shared::default(),
@@ -124,7 +116,7 @@ impl Plan {
     /// Estimated memory use: the request, plus a value built from it.
     pub fn weight(&self) -> usize {
         2 * match &self.work {
-            Work::Command(_, args) | Work::Script(_, args) => args.held(),
+            Work::Command(_, args) => args.held(),
             Work::Watch(_) => 0,
         }
     }

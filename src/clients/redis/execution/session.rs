@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::multi_key::ArrayRest;
+use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::keys;
@@ -36,6 +37,8 @@ pub struct Session {
     pub is_loading: bool,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
+    /// The scripts that the client has run lately.
+    pub scripts: Recent,
 }
 
 impl Session {

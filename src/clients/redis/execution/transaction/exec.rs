@@ -86,6 +86,7 @@ pub enum Turn {
 fn keys_of<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let count = match command.run {
         Run::Handler(_) => 0,
+        Run::Script(_) if command.is_script_without_keys(args) => 0,
         Run::OnEachKey(..) => command.key_count(args).unwrap_or(0),
         Run::OnKey(_) | Run::ReadModifyWrite(_) | Run::Script(_) => 1,
     };
@@ -167,7 +168,10 @@ impl Exec {
         }
         if self.next == self.end {
             (self.segment, self.stage) = (None, Stage::Replying);
-            let is_barrier = |index| self.requests.get(index).0.is_barrier();
+            let is_barrier = |index| {
+                let (command, args) = self.requests.get(index);
+                command.is_barrier() || script::may_span_keys(command, args, &self.moment)
+            };
             let end = (self.next..count).find(|&index| is_barrier(index));
             match end.unwrap_or(count) {
                 end if end > self.next + 1 => return Turn::Group(self.next..end),
@@ -287,6 +291,7 @@ impl Exec {
             moment: self.moment,
             resp,
             scripts: Default::default(),
+            seed: script::fresh_seed(),
             spare_bytes: 0.into(),
             waiting_bytes: 0.into(),
         });
@@ -368,7 +373,7 @@ fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<
         _ => None,
     };
     let hashes = grouped.iter().filter_map(|&index| match source(index)? {
-        Source::Text(text) => Some(script::hash_of(text)),
+        Source::Text(text) => Some(script::hash_of(text).to_vec()),
         Source::Hash(hash) => (hash.len() == HASH_DIGITS).then(|| hash.to_ascii_lowercase()),
     });
     let hashes: HashSet<Vec<u8>> = hashes.collect();
@@ -377,14 +382,14 @@ fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<
     }
     // A group may run before the request that would have stored its script.
     let texts = segment.filter_map(|index| match source(index)? {
-        Source::Text(text) => Some((script::hash_of(text), text)),
+        Source::Text(text) => Some((script::hash_of(text).to_vec(), text)),
         Source::Hash(_) => None,
     });
     let texts: HashMap<Vec<u8>, &[u8]> = texts.collect();
     let with_text = |hash: Vec<u8>| {
         let text = texts
             .get(&hash)
-            .filter(|text| script::parse(text, common.table).is_ok());
+            .filter(|text| script::parse(text, &common.moment).is_ok());
         (hash, text.map(|&text| text.into()))
     };
     hashes.into_iter().map(with_text).collect()

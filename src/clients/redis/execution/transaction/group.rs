@@ -26,6 +26,8 @@ pub struct Common {
     pub resp: Resp,
     /// The scripts that the groups call by SHA-1, in lowercase.
     pub scripts: Shared<Scripts>,
+    /// For the random numbers of those scripts.
+    pub seed: u64,
     /// How many bytes of replies the groups that run ahead of their turn may still produce.
     pub spare_bytes: AtomicUsize,
     /// The size of the replies that wait for their turn.
@@ -158,6 +160,7 @@ impl Group {
                 draft.request(command, command.for_key(args, part.key), &mut reply)?
             }
             Run::Script(source) => {
+                script::check_enabled(&self.common.moment)?;
                 let stored;
                 let text = match source(args) {
                     Source::Text(text) => text,
@@ -172,10 +175,15 @@ impl Group {
                         &stored
                     }
                 };
-                script::check_keys(args)?;
                 draft.charge(text.len())?;
-                let script = script::parse(text, table)?;
-                script::run(&script, args.without(2), table, draft, resp, &mut reply)?;
+                let request = script::Request {
+                    script: script::parse(text, &self.common.moment)?,
+                    command,
+                    table,
+                    resp,
+                    seed: self.common.seed.wrapping_add(part.request as u64),
+                };
+                request.run(args, draft, &mut reply)?;
             }
             _ => draft.request(command, args, &mut reply)?,
         }

@@ -91,7 +91,7 @@ impl Session {
                 command.has_one_key(args)
                     && *self.database.stored(command.key(args)) == *watched.key
             };
-            if command.uses_data() && !is_watched() {
+            if command.uses_data() && !command.is_script_without_keys(args) && !is_watched() {
                 return Err(Error::new(
                     "after WATCH, a transaction may access only the watched key",
                 ));

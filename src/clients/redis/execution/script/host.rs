@@ -1,0 +1,227 @@
+//! Runs the commands that a script calls, on drafts of its keys.
+
+use crate::clients::redis::execution::command::{Combine, Run};
+use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::lua::Host;
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::{
+    Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
+};
+use crate::clients::redis::time::Moment;
+use crate::settings::Scripts;
+
+/// What a command without a key is charged, so that a loop of them ends like any other.
+const KEYLESS_BYTES: usize = 256;
+
+/// What a run did besides changing its drafts.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// The position of the key that it wrote first.
+    pub first_written: Option<usize>,
+    /// Whether it ended at a declared key that has no draft.
+    pub wants_other_keys: bool,
+}
+
+/// The [`Host`] of one run.
+pub struct Commands<'a, 'd> {
+    table: &'a Table,
+    keys: Args<'a>,
+    /// By position in `keys`. A key that is declared twice uses its first position.
+    drafts: &'a mut [Draft<'d>],
+    /// The draft that has the budget which all of them share.
+    current: usize,
+    may_write: bool,
+    effects: &'a mut Effects,
+}
+
+enum Failure {
+    /// The command's reply, which `redis.pcall` returns.
+    Reply(Error),
+    /// Ends the script, which must not go on as if the command could never work.
+    Fatal(Error),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Reply(error)
+    }
+}
+
+/// Whether scripts can call a command that otherwise needs a connection.
+pub fn runs_without_key(command: &Command) -> bool {
+    matches!(command.name, "time" | "ping" | "echo")
+}
+
+/// Appends the reply to such a command.
+fn reply_without_key(command: &Command, args: Args<'_>, moment: &Moment, reply: &mut Vec<u8>) {
+    match (command.name, args.len()) {
+        ("time", _) => moment.push_time(reply),
+        (_, 1) => push_word(reply, "PONG"),
+        _ => push_bulk(reply, args.get(1)),
+    }
+}
+
+impl<'a, 'd> Commands<'a, 'd> {
+    pub fn new(
+        table: &'a Table,
+        keys: Args<'a>,
+        drafts: &'a mut [Draft<'d>],
+        may_write: bool,
+        effects: &'a mut Effects,
+    ) -> Self {
+        Self {
+            table,
+            keys,
+            drafts,
+            current: 0,
+            may_write,
+            effects,
+        }
+    }
+
+    /// Judges what the script has left in its keys. Call it once the script has succeeded.
+    pub fn protect_locks(&mut self) {
+        if self.effects.first_written.is_some() {
+            self.drafts.iter_mut().for_each(Draft::protect_lock);
+        }
+    }
+
+    fn run(&mut self, args: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        let command = match (self.table.find)(args.get(0)) {
+            Ok(command) if !runs_without_key(command) => command,
+            found => return self.run_without_key(found.ok(), args, reply),
+        };
+        check(command, args)?;
+        if command.check_part().is_err() {
+            return Err(Error::new("This Redis command is not allowed from script").into());
+        }
+        if command.writes() && !self.may_write {
+            let refusal = "Write commands are not allowed from read-only scripts.";
+            return Err(Error::new(refusal).into());
+        }
+        match command.run {
+            Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
+            _ => self.run_on_key(command, args, resp, reply),
+        }
+    }
+
+    fn run_without_key(
+        &mut self,
+        command: Option<&Command>,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        self.charge(KEYLESS_BYTES + args.size())?;
+        let name = args.get(0);
+        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        if let Some(command) = command {
+            check(command, args)?;
+            reply_without_key(command, args, &self.drafts[0].moment(), reply);
+        } else if (is("publish") || is("spublish")) && args.len() == 3 {
+            // Locks announce their release. No client can subscribe, so none receives it.
+            push_integer(reply, 0);
+        } else {
+            let name = name[..name.len().min(64)].escape_ascii();
+            let message = format!("Unknown Redis command called from script ('{name}')");
+            return Err(Error::new(message).into());
+        }
+        Ok(())
+    }
+
+    fn run_on_each(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        combine: Combine,
+        resp: Resp,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let (keys, start) = (command.key_count(args)?, reply.len());
+        if combine == Combine::Array {
+            push_array(reply, keys);
+        }
+        let mut count = 0;
+        for index in 0..keys {
+            self.run_on_key(command, command.for_key(args, index), resp, reply)?;
+            if combine != Combine::Array {
+                count += i64::from(reply[start..] == *b":1\r\n");
+                reply.truncate(start);
+            }
+        }
+        match combine {
+            Combine::Array => {}
+            Combine::Count => push_integer(reply, count),
+            Combine::AllOk => reply.extend_from_slice(OK),
+        }
+        Ok(())
+    }
+
+    fn run_on_key(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        resp: Resp,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let draft = self.draft_of(command.key(args))?;
+        draft.set_resp(resp);
+        draft.request(command, args, reply)?;
+        if command.writes() && draft.is_changed() {
+            self.effects.first_written.get_or_insert(self.current);
+        }
+        Ok(())
+    }
+
+    /// Makes a key's draft the current one.
+    fn draft_of(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Failure> {
+        let position = self.keys.from(0).position(|declared| declared == key);
+        let Some(position) = position.filter(|&position| position < self.drafts.len()) else {
+            self.effects.wants_other_keys = position.is_some();
+            return Err(Failure::Fatal(self.refusal(position.is_some())));
+        };
+        if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
+            to.take_budget_of(from);
+        }
+        self.current = position;
+        Ok(&mut self.drafts[position])
+    }
+
+    #[cold]
+    fn refusal(&self, is_declared: bool) -> Error {
+        Error::new(match (is_declared, self.drafts[0].moment().scripts) {
+            (false, _) if self.keys.len() == 1 => "a script may access only KEYS[1]",
+            (false, _) => "a script may access only keys that it declares in KEYS",
+            (true, Scripts::MultiKey) => "after WATCH, a script may access only KEYS[1]",
+            (true, _) => {
+                "a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=multi-key allows all its declared \
+                 keys, but gives up atomicity: each key is committed on its own, so other clients can \
+                 see some of its writes without the others"
+            }
+        })
+    }
+}
+
+fn check(command: &Command, args: Args<'_>) -> Result<(), Error> {
+    let wrong = |_| Error::new("Wrong number of args calling Redis command from script");
+    command.check(args.len()).map_err(wrong)
+}
+
+impl Host for Commands<'_, '_> {
+    fn call(&mut self, request: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Error> {
+        let start = reply.len();
+        match self.run(request, resp, reply) {
+            Ok(()) => Ok(()),
+            Err(Failure::Reply(error)) if !self.drafts[self.current].is_exhausted() => {
+                reply.truncate(start);
+                error.write(reply);
+                Ok(())
+            }
+            Err(Failure::Reply(error) | Failure::Fatal(error)) => Err(error),
+        }
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.drafts[self.current].charge(bytes)
+    }
+}

@@ -1,0 +1,180 @@
+//! A script with its arguments, as one atomic change of its first key.
+
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+
+use super::declared_keys;
+use super::host::{Commands, Effects};
+use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::lua::{self, Input, Script};
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clients::update::Shared;
+use crate::commands::Outcome;
+use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::hash::KeyHash;
+use crate::server::pipeline::Replier;
+use crate::server::{Context, Responses};
+use crate::store::ValueView;
+
+/// Room for the usual reply, so that it is allocated once.
+const REPLY_BYTES: usize = 64;
+
+/// A request for a script, without its arguments.
+#[derive(Debug)]
+pub struct Request {
+    pub script: Arc<Script>,
+    /// EVAL, or one of its variants.
+    pub command: &'static Command,
+    pub table: &'static Table,
+    pub resp: Resp,
+    /// Every run of one request draws the same random numbers.
+    pub seed: u64,
+}
+
+/// A seed that no other request has.
+pub fn fresh_seed() -> u64 {
+    thread_local! {
+        static COUNT: Cell<u64> = Cell::new(RandomState::new().hash_one(()));
+    }
+    COUNT.set(COUNT.get().wrapping_add(1));
+    KeyHash::of(&COUNT.get().to_le_bytes()).0
+}
+
+impl Request {
+    /// Runs the script on a draft of its first key, and appends its reply. `args` is the whole request.
+    ///
+    /// # Errors
+    ///
+    /// If the script fails or exceeds a limit. The draft is then unchanged.
+    pub fn run(
+        &self,
+        args: Args<'_>,
+        draft: &mut Draft<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        self.run_on_first(args, draft, &mut Effects::default(), reply)
+    }
+
+    fn run_on_first(
+        &self,
+        args: Args<'_>,
+        draft: &mut Draft<'_>,
+        effects: &mut Effects,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        draft.as_script(|draft| self.run_on(args, std::slice::from_mut(draft), effects, reply))
+    }
+
+    /// Runs the script on drafts of its first keys. There is at least one draft, even without keys.
+    pub(super) fn run_on(
+        &self,
+        args: Args<'_>,
+        drafts: &mut [Draft<'_>],
+        effects: &mut Effects,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let (keys, moment) = (declared_keys(args)?, drafts[0].moment());
+        let input = Input {
+            keys,
+            arguments: args.without(3 + keys.len()),
+            resp: self.resp,
+            seed: self.seed,
+            cpu_limit: moment.script_cpu_limit,
+            value_bytes_max: moment.value_bytes_max as usize,
+        };
+        let may_write = self.command.writes() && !self.script.is_read_only;
+        let mut commands = Commands::new(self.table, keys, drafts, may_write, effects);
+        lua::run(&self.script, input, &mut commands, reply)?;
+        commands.protect_locks();
+        Ok(())
+    }
+}
+
+/// A request that runs alone, and the result of its last run.
+#[derive(Debug)]
+pub struct Invocation {
+    pub request: Request,
+    pub args: OwnedArgs,
+    moment: Moment,
+    /// Whether its job goes on if the script turns to a second key.
+    may_go_on: bool,
+    ended: Shared<Ended>,
+}
+
+#[derive(Debug)]
+enum Ended {
+    Replied(Vec<u8>),
+    Failed(Error),
+    WantsOtherKeys,
+}
+
+impl Invocation {
+    pub fn new(request: Request, args: OwnedArgs, moment: Moment) -> Self {
+        Self {
+            request,
+            args,
+            moment,
+            may_go_on: false,
+            ended: Ended::Replied(Vec::new()).into(),
+        }
+    }
+
+    /// Leaves the reply to the job, if the script turns to a second key.
+    #[must_use]
+    pub fn going_on_if(self, may_go_on: bool) -> Self {
+        Self { may_go_on, ..self }
+    }
+
+    /// Whether it has done nothing and not replied, because it needs more than its first key.
+    pub fn wants_other_keys(&self) -> bool {
+        matches!(*self.ended.get(), Ended::WantsOtherKeys)
+    }
+
+    /// Estimated memory use: the request, plus a value built from it.
+    pub fn weight(&self) -> usize {
+        2 * self.args.held()
+    }
+
+    /// Writes the reply of the last run.
+    pub fn answer(&self, responses: &mut Responses) {
+        match &*self.ended.get() {
+            Ended::Replied(reply) => responses.bytes.extend_from_slice(reply),
+            Ended::Failed(error) => error.answer(responses),
+            Ended::WantsOtherKeys => {}
+        }
+    }
+}
+
+impl Decide for Invocation {
+    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+        let mut draft = Draft::new(present, self.moment, self.request.resp);
+        let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));
+        let args = self.args.get();
+        let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
+        *self.ended.get() = match ran {
+            Ok(()) => Ended::Replied(reply),
+            Err(_) if effects.wants_other_keys && self.may_go_on => Ended::WantsOtherKeys,
+            Err(error) => Ended::Failed(error),
+        };
+        draft.finish().ok_or(Unchanged::Unmet)
+    }
+}
+
+impl Replier for Invocation {
+    fn reply(
+        &self,
+        _: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        responses: &mut Responses,
+        _: &Context<'_>,
+    ) {
+        if let Some(error) = Error::of(&outcome, false) {
+            *self.ended.get() = Ended::Failed(error);
+        }
+        self.answer(responses);
+    }
+}

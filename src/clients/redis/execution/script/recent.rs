@@ -1,0 +1,75 @@
+//! The scripts that a connection has lately found stored. Running one again costs neither a SHA-1 nor
+//! a lookup, which may be on another node.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+
+use super::Source;
+use crate::clients::redis::lua::Script;
+use crate::clock::{UnixMs, Version};
+use crate::server::Context;
+
+const SCRIPTS_MAX: usize = 16;
+
+/// How long a lookup holds. The next one tells eviction that the script is still in use.
+const VALID_MS: u64 = 1000;
+
+/// The interpreter owns the scripts, so an idle connection keeps none in memory.
+type Entries = Rc<RefCell<Vec<(Weak<Script>, Lookup)>>>;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct Recent(Option<Entries>);
+
+/// When a lookup began.
+#[derive(Clone, Copy, Debug)]
+struct Lookup {
+    at: UnixMs,
+    /// Changes with every flush.
+    clears: (Version, u64),
+}
+
+/// Records the result of a lookup.
+#[derive(Debug)]
+pub struct Note(Entries, Lookup);
+
+impl Lookup {
+    fn now(context: &Context<'_>) -> Self {
+        Self {
+            at: context.now,
+            clears: (context.view.cleared(), context.view.marks().digest()),
+        }
+    }
+
+    fn holds(&self, now: &Self) -> bool {
+        self.clears == now.clears && self.at.0.abs_diff(now.at.0) < VALID_MS
+    }
+}
+
+impl Recent {
+    pub fn find(&self, source: Source<'_>, context: &Context<'_>) -> Option<Arc<Script>> {
+        let (entries, now) = (self.0.as_ref()?.borrow(), Lookup::now(context));
+        let valid = entries.iter().filter(|(_, lookup)| lookup.holds(&now));
+        let mut scripts = valid.filter_map(|(script, _)| script.upgrade());
+        scripts.find(|script| match source {
+            Source::Text(text) => *script.text == *text,
+            Source::Hash(hash) => script.hash == hash,
+        })
+    }
+
+    /// Call this before the lookup, so that a flush during it counts.
+    pub fn note(&mut self, context: &Context<'_>) -> Note {
+        let entries = Rc::clone(self.0.get_or_insert_default());
+        Note(entries, Lookup::now(context))
+    }
+}
+
+impl Note {
+    pub fn is_stored(&self, script: &Arc<Script>) {
+        let (mut entries, script) = (self.0.borrow_mut(), Arc::downgrade(script));
+        entries.retain(|(other, lookup)| lookup.holds(&self.1) && !other.ptr_eq(&script));
+        entries.truncate(SCRIPTS_MAX - 1);
+        entries.insert(0, (script, self.1));
+    }
+}

@@ -1,0 +1,281 @@
+//! The interpreter of this thread. It is made when the thread first sees a script.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use mlua::chunk::{ChunkMode, Compiler};
+use mlua::{Function, Lua};
+
+use super::meter::{self, MEMORY_BYTES_MAX, Stop};
+use super::script::{Hash, Script};
+use super::stack::{self, Functions, Item, Stack};
+use super::values::{Writer, push_reply};
+use super::{Host, Input, lenient, library, numbers};
+use crate::clients::redis::parser::{Args, ArgsBuffer};
+use crate::clients::redis::reply::Error;
+
+/// How many compiled scripts a thread keeps. Beyond that it starts anew.
+const SCRIPTS_MAX: usize = 1000;
+
+/// The same for the length of their texts.
+const SCRIPT_BYTES_MAX: usize = 2 << 20;
+
+/// How much garbage a run may leave to the incremental collector.
+const GARBAGE_BYTES_MAX: usize = 8 << 20;
+
+/// The capacity of a buffer that is retained between runs.
+const BUFFER_BYTES_KEPT: usize = 16 << 10;
+
+/// How many values of the largest size a run may hold, beyond [`MEMORY_BYTES_MAX`].
+const VALUES_MAX: usize = 4;
+
+/// The longest error text that a script can raise.
+const ERROR_BYTES_MAX: usize = 64 << 10;
+
+/// Where [`Stack::call`] leaves its result.
+const RESULT: i32 = 2;
+
+thread_local! {
+    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
+}
+
+struct Interpreter {
+    lua: Lua,
+    on_error: Function,
+    compiled: HashMap<Hash, (Arc<Script>, Function)>,
+    script_bytes: usize,
+    /// The heap's size after the last full collection.
+    live_bytes: usize,
+    buffers: Buffers,
+}
+
+/// The request and the reply of a command.
+#[derive(Default)]
+struct Buffers {
+    request: ArgsBuffer,
+    reply: Vec<u8>,
+}
+
+/// Compiles a text whose SHA-1 is `hash`, unless this thread has it already.
+///
+/// # Errors
+///
+/// If it is no valid script.
+pub fn compile(hash: Hash, text: &[u8]) -> Result<Arc<Script>, Error> {
+    with_interpreter(|interpreter| {
+        if let Some((script, _)) = interpreter.compiled.get(&hash) {
+            return Ok(Arc::clone(script));
+        }
+        let script = Arc::new(Script::new(hash, text)?);
+        interpreter.add(&script)?;
+        Ok(script)
+    })
+}
+
+/// Runs a script and appends its reply.
+///
+/// # Errors
+///
+/// If it raises an error or exceeds a limit. The caller must then undo its commands, and discard
+/// what was appended.
+pub fn run(
+    script: &Arc<Script>,
+    input: Input<'_>,
+    host: &mut dyn Host,
+    reply: &mut Vec<u8>,
+) -> Result<(), Error> {
+    with_interpreter(|interpreter| {
+        let result = interpreter.run(script, input, host, reply);
+        interpreter.tidy();
+        result
+    })
+}
+
+fn with_interpreter<R>(
+    work: impl FnOnce(&mut Interpreter) -> Result<R, Error>,
+) -> Result<R, Error> {
+    INTERPRETER.with_borrow_mut(|interpreter| match interpreter {
+        Some(interpreter) => work(interpreter),
+        None => work(interpreter.insert(Interpreter::new().map_err(internal)?)),
+    })
+}
+
+#[cold]
+fn internal(error: mlua::Error) -> Error {
+    match error {
+        mlua::Error::MemoryError(_) => meter::out_of_memory(),
+        _ => Error::new(format!("the script interpreter failed: {error}")),
+    }
+}
+
+impl Interpreter {
+    fn new() -> mlua::Result<Self> {
+        let lua = library::interpreter()?;
+        let functions = Functions::new(&lua)?;
+        library::install(&lua, &functions)?;
+        stack::meter_steps(&lua);
+        Ok(Self {
+            live_bytes: lua.used_memory(),
+            lua,
+            on_error: functions.on_error,
+            compiled: HashMap::new(),
+            script_bytes: 0,
+            buffers: Buffers::default(),
+        })
+    }
+
+    fn add(&mut self, script: &Arc<Script>) -> Result<(), Error> {
+        let (compiler, source) = (Compiler::new(), script.source());
+        let bytecode = compiler
+            .compile(&source)
+            .or_else(|error| (compiler.compile(lenient::rewrite(&source))).map_err(|_| error))
+            .map_err(|error| match error {
+                mlua::Error::SyntaxError { message, .. } => Error::new(format!(
+                    "Error compiling script (new function): user_script:{message}"
+                )),
+                error => internal(error),
+            })?;
+        if self.compiled.len() == SCRIPTS_MAX || self.script_bytes > SCRIPT_BYTES_MAX {
+            self.compiled.clear();
+            self.script_bytes = 0;
+        }
+        // Loading looks up the script's globals, which can run the prelude's code.
+        meter::start(std::time::Duration::from_secs(1));
+        let chunk = self.lua.load(bytecode).set_name("=user_script");
+        let function = chunk.set_mode(ChunkMode::Binary).into_function();
+        let entry = (Arc::clone(script), function.map_err(internal)?);
+        self.compiled.insert(script.hash, entry);
+        self.script_bytes += script.text.len();
+        Ok(())
+    }
+
+    fn run(
+        &mut self,
+        script: &Arc<Script>,
+        input: Input<'_>,
+        host: &mut dyn Host,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        let Some((_, function)) = self.compiled.get(&script.hash) else {
+            self.add(script)?;
+            return self.run(script, input, host, reply);
+        };
+        let (lua, buffers) = (&self.lua, &mut self.buffers);
+        let bytes_max = MEMORY_BYTES_MAX + VALUES_MAX * input.value_bytes_max;
+        // The arguments of a command are addressed with 32 bits.
+        let bytes_max = bytes_max.min(i32::MAX as usize);
+        let (mut result, mut refusal) = (Ok(()), None);
+        library::begin_run(input.seed);
+        let ran = stack::with(lua, &self.on_error, function, |stack| {
+            push_texts(stack, input.keys);
+            push_texts(stack, input.arguments);
+            // This fails only for an allocator that is not mlua's.
+            let _ = lua.set_memory_limit(lua.used_memory() + bytes_max);
+            meter::start(input.cpu_limit);
+            let ended = stack.call(&mut |stack| {
+                let called = meter::command(|| buffers.command(stack, host, bytes_max));
+                called.unwrap_or_else(|error| {
+                    meter::stop(Stop::Refused);
+                    refusal.get_or_insert(error);
+                    stack.push(Item::Nil);
+                    true
+                })
+            });
+            let _ = lua.set_memory_limit(0);
+            let mut writer = Writer {
+                host,
+                resp: input.resp,
+                script_resp: library::script_resp(),
+                out: reply,
+            };
+            result = match ended {
+                Ok(()) => writer.value(stack, RESULT, 0),
+                Err(line) => Err(raised(stack, script, line)),
+            };
+        });
+        match meter::stopped() {
+            Some(Stop::CpuTime) => Err(meter::out_of_time(input.cpu_limit)),
+            Some(Stop::Memory | Stop::Refused) => Err(refusal.unwrap_or_else(meter::out_of_memory)),
+            None => ran.map_err(internal).and(result),
+        }
+    }
+
+    /// Gives back what a large run took.
+    fn tidy(&mut self) {
+        if self.buffers.request.held() + self.buffers.reply.capacity() > BUFFER_BYTES_KEPT {
+            self.buffers = Buffers::default();
+        }
+        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES_MAX {
+            // Luau has no finalizers, so this runs no script and cannot fail.
+            let _ = self.lua.gc_collect();
+            self.live_bytes = self.lua.used_memory();
+        }
+    }
+}
+
+fn push_texts(stack: &mut Stack, texts: Args<'_>) {
+    let list = stack.push_list(texts.len());
+    for (index, text) in (1..).zip(texts.from(0)) {
+        stack.push(Item::Text(text));
+        stack.set_index(list, index);
+    }
+}
+
+impl Buffers {
+    /// Runs the command on the stack and pushes its reply. Returns whether that is an error.
+    fn command(
+        &mut self,
+        stack: &mut Stack,
+        host: &mut dyn Host,
+        bytes_max: usize,
+    ) -> Result<bool, Error> {
+        self.request.clear();
+        self.reply.clear();
+        let mut mistake = (stack.top() == 0)
+            .then_some("Please specify at least one argument for this redis lib call");
+        for slot in 1..=stack.top() {
+            match stack.get(slot) {
+                Item::Text(text) if self.request.get().size() + text.len() > bytes_max => {
+                    return Err(meter::out_of_memory());
+                }
+                Item::Text(text) => self.request.push(text),
+                Item::Number(number) => self.request.push(numbers::exact(number).bytes()),
+                _ => mistake = Some("Lua redis lib command arguments must be strings or integers"),
+            }
+        }
+        match mistake {
+            Some(mistake) => Error::new(mistake).write(&mut self.reply),
+            None => host.call(self.request.get(), library::script_resp(), &mut self.reply)?,
+        }
+        push_reply(stack, &mut &self.reply[..]);
+        Ok(self.reply.starts_with(b"-"))
+    }
+}
+
+/// The reply for an error that the script did not catch.
+#[cold]
+fn raised(stack: &mut Stack, script: &Script, line: u32) -> Error {
+    let text = |text: &[u8]| {
+        String::from_utf8_lossy(&text[..text.len().min(ERROR_BYTES_MAX)]).into_owned()
+    };
+    let message = match stack.get(RESULT) {
+        Item::Table => match stack.push_field(RESULT, c"err") {
+            Item::Text(reply) => text(reply),
+            _ => "ERR unknown error".to_owned(),
+        },
+        Item::Text(message) => format!("ERR {}", text(message)).replace(
+            "attempt to modify a readonly",
+            "Attempt to modify a readonly",
+        ),
+        Item::Number(number) => {
+            let number = numbers::rounded(number, numbers::LUA_DIGITS);
+            format!("ERR {}", number.as_str())
+        }
+        Item::Boolean(is_so) => format!("ERR {is_so}"),
+        Item::Nil => "ERR nil".to_owned(),
+        Item::Other => "ERR unknown error".to_owned(),
+    };
+    let hash = script.hash.escape_ascii();
+    Error::of_script(format!("{message} script: {hash}, on @user_script:{line}."))
+}

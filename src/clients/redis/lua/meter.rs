@@ -1,0 +1,134 @@
+//! The limits of the script that runs on this thread. A run that exceeds one stays stopped, whatever
+//! errors it catches.
+//!
+//! Time is the thread's CPU time, so a script loses none while the node is preempted or throttled.
+//! Reading that clock is a system call. So the wall clock decides when to read it, and a script that
+//! ends within [`INTERVAL`] never does.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use crate::clients::redis::reply::Error;
+use crate::runtime::thread_cpu_time;
+
+/// What a run may allocate, besides room for its inputs.
+pub const MEMORY_BYTES_MAX: usize = 32 << 20;
+
+/// The time between two readings of the CPU time.
+const INTERVAL: Duration = Duration::from_micros(200);
+
+/// The steps between two readings of the wall clock.
+const STEPS_PER_CHECK: u32 = 8;
+
+/// The commands of a script may take this many times its limit before they count against it.
+const COMMANDS_FACTOR: u32 = 10;
+
+/// Why a run was stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    CpuTime,
+    Memory,
+    /// The host refused a command, and has the error.
+    Refused,
+}
+
+#[derive(Clone, Copy)]
+struct Clocks {
+    limit: Duration,
+    next_reading: Instant,
+    /// The CPU time at which the run is stopped. `None` before the first reading.
+    deadline: Option<Duration>,
+    /// How far commands may still move the deadline.
+    for_commands: Duration,
+}
+
+thread_local! {
+    static STEPS_LEFT: Cell<u32> = const { Cell::new(0) };
+    static STOP: Cell<Option<Stop>> = const { Cell::new(None) };
+    static CLOCKS: Cell<Option<Clocks>> = const { Cell::new(None) };
+}
+
+/// Begins a run.
+pub fn start(limit: Duration) {
+    STEPS_LEFT.set(STEPS_PER_CHECK);
+    STOP.set(None);
+    CLOCKS.set(Some(Clocks {
+        limit,
+        next_reading: Instant::now() + INTERVAL,
+        deadline: None,
+        for_commands: limit * COMMANDS_FACTOR,
+    }));
+}
+
+/// Stops the run. The first reason counts.
+pub fn stop(reason: Stop) {
+    STOP.set(STOP.get().or(Some(reason)));
+    check_soon();
+}
+
+pub fn stopped() -> Option<Stop> {
+    STOP.get()
+}
+
+/// Makes the next step read the clock, after work that may have been long.
+pub fn check_soon() {
+    STEPS_LEFT.set(0);
+}
+
+/// Counts a step: a call, a turn of a loop, or a value that is converted. Returns whether the run may
+/// go on.
+#[inline]
+pub fn step() -> bool {
+    match STEPS_LEFT.get().checked_sub(1) {
+        Some(left) => {
+            STEPS_LEFT.set(left);
+            true
+        }
+        None => check(),
+    }
+}
+
+fn check() -> bool {
+    let now = Instant::now();
+    if let Some(mut clocks) = CLOCKS.get().filter(|clocks| now >= clocks.next_reading) {
+        let used = thread_cpu_time();
+        if used > *clocks.deadline.get_or_insert(used + clocks.limit) {
+            stop(Stop::CpuTime);
+        }
+        clocks.next_reading = now + INTERVAL;
+        CLOCKS.set(Some(clocks));
+    }
+    let may_go_on = stopped().is_none();
+    if may_go_on {
+        STEPS_LEFT.set(STEPS_PER_CHECK);
+    }
+    may_go_on
+}
+
+/// Runs a command of the script, whose time depends on the stored value and not on the script.
+pub fn command<R>(run: impl FnOnce() -> R) -> R {
+    let Some((mut clocks, deadline)) = CLOCKS.get().and_then(|it| Some((it, it.deadline?))) else {
+        return run();
+    };
+    let began = thread_cpu_time();
+    let result = run();
+    let exempt = (thread_cpu_time() - began).min(clocks.for_commands);
+    clocks.for_commands -= exempt;
+    clocks.deadline = Some(deadline + exempt);
+    CLOCKS.set(Some(clocks));
+    result
+}
+
+/// The error for a run that took more than `limit`.
+pub fn out_of_time(limit: Duration) -> Error {
+    Error::new(format!(
+        "the script was stopped after {limit:?} of CPU time, and nothing was changed; see HYPERCACHE_SCRIPT_CPU_LIMIT"
+    ))
+}
+
+pub fn out_of_memory() -> Error {
+    let mib = MEMORY_BYTES_MAX >> 20;
+    Error::new(format!(
+        "the script was stopped because it needs more than {mib} MiB, and nothing was changed"
+    ))
+}

@@ -1,0 +1,80 @@
+//! A script's text, its SHA-1, and the flags in its first line.
+
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+
+use crate::clients::redis::reply::Error;
+
+/// The length of a SHA-1 in hexadecimal.
+pub const HASH_DIGITS: usize = 40;
+
+/// A SHA-1 in lowercase hexadecimal.
+pub type Hash = [u8; HASH_DIGITS];
+
+/// Makes the inputs local variables, so that no run writes a global. It adds no line.
+const DECLARATION: &[u8] = b"local KEYS, ARGV = ...; ";
+
+/// A script that compiles.
+#[derive(Debug)]
+pub struct Script {
+    pub hash: Hash,
+    pub text: Box<[u8]>,
+    /// Whether it has the flag `no-writes`.
+    pub is_read_only: bool,
+    /// The length of the `#!` line, if there is one.
+    shebang_bytes: usize,
+}
+
+/// The SHA-1 of a text.
+pub fn hash_of(text: &[u8]) -> Hash {
+    let digest = digest(&SHA1_FOR_LEGACY_USE_ONLY, text);
+    std::array::from_fn(|place| {
+        let byte = digest.as_ref()[place / 2];
+        let digit = if place % 2 == 0 { byte >> 4 } else { byte & 15 };
+        b"0123456789abcdef"[usize::from(digit)]
+    })
+}
+
+impl Script {
+    /// Reads the flags. The caller has yet to compile the script.
+    pub(super) fn new(hash: Hash, text: &[u8]) -> Result<Self, Error> {
+        let shebang = match text.starts_with(b"#!") {
+            true => memchr::memchr(b'\n', text).map(|end| &text[..end]),
+            false => Some(&text[..0]),
+        };
+        let shebang = shebang.ok_or_else(|| Error::new("Invalid script shebang"))?;
+        Ok(Self {
+            hash,
+            text: text.into(),
+            is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
+            shebang_bytes: shebang.len(),
+        })
+    }
+
+    /// The Lua source. It begins with text, so Luau never takes it for bytecode.
+    pub(super) fn source(&self) -> Vec<u8> {
+        [DECLARATION, &self.text[self.shebang_bytes..]].concat()
+    }
+}
+
+/// Checks a line such as `#!lua flags=no-writes,allow-stale`.
+fn forbids_writes(shebang: &str) -> Result<bool, Error> {
+    let unexpected = |what, word| Error::new(format!("{what}: {word:.64}"));
+    let mut words = shebang.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|&engine| engine != "#!lua") {
+        return Err(unexpected("Unexpected engine in script shebang", engine));
+    }
+    let mut forbids = false;
+    for option in words {
+        let flags = option.strip_prefix("flags=");
+        let flags = flags.ok_or_else(|| unexpected("Unknown lua shebang option", option))?;
+        for flag in flags.split_terminator(',') {
+            match flag {
+                "no-writes" => forbids = true,
+                // These concern states that a node never has.
+                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(unexpected("Unexpected flag in script shebang", flag)),
+            }
+        }
+    }
+    Ok(forbids)
+}

@@ -1,0 +1,294 @@
+//! Luau's value stack, behind checks that make it safe to use.
+//!
+//! Every run passes its inputs, its commands and their replies through here, without the handle and
+//! the protected call that mlua spends on each value.
+//!
+//! Luau raises errors as C++ exceptions, also when an allocation exceeds the memory limit. They
+//! unwind through Rust frames like a panic. A [`Stack`] exists only inside a protected call, which
+//! catches them.
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr;
+
+use mlua::{Function, Lua, ffi};
+
+use super::meter::{self, Stop};
+use super::numbers::{self, LUA_DIGITS};
+
+/// How many calls lie between a failing function and the script at most, unless it recurses.
+const FRAMES_SEARCHED: c_int = 16;
+
+/// The stack of the function that is running. Its slots count from 1.
+pub struct Stack(*mut ffi::lua_State);
+
+/// The value in a slot.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Item<'a> {
+    Nil,
+    Boolean(bool),
+    Number(f64),
+    Text(&'a [u8]),
+    Table,
+    Other,
+}
+
+/// Runs the command whose arguments are on the stack, and pushes its reply. Returns whether that is
+/// an error.
+type OnCommand<'a> = &'a mut dyn FnMut(&mut Stack) -> bool;
+
+thread_local! {
+    /// Points to the [`OnCommand`] of [`Stack::call`], while that runs and it is not in use.
+    static ON_COMMAND: Cell<*mut c_void> = const { Cell::new(ptr::null_mut()) };
+    /// The line of the script at which the last uncaught error was raised, or 0.
+    static FAILED_LINE: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Sets [`ON_COMMAND`] back, also when unwinding.
+struct Restore(*mut c_void);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        ON_COMMAND.set(self.0);
+    }
+}
+
+/// The functions that are written against the stack.
+pub struct Functions {
+    /// `redis.call`
+    pub call: Function,
+    /// `redis.pcall`
+    pub pcall: Function,
+    /// The error handler for [`Stack::call`].
+    pub on_error: Function,
+}
+
+impl Functions {
+    pub fn new(lua: &Lua) -> mlua::Result<Self> {
+        // SAFETY: each of them follows the protocol of a C function, and returns what it pushed.
+        unsafe {
+            Ok(Self {
+                call: lua.create_c_function(command::<true>)?,
+                pcall: lua.create_c_function(command::<false>)?,
+                on_error: lua.create_c_function(note_line)?,
+            })
+        }
+    }
+}
+
+/// Makes the interpreter ask the [`meter`] at each call, turn of a loop and step of a pattern.
+pub fn meter_steps(lua: &Lua) {
+    // SAFETY: the state lives as long as `lua`, and mlua sets this callback only when asked to.
+    unsafe { (*ffi::lua_callbacks(lua.state())).interrupt = Some(interrupt) };
+}
+
+/// Calls `use_stack` with a stack that holds `on_error` and `function`.
+///
+/// # Errors
+///
+/// If Luau raises an error outside [`Stack::call`].
+pub fn with(
+    lua: &Lua,
+    on_error: &Function,
+    function: &Function,
+    use_stack: impl FnOnce(&mut Stack),
+) -> mlua::Result<()> {
+    // SAFETY: `exec_raw` makes a protected call, and `Stack` stays within its frame.
+    unsafe {
+        lua.exec_raw((on_error, function), |state| {
+            use_stack(&mut Stack(state));
+            ffi::lua_settop(state, 0);
+        })
+    }
+}
+
+impl Stack {
+    /// The last slot.
+    pub fn top(&self) -> c_int {
+        // SAFETY: the state is that of a running function.
+        unsafe { ffi::lua_gettop(self.0) }
+    }
+
+    /// Drops the slots after `top`.
+    pub fn truncate(&mut self, top: c_int) {
+        assert!((0..=self.top()).contains(&top));
+        // SAFETY: the stack only shrinks.
+        unsafe { ffi::lua_settop(self.0, top) }
+    }
+
+    pub fn get(&self, slot: c_int) -> Item<'_> {
+        if !(1..=self.top()).contains(&slot) {
+            return Item::Nil;
+        }
+        // SAFETY: the slot exists. It keeps a string alive, and cannot change while `self` is borrowed.
+        unsafe {
+            match ffi::lua_type(self.0, slot) {
+                ffi::LUA_TNIL => Item::Nil,
+                ffi::LUA_TBOOLEAN => Item::Boolean(ffi::lua_toboolean(self.0, slot) != 0),
+                ffi::LUA_TNUMBER => Item::Number(ffi::lua_tonumber(self.0, slot)),
+                ffi::LUA_TSTRING => {
+                    let mut length = 0;
+                    let start = ffi::lua_tolstring(self.0, slot, &raw mut length);
+                    Item::Text(std::slice::from_raw_parts(start.cast(), length))
+                }
+                ffi::LUA_TTABLE => Item::Table,
+                _ => Item::Other,
+            }
+        }
+    }
+
+    /// Pushes a value. [`Item::Table`] makes an empty table, and [`Item::Other`] nil.
+    pub fn push(&mut self, item: Item<'_>) {
+        // SAFETY: there is room for one value. Luau copies the text.
+        unsafe {
+            ffi::lua_rawcheckstack(self.0, 1);
+            match item {
+                Item::Nil | Item::Other => ffi::lua_pushnil(self.0),
+                Item::Boolean(is_so) => ffi::lua_pushboolean(self.0, is_so.into()),
+                Item::Number(number) => ffi::lua_pushnumber(self.0, number),
+                Item::Text(text) => ffi::lua_pushlstring_(self.0, text.as_ptr().cast(), text.len()),
+                Item::Table => ffi::lua_newtable(self.0),
+            }
+        }
+    }
+
+    /// Pushes a table with room for a list, and returns its slot.
+    pub fn push_list(&mut self, length: usize) -> c_int {
+        // SAFETY: there is room for one value. Luau refuses a length that is too large.
+        unsafe {
+            ffi::lua_rawcheckstack(self.0, 1);
+            ffi::lua_createtable(self.0, length.try_into().unwrap_or(0), 0);
+        }
+        self.top()
+    }
+
+    /// The state, if `table` holds a table with `values` slots after it.
+    fn with_table(&self, table: c_int, values: c_int) -> *mut ffi::lua_State {
+        let exists = (1..=self.top() - values).contains(&table);
+        // SAFETY: the slot exists.
+        assert!(exists && unsafe { ffi::lua_type(self.0, table) } == ffi::LUA_TTABLE);
+        self.0
+    }
+
+    /// Moves the last value into a table.
+    pub fn set_index(&mut self, table: c_int, index: c_int) {
+        // SAFETY: the table and the value exist.
+        unsafe { ffi::lua_rawseti_(self.with_table(table, 1), table, index) }
+    }
+
+    /// Moves the last two values into a table, as a key and its value.
+    pub fn set_entry(&mut self, table: c_int) {
+        // SAFETY: the table, the key and the value exist.
+        unsafe { ffi::lua_rawset(self.with_table(table, 2), table) }
+    }
+
+    /// Pushes a table's element. Like all reads here, it runs no metamethod.
+    pub fn push_index(&mut self, table: c_int, index: c_int) -> Item<'_> {
+        // SAFETY: the table exists, and there is room for one value.
+        unsafe {
+            ffi::lua_rawcheckstack(self.0, 1);
+            ffi::lua_rawgeti_(self.with_table(table, 0), table, index);
+        }
+        self.get(self.top())
+    }
+
+    /// Pushes a table's field.
+    pub fn push_field(&mut self, table: c_int, name: &CStr) -> Item<'_> {
+        // SAFETY: the table exists, and there is room for one value.
+        unsafe {
+            ffi::lua_rawcheckstack(self.0, 1);
+            ffi::lua_rawgetfield(self.with_table(table, 0), table, name.as_ptr());
+        }
+        self.get(self.top())
+    }
+
+    /// Pushes the key and the value of a table's next entry, and returns the cursor after it. The
+    /// first cursor is 0.
+    pub fn push_entry(&mut self, table: c_int, cursor: u32) -> Option<u32> {
+        let cursor = c_int::try_from(cursor).ok()?;
+        // SAFETY: the table exists, and there is room for two values. Luau checks the cursor's range.
+        let next = unsafe {
+            ffi::lua_rawcheckstack(self.0, 2);
+            ffi::lua_rawiter(self.with_table(table, 0), table, cursor)
+        };
+        next.try_into().ok()
+    }
+
+    /// Calls the function in slot 2 with the values after it, and puts its result in its place.
+    ///
+    /// # Errors
+    ///
+    /// The line at which it failed. Its error is then in slot 2.
+    pub fn call(&mut self, mut on_command: OnCommand<'_>) -> Result<(), u32> {
+        assert!(self.top() >= 2);
+        let _restore = Restore(ON_COMMAND.replace((&raw mut on_command).cast()));
+        FAILED_LINE.set(0);
+        // SAFETY: the handler, the function and its arguments exist.
+        match unsafe { ffi::lua_pcall(self.0, self.top() - 2, 1, 1) } {
+            ffi::LUA_OK => return Ok(()),
+            ffi::LUA_ERRMEM => meter::stop(Stop::Memory),
+            _ => {}
+        }
+        Err(FAILED_LINE.get())
+    }
+}
+
+extern "C-unwind" fn command<const RAISES: bool>(state: *mut ffi::lua_State) -> c_int {
+    let taken = Restore(ON_COMMAND.replace(ptr::null_mut()));
+    // SAFETY: `Stack::call` is running and does not use what it lent. No other call can: it is taken.
+    let Some(on_command) = (unsafe { taken.0.cast::<OnCommand<'_>>().as_mut() }) else {
+        return 0;
+    };
+    let mut stack = Stack(state);
+    let has_failed = on_command(&mut stack);
+    drop(taken);
+    assert!(stack.top() > 0);
+    if RAISES && has_failed {
+        // SAFETY: the error is on the stack.
+        unsafe { ffi::lua_error(state) }
+    }
+    1
+}
+
+extern "C-unwind" fn note_line(state: *mut ffi::lua_State) -> c_int {
+    // Only the script has line numbers: the prelude is compiled without them.
+    let line = (1..=FRAMES_SEARCHED).find_map(|level| {
+        // SAFETY: zeros are valid for all fields, and Luau checks the level.
+        let line = unsafe {
+            let mut frame: ffi::lua_Debug = std::mem::zeroed();
+            ffi::lua_getinfo(state, level, c"l".as_ptr(), &raw mut frame);
+            frame.currentline
+        };
+        u32::try_from(line).ok().filter(|&line| line > 0)
+    });
+    FAILED_LINE.set(line.unwrap_or(0));
+    Stack(state).top().min(1)
+}
+
+extern "C-unwind" fn interrupt(state: *mut ffi::lua_State, collector_phase: c_int) {
+    if collector_phase >= 0 {
+        // The collector must not be unwound. It runs after large allocations, which take time.
+        meter::check_soon();
+    } else if !meter::step() {
+        Stack(state).push(Item::Text(b"the script was stopped"));
+        // SAFETY: the error is on the stack, and Luau allows errors at these interrupts.
+        unsafe { ffi::lua_error(state) }
+    }
+}
+
+/// Replaces Luau's `luai_num2str`, through which every number becomes a string: in `..`, `tostring`,
+/// `table.concat` and the string library. Luau prints up to 17 digits where Redis prints 14, and has
+/// no option for it, so `build.rs` has the linker send its calls here.
+// SAFETY: only the linker's `--wrap` uses this name, and the signature is that of the original.
+#[unsafe(export_name = "__wrap__Z12luai_num2strPcd")]
+unsafe extern "C" fn write_number(buffer: *mut c_char, number: f64) -> *mut c_char {
+    const LUAI_MAXNUM2STR: usize = 48;
+    const { assert!(numbers::Text::BYTES_MAX < LUAI_MAXNUM2STR) };
+    let text = numbers::rounded(number, LUA_DIGITS);
+    let text = text.bytes();
+    // SAFETY: Luau passes a buffer of `LUAI_MAXNUM2STR` bytes.
+    unsafe {
+        ptr::copy_nonoverlapping(text.as_ptr(), buffer.cast(), text.len());
+        buffer.add(text.len())
+    }
+}

@@ -1,0 +1,133 @@
+//! Scripts that are committed key by key.
+
+use std::thread;
+
+use super::client::{Client, LISTENS};
+use super::scripts::eval;
+use crate::support::cluster::Cluster;
+use crate::support::files::Folder;
+use crate::support::node::Node;
+
+const MULTI_KEY: (&str, &str) = ("HYPERCACHE_SCRIPTS", "multi-key");
+
+const COUNT_BOTH: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+
+/// The replies to `work`, which two clients on each of three nodes do again and again.
+fn replies_to(
+    cluster: &Cluster,
+    work: impl Fn(&mut Client, usize) -> String + Sync,
+) -> Vec<String> {
+    let work = &work;
+    thread::scope(|scope| {
+        let clients = [0, 1, 2, 3, 4, 5].map(|number| {
+            let mut client = Client::of(cluster.node(number % 3));
+            scope.spawn(move || {
+                (0..20)
+                    .map(|_| work(&mut client, number))
+                    .collect::<Vec<_>>()
+            })
+        });
+        clients
+            .into_iter()
+            .flat_map(|client| client.join().unwrap())
+            .collect()
+    })
+}
+
+fn count_of(cluster: &Cluster, key: &str) -> usize {
+    let count = Client::of(cluster.node(0)).ask(&format!("INCRBY {key} 0"));
+    count.parse().unwrap()
+}
+
+#[test]
+fn by_default_a_second_key_is_refused_with_the_setting_and_its_price() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let reply = eval(&mut client, COUNT_BOTH, &["a", "b"]);
+    assert!(reply.contains("HYPERCACHE_SCRIPTS=multi-key") && reply.contains("gives up atomicity"));
+    assert_eq!(client.ask("MGET a b"), "[nil nil]");
+    assert_eq!(eval(&mut client, COUNT_BOTH, &["a", "a"]), "2");
+}
+
+#[test]
+fn a_script_that_fails_writes_none_of_its_keys() {
+    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let mut client = Client::of(&node);
+    for end in ["error('no')", "while true do end", "redis.call('get', 'c')"] {
+        let script = format!("redis.call('mset', KEYS[1], 1, KEYS[2], 2) {end}");
+        assert!(eval(&mut client, &script, &["a", "b"]).starts_with("-ERR "));
+        assert_eq!(client.ask("MGET a b"), "[nil nil]");
+    }
+}
+
+#[test]
+fn a_busy_counter_that_reads_a_second_key_counts_every_request_once() {
+    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
+    assert_eq!(Client::of(cluster.node(0)).ask("SET previous 1000"), "OK");
+    let script = "return redis.call('get', KEYS[1]) + redis.call('incr', KEYS[2])";
+    let mut replies = replies_to(&cluster, |client, _| {
+        eval(client, script, &["previous", "current"])
+    });
+    replies.sort();
+    assert_eq!(
+        replies,
+        (1001..=1120).map(|sum| sum.to_string()).collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn a_partly_committed_script_says_so_and_never_runs_again() {
+    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
+    // Half of the clients only disturb the second key.
+    let replies = replies_to(&cluster, |client, number| match number % 2 {
+        0 => eval(client, COUNT_BOTH, &["first", "second"]),
+        _ => client.ask("INCR second"),
+    });
+    let (errors, counts): (Vec<_>, Vec<_>) =
+        replies.iter().partition(|reply| reply.starts_with('-'));
+    assert!(!errors.is_empty(), "no script met a conflict");
+    for error in errors {
+        let partial = "-ERR the script's result is partial: KEYS[2] was not written because another client changed it";
+        assert!(error.starts_with(partial), "{error}");
+    }
+    assert_eq!(count_of(&cluster, "first"), 60);
+    assert_eq!(count_of(&cluster, "second"), counts.len());
+}
+
+#[test]
+fn in_a_transaction_it_runs_between_the_commands_around_it() {
+    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let mut client = Client::of(&node);
+    let script = format!("EVAL \"{COUNT_BOTH}\" 2 a b");
+    let lines = ["SET a 1", "SET b 10", &script, "INCR a", "INCR b"];
+    assert_eq!(client.transaction(&lines), "[OK OK 11 3 12]");
+
+    assert_eq!(client.ask("WATCH a"), "OK");
+    assert_eq!(
+        client.transaction(&[&script, "EVAL 'return 1' 0", "GET a"]),
+        "[-ERR after WATCH, a script may access only KEYS[1] 1 3]"
+    );
+}
+
+#[test]
+fn every_key_is_authorized() {
+    let folder = Folder::new();
+    let policy = "tokens: [{id: cart, token: cart, scopes: ['read:0/cart:', 'read:0/price:', 'write:0/cart:']}]";
+    let policy = folder.file("policy.yaml", policy);
+    let node = Node::start(&[LISTENS, MULTI_KEY, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("AUTH cart"), "OK");
+    for keys in [
+        ["cart:1", "price:1"],
+        ["price:1", "cart:1"],
+        ["cart:1", "other"],
+    ] {
+        let reply = eval(&mut client, COUNT_BOTH, &keys);
+        assert!(reply.starts_with("-NOPERM "), "{keys:?}: {reply}");
+    }
+    assert_eq!(eval(&mut client, COUNT_BOTH, &["cart:1", "cart:2"]), "1");
+    let read = "EVAL_RO \"return redis.call('mget', unpack(KEYS))\" 2 cart:1";
+    assert_eq!(client.ask(&format!("{read} price:1")), "[1 nil]");
+    assert!(client.ask(&format!("{read} other")).starts_with("-NOPERM "));
+    assert_eq!(client.ask("EVAL 'return ARGV[1]' 0 other"), "other");
+}
