@@ -1,0 +1,169 @@
+"""Compares scripts with Valkey.
+
+Each line of a file in corpus/ is a script; `\\N` stands for a line end. It runs in RESP2 and RESP3, on keys of its own, with
+the arguments in ARGV. After a script that succeeds, its keys must hold the same too. One that begins with `--[[fails]]`
+must fail on both servers, in words that differ.
+"""
+
+import os
+import random
+import re
+import socket
+import struct
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+from nodes import GUARD_S, REDIS, Cluster, dies_with_us
+
+CORPUS = Path(__file__).parent / "corpus"
+ARGV = ["7", "two words", "-1.5"]
+FAILS = "--[[fails]]"
+
+# Valkey has taken Redis's name and the script's SHA-1 out of these errors. We report Redis 7.2, and keep its words.
+RENAMED = [
+    (rb" script: [0-9a-f]{40}, on ", rb" script: on "),
+    (rb"Lua redis lib command arguments", rb"Command arguments"),
+    (rb"for this redis lib call", rb"for this call"),
+    (rb"calling Redis command", rb"calling command"),
+    (rb"Unknown Redis command called from script \('\w*'\)", rb"Unknown command called from script"),
+    (rb"This Redis command", rb"This Valkey command"),
+    (rb"redis\.log\(\)", rb"server.log()"),
+]
+
+
+class Client:
+    """Returns each reply as it was sent."""
+
+    def __init__(self, address):
+        host, port = address.split(":")
+        with socket.create_connection((host, int(port)), GUARD_S) as connection:
+            self.stream = connection.makefile("rwb")
+
+    def __call__(self, *words):
+        words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+        self.stream.flush()
+        return self.reply()
+
+    def reply(self):
+        line = self.stream.readline()
+        assert line, "the server has closed the connection"
+        kind, rest = line[:1], line[1:-2]
+        if kind in b"$=" and rest != b"-1":
+            return line + self.stream.read(int(rest) + 2)
+        if kind in b"*~%":
+            return line + b"".join(self.reply() for _ in range(int(rest) * (2 if kind == b"%" else 1)))
+        return line
+
+
+def connect(address):
+    deadline = time.monotonic() + GUARD_S
+    while True:
+        try:
+            return Client(address)
+        except ConnectionRefusedError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
+
+
+def scripts(name):
+    lines = (CORPUS / name).read_text().splitlines()
+    return [line.replace("\\N", "\n") for line in lines if line and not line.startswith("-- ")]
+
+
+def state(client, key):
+    """A key's type, content and whether it expires."""
+    kind = client("TYPE", key)
+    whole = {b"+list\r\n": ("LRANGE", key, 0, -1), b"+zset\r\n": ("ZRANGE", key, 0, -1, "WITHSCORES")}
+    whole |= {b"+hash\r\n": ("HGETALL", key), b"+set\r\n": ("SMEMBERS", key)}
+    return kind, client(*whole.get(kind, ("GET", key))), client("PTTL", key).startswith(b":-")
+
+
+class Compared:
+    cores = ()
+    settings = ()
+
+    @classmethod
+    def setUpClass(cls):
+        work = cls.enterClassContext(tempfile.TemporaryDirectory())
+        settings = dict(cls.settings, HYPERCACHE_REDIS_CONSISTENCY="QUORUM")
+        cls.cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores, **settings))
+        cls.valkey = cls.cluster.address(200, REDIS)
+        host, port = cls.valkey.split(":")
+        process = subprocess.Popen(
+            [os.environ["SERVER"], "--bind", host, "--port", port, "--save", "", "--protected-mode", "no"],
+            cwd=work,
+            stdout=subprocess.DEVNULL,
+            preexec_fn=dies_with_us,
+        )
+        cls.addClassCleanup(process.wait)
+        cls.addClassCleanup(process.kill)
+
+    def clients(self, resp=2):
+        clients = [connect(self.cluster.address(1, REDIS)), connect(self.valkey)]
+        for client in clients:
+            self.addCleanup(client.stream.close)
+            client("HELLO", resp)
+        return clients
+
+    def compare(self, name, key_count=1, command="EVAL"):
+        corpus = scripts(name)
+        self.assertTrue(corpus)
+        for resp in (2, 3):
+            clients = self.clients(resp)
+            for number, script in enumerate(corpus):
+                keys = [f"{name}:{resp}:{number}:{key}" for key in range(key_count)]
+                ours, theirs = (client(command, script, key_count, *keys, *ARGV) for client in clients)
+                with self.subTest(script=script, resp=resp):
+                    if script.startswith(FAILS):
+                        self.assertEqual((ours[:5], theirs[:5]), (b"-ERR ", b"-ERR "), (ours, theirs))
+                        continue
+                    for old, new in RENAMED if ours.startswith(b"-") else ():
+                        ours = re.sub(old, new, ours)
+                    self.assertEqual(ours, theirs, f"\n{ours}\n{theirs}")
+                    # A script that fails changes nothing here, and keeps its earlier writes in Valkey.
+                    for key in keys if b" script: " not in ours else ():
+                        self.assertEqual(*(state(client, key) for client in clients))
+
+    def test_the_language(self):
+        self.compare("language.txt")
+
+    def test_numbers(self):
+        self.compare("numbers.txt")
+
+    def test_commands_and_replies(self):
+        self.compare("redis.txt")
+
+    def test_libraries(self):
+        self.compare("libraries.txt")
+
+    def test_read_only_scripts(self):
+        self.compare("read_only.txt", command="EVAL_RO")
+
+
+class OnOneNode(Compared, unittest.TestCase):
+    cores = (2,)
+
+    def test_scripts_without_keys(self):
+        self.compare("libraries.txt", key_count=0)
+
+    def test_random_numbers_are_printed_alike(self):
+        script = """local n = struct.unpack('<d', ARGV[1])
+            return {'' .. n, tostring(n), table.concat({n}), string.format('%s %.3f %g', n, n, n), cjson.encode(n), cmsgpack.pack(n)}"""
+        clients, chance = self.clients(), random.Random(1)
+        for _ in range(1000):
+            number = round(chance.uniform(-10, 10), chance.randrange(18)) * 10.0 ** chance.randrange(-12, 24)
+            replies = [client("EVAL", script, 0, struct.pack("<d", number)) for client in clients]
+            self.assertEqual(*replies, number)
+
+
+class OnThreeNodes(Compared, unittest.TestCase):
+    cores = (1, 1, 1)
+    settings = (("HYPERCACHE_SCRIPTS", "multi-key"),)
+
+    def test_several_keys(self):
+        self.compare("several_keys.txt", key_count=3)
