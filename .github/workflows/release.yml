@@ -50,7 +50,7 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends debhelper file jq libc6-dev
+          apt-get install --yes --no-install-recommends debhelper file g++ jq libc6-dev
           rustup toolchain install
       - name: Build and package
         run: |

@@ -83,7 +83,7 @@ class Artifacts(unittest.TestCase):
 
     def test_syft_finds_in_the_sbom_what_is_linked_and_no_crate_of_tests(self):
         names = set(shell("syft convert arm64/sbom.json -o syft-json | jq -r .artifacts[].name").split())
-        self.assertLess({"glibc", "rust-std", "rustls", "aws-lc-sys", "monoio"}, names)
+        self.assertLess({"glibc", "rust-std", "rustls", "aws-lc-sys", "luau0-src", "monoio"}, names)
         self.assertFalse({"proptest", "glommio", "windows-sys"} & names)
 
     def test_provenance_and_image_name_the_commit(self):
