@@ -18,6 +18,7 @@ pub mod head;
 pub mod key_service;
 pub mod membership;
 pub mod memcached;
+pub mod memcached_binary;
 pub mod oidc;
 pub mod peer_answer;
 pub mod peer_frame;
@@ -41,6 +42,7 @@ pub const LAWS: &[(&str, Law)] = &[
     ("head", head::law),
     ("membership", membership::law),
     ("memcached", memcached::law),
+    ("memcached_binary", memcached_binary::law),
     ("oidc", oidc::law),
     ("peer_answer", peer_answer::law),
     ("peer_frame", peer_frame::law),

@@ -4,6 +4,7 @@
 //! * Who has to log in and has not reads nothing.
 //! * What the connection keeps in memory is bounded by the limits, not by the client.
 
+use hypercache::clients::memcached::binary::REQUEST_MAGIC;
 use hypercache::clients::memcached::{Connection, Job, MemcachedFormat};
 use hypercache::server::connection::Limits;
 
@@ -18,6 +19,10 @@ const CREDENTIALS: &[u8] = b"Basic dXNlcjpwYXNz";
 
 /// See the module's comment.
 pub fn law(bytes: &[u8]) {
+    // The first byte selects the protocol, and the binary one has a law of its own.
+    if bytes.first() == Some(&REQUEST_MAGIC) {
+        return;
+    }
     let whole = replies(bytes, false, std::iter::repeat(usize::MAX));
     if bytes.len() <= 600 {
         assert_eq!(replies(bytes, false, std::iter::repeat(1)), whole);
@@ -34,7 +39,12 @@ pub fn law(bytes: &[u8]) {
     assert!(logs_in || !["VALUE", "VA ", "STORED", "STAT"].into_iter().any(tells));
 }
 
-fn replies(bytes: &[u8], locked: bool, pieces: impl Iterator<Item = usize>) -> (String, bool) {
+/// What a connection is sent, and whether it is closed. If `locked`, the client has to log in.
+pub fn responses(
+    bytes: &[u8],
+    locked: bool,
+    pieces: impl Iterator<Item = usize>,
+) -> (Vec<u8>, bool) {
     let core: Core<MemcachedFormat, Job> = Core::new(match locked {
         false => |_| Shown::Good,
         true => |shown| match shown {
@@ -42,7 +52,11 @@ fn replies(bytes: &[u8], locked: bool, pieces: impl Iterator<Item = usize>) -> (
             Some(shown) => Shown::Unverified(shown == CREDENTIALS),
         },
     });
-    let (sent, closed) = converse(core, Connection::new, LIMITS, bytes, pieces);
+    converse(core, Connection::new, LIMITS, bytes, pieces)
+}
+
+fn replies(bytes: &[u8], locked: bool, pieces: impl Iterator<Item = usize>) -> (String, bool) {
+    let (sent, closed) = responses(bytes, locked, pieces);
     (
         sent.escape_ascii().to_string().replace("\\r\\n", "\n"),
         closed,

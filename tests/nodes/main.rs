@@ -28,6 +28,7 @@ mod lifecycle;
 mod lost_majority;
 mod management;
 mod memcached;
+mod memcached_binary;
 mod memory_limit;
 mod namespaces;
 mod oidc;

@@ -605,21 +605,18 @@ fn who_sends_no_requests_is_cut_off() {
             "POST / HTTP/1.1\r\nHost: x\r\n\r\nset k 0 0 1\r\nx\r\n".into(),
             "ERROR this port speaks memcached's protocol, not HTTP",
         ),
-        (
-            "\u{80}".into(),
-            "ERROR the binary protocol is not supported, use the text protocol",
-        ),
     ] {
         let mut client = Client::of(&node);
-        client.send(if sent == "\u{80}" {
-            b"\x80\x0b\0\0".to_vec()
-        } else {
-            sent.into_bytes()
-        });
+        client.send(sent);
         assert_eq!(client.line(), error);
         client.expect_closed();
     }
-    assert_eq!(Client::of(&node).ask("get k"), "END");
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("get k"), "END");
+    client.send(b"\x80\x0b\0\0");
+    let refused = "ERROR a text connection cannot switch to the binary protocol";
+    assert_eq!(client.line(), refused);
+    client.expect_closed();
 }
 
 #[test]

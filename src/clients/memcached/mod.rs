@@ -1,4 +1,5 @@
-//! The memcached text and meta protocols.
+//! The memcached text, meta and binary protocols. A connection's first byte says whether it is
+//! binary.
 //!
 //! ```text
 //!  line ─► admit ─► value ─┬─► command ─► response
@@ -8,6 +9,7 @@
 //! | file | |
 //! |---|---|
 //! | [`parse`], [`flags`] | request parsing |
+//! | [`binary`] | packets of the binary protocol, and SASL |
 //! | [`request`] | parsed requests |
 //! | [`table`] | maps a request to a command or a job |
 //! | [`render`], [`style`] | outcomes of commands, as responses |
@@ -23,6 +25,7 @@
 //! stays usable. If a malformed request leaves the framing ambiguous, the connection is closed, so
 //! that a value is never parsed as commands.
 
+pub mod binary;
 mod cas;
 pub mod flags;
 pub mod parse;
@@ -44,17 +47,19 @@ use crate::cluster::Coordinator;
 use crate::commands::Command;
 use crate::http::Status;
 use crate::namespace::Namespace;
-use crate::server::connection::Limits;
+use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Context, Pipeline};
 use crate::store::{NewAttributes, PREFETCHED_MAX};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols::{Event, MemcachedResult};
 use crate::telemetry::trace;
+use binary::{Binary, REQUEST_MAGIC, sasl};
 use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
 use request::{KeyRequest, Other, Parsed, Request};
 use revise::Revise;
+use style::Style;
 use table::Work;
 
 /// The response to a connection over the node's limit.
@@ -66,17 +71,14 @@ pub enum Job {
     /// A read-modify-write.
     Update(Box<Update<Revise>>),
     /// `flush_all`: clears the default namespace, which is shared with HTTP and Redis database 0.
-    Flush {
-        /// Whether to suppress the reply.
-        noreply: bool,
-    },
+    Flush(Style),
 }
 
 impl service::Job<MemcachedFormat> for Job {
     fn operation(&self) -> Operation {
         match self {
             Self::Update(_) => Operation::Put,
-            Self::Flush { .. } => Operation::Delete,
+            Self::Flush(_) => Operation::Delete,
         }
     }
 
@@ -86,16 +88,15 @@ impl service::Job<MemcachedFormat> for Job {
         answer: Option<Answer>,
         context: &Context<'_>,
     ) -> Step {
-        let noreply = match self {
+        let style = match self {
             Self::Update(update) => return update.step(pipeline, context),
-            Self::Flush { noreply } => *noreply,
+            Self::Flush(style) => *style,
         };
         let out = &mut pipeline.responses.bytes;
         match answer {
-            Some(Answer::Cleared(_)) if noreply => {}
-            Some(Answer::Cleared(Ok(_))) => push_line(out, "OK"),
+            Some(Answer::Cleared(Ok(_))) => style.push_success("OK", b"", out),
             Some(Answer::Cleared(Err(why))) => {
-                push_line(out, &error_line(&ApiError::unavailable(why.to_string())));
+                style.push_error(&ApiError::unavailable(why.to_string()), out);
             }
             _ => return Step::Clear(Some(Namespace::DEFAULT)),
         }
@@ -112,6 +113,10 @@ pub struct Connection {
     /// The client's credentials, as an HTTP `Authorization` value.
     authorization: Option<Box<[u8]>>,
     has_used_noreply: bool,
+    /// `None` until the first byte has arrived.
+    is_binary: Option<bool>,
+    /// The reply options of the latest binary request.
+    last_binary: Binary,
 }
 
 impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Connection {
@@ -125,12 +130,29 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         _: &ConnectionBudget,
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
-        let parsed = match self.parser.parse(received) {
-            Ok(parsed) => parsed,
-            Err(why) => return self.unparsed(why, received, service, state, pipeline),
+        let starts_binary = || received.first() == Some(&REQUEST_MAGIC);
+        let is_binary = *self.is_binary.get_or_insert_with(starts_binary);
+        let parsed = if is_binary {
+            self.last_binary = binary::parse::reply(received);
+            match binary::parse::parse(received) {
+                Ok(parsed) => parsed,
+                Err(why) => {
+                    let reply = self.last_binary;
+                    return binary::connection::unparsed(why, reply, received.len(), pipeline);
+                }
+            }
+        } else {
+            match self.parser.parse(received) {
+                Ok(parsed) => parsed,
+                Err(why) => return self.unparsed(why, received, service, state, pipeline),
+            }
         };
         service.begin_span(pipeline, || {
-            trace::Request::new(trace::Protocol::Memcached, self.parser.command(received))
+            let command = match is_binary {
+                true => binary::parse::command(received),
+                false => self.parser.command(received),
+            };
+            trace::Request::new(trace::Protocol::Memcached, command)
         });
         // Authorize first, so that an unauthorized client cannot make the node buffer a value.
         let shown = self.authorization.as_deref();
@@ -142,6 +164,9 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         match admitted {
             Ok(None) => {}
             Ok(Some(next)) => return Handled::Not(next),
+            Err(error) if is_binary => {
+                return binary::connection::denied(&error, self.last_binary, &parsed, pipeline);
+            }
             Err(error) => return self.denied(service, state, &error, &parsed, received, pipeline),
         }
         let whole = parsed.whole();
@@ -150,7 +175,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Some(bytes) if bytes as u64 > self.value_bytes_max => None,
             Some(_) => match received.get(parsed.len..whole) {
                 None => return Handled::Part(whole),
-                Some(value) => match value.strip_suffix(VALUE_END) {
+                Some(value) => match value.strip_suffix(parsed.value_end()) {
                     None => {
                         let lost = Unparsed::Lost("CLIENT_ERROR bad data chunk");
                         return self.unparsed(lost, received, service, state, pipeline);
@@ -161,7 +186,11 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         };
         if others.is_multiple_of(PREFETCHED_MAX) {
             let behind = received.get(whole..).unwrap_or_default();
-            service.prefetch_keys(prefetch::keys(behind, parsed.rest.is_some()), pipeline);
+            if is_binary {
+                service.prefetch_keys(binary::parse::keys(behind), pipeline);
+            } else {
+                service.prefetch_keys(prefetch::keys(behind, parsed.rest.is_some()), pipeline);
+            }
         }
         let job = match &parsed.request {
             Request::Key(request) => {
@@ -169,15 +198,15 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
                     run(request, value, cluster, pipeline, context)
                 })
             }
-            Request::Other { other, noreply } => {
+            Request::Other { other, style } => {
                 service.with_cluster(state, pipeline, |_, pipeline, context| {
-                    let before = pipeline.responses.bytes.len();
-                    respond(*other, service, pipeline, context);
-                    if *noreply {
-                        pipeline.responses.bytes.truncate(before);
-                    }
-                    (*other == Other::FlushAll).then_some(Job::Flush { noreply: *noreply })
+                    respond(*other, *style, service, pipeline, context);
+                    (*other == Other::FlushAll).then_some(Job::Flush(*style))
                 })
+            }
+            Request::LogIn { mechanism, message } => {
+                let out = &mut pipeline.responses.bytes;
+                return self.log_in_by_sasl((mechanism, message), whole, service, state, out);
             }
         };
         self.has_used_noreply |= parsed.request.wants_no_reply();
@@ -188,13 +217,18 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         }
     }
 
-    /// A client that expects no replies does not notice a close, and would write on in vain.
+    /// A client that expects no replies does not notice a close, and would write on in vain. One
+    /// whose last request was quiet has yet to send the end of its batch.
     fn must_stay_open(&self) -> bool {
-        self.has_used_noreply
+        self.has_used_noreply || self.last_binary.is_quiet
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {
-        push_line(out, &error_line(error));
+        let style = match self.is_binary {
+            Some(true) => Style::Binary(self.last_binary),
+            _ => Style::text(false),
+        };
+        style.push_error(error, out);
     }
 
     fn held(&self) -> usize {
@@ -210,6 +244,26 @@ impl Connection {
             parser: Parser::new(value_bytes_max as usize),
             authorization: None,
             has_used_noreply: false,
+            is_binary: None,
+            last_binary: Binary::default(),
+        }
+    }
+
+    /// Keeps credentials for later requests if they are valid. Returns as [`KeyService::admit`].
+    fn log_in<S: KeyService<Job = Job>>(
+        &mut self,
+        shown: Vec<u8>,
+        service: &S,
+        state: &S::State,
+    ) -> Result<Option<Next<Job>>, ApiError> {
+        match service.admit(state, Some(&shown), Some(Scope::Read), |_, _| true) {
+            Ok(Some(next)) => Ok(Some(next)),
+            // 403 still logs in: the credentials are valid and only lack the read scope.
+            Err(error) if error.status != Status::Forbidden => Err(error),
+            _ => {
+                self.authorization = Some(shown.into());
+                Ok(None)
+            }
         }
     }
 
@@ -277,18 +331,11 @@ impl Connection {
             let Some(value) = received.get(parsed.len..whole) else {
                 return Handled::Part(whole);
             };
-            let shown = shown_by(value);
-            match service.admit(state, Some(&shown), Some(Scope::Read), |_, _| true) {
+            reply = match self.log_in(shown_by(value), service, state) {
+                Ok(None) => "STORED".to_owned(),
                 Ok(Some(next)) => return Handled::Not(next),
-                // 403 still logs in: the credentials are valid and only lack the read scope.
-                Err(error) if error.status != Status::Forbidden => {
-                    reply = error_line(&error);
-                }
-                _ => {
-                    self.authorization = Some(shown.into());
-                    reply = "STORED".to_owned();
-                }
-            }
+                Err(error) => error_line(&error),
+            };
         }
         if !parsed.request.wants_no_reply() {
             push_line(&mut pipeline.responses.bytes, &reply);
@@ -354,22 +401,32 @@ pub fn run(
 #[cold]
 fn respond(
     other: Other<'_>,
+    style: Style,
     service: &impl KeyService,
     pipeline: &mut Pipeline<MemcachedFormat>,
     context: &Context<'_>,
 ) {
     let out = &mut pipeline.responses.bytes;
     match other {
-        Other::Noop => push_line(out, "MN"),
-        Other::Version => push_line(out, &format!("VERSION {}", stats::VERSION)),
+        Other::Noop => style.push_success("MN", b"", out),
+        Other::Version => {
+            let line = format!("VERSION {}", stats::VERSION);
+            style.push_success(&line, stats::VERSION.as_bytes(), out);
+        }
         // Ignored: `HYPERCACHE_LOG_LEVEL` sets the log level.
-        Other::Verbosity => push_line(out, "OK"),
+        Other::Verbosity => style.push_success("OK", b"", out),
         // `Job::Flush` writes the reply.
         Other::FlushAll => pipeline
             .responses
             .events
             .add(Event::memcached(MemcachedResult::Flush)),
-        Other::Stats(of) => stats::write(of, service, context, out),
-        Other::Quit => pipeline.closes = true,
+        Other::Stats(of) => stats::write(of, style, service, context, out),
+        Other::Mechanisms => style.push_success("", sasl::MECHANISMS, out),
+        Other::Quit => {
+            if let Style::Binary(binary) = style {
+                binary.succeed(0, b"", out);
+            }
+            pipeline.closes = true;
+        }
     }
 }

@@ -6,6 +6,7 @@
 //! Keys are limited to [`KEY_BYTES_MAX`]. Lines are limited to [`LINE_BYTES_MAX`], unless they only
 //! list keys.
 
+use super::binary::REQUEST_MAGIC;
 use super::flags::MetaFlags;
 use super::request::{KeyRequest, Other, Parsed, Request, Verb};
 use super::style::{Meta, Place, Style, Text};
@@ -17,7 +18,7 @@ pub const LINE_BYTES_MAX: usize = 2048;
 pub const KEY_BYTES_MAX: usize = 250;
 
 /// The largest value length that a request may declare.
-const VALUE_BYTES_MAX: u64 = i32::MAX as u64 - 2;
+pub const VALUE_BYTES_MAX: u64 = i32::MAX as u64 - 2;
 
 /// The options shared by all keys of a retrieval line. Each key is a separate request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,9 +45,6 @@ const TOO_LONG: &str = "CLIENT_ERROR line too long";
 const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
 const BAD_DELTA: &str = "CLIENT_ERROR invalid numeric delta argument";
 const NO_COMMAND: &str = "ERROR";
-
-/// The magic byte of the binary protocol, which memcached has deprecated.
-const BINARY: u8 = 0x80;
 
 /// The terminator of a value.
 pub const VALUE_END: &[u8] = b"\r\n";
@@ -386,20 +384,20 @@ impl<'a> Line<'a> {
                 return Err(Unparsed::Refused(error, self.at));
             }
             (_, [.., last]) if last.starts_with(b"HTTP/") => return Err(self.lost()),
-            _ if command.first() == Some(&BINARY) => return Err(self.lost()),
+            _ if command.first() == Some(&REQUEST_MAGIC) => return Err(self.lost()),
             _ => return Err(Unparsed::Refused(NO_COMMAND, self.at)),
         };
         // These commands exist only for their reply.
         let always_replies = matches!(other, Other::Noop | Other::Version | Other::Stats(_));
-        let noreply = words.noreply && !always_replies;
-        Ok(Request::Other { other, noreply })
+        let style = Style::text(words.noreply && !always_replies);
+        Ok(Request::Other { other, style })
     }
 
     /// The fatal error for another protocol or a control character.
     #[cold]
     fn lost(&self) -> Unparsed {
         Unparsed::Lost(match self.bytes.first() {
-            Some(&BINARY) => "ERROR the binary protocol is not supported, use the text protocol",
+            Some(&REQUEST_MAGIC) => "ERROR a text connection cannot switch to the binary protocol",
             Some(b'A'..=b'Z') => "ERROR this port speaks memcached's protocol, not HTTP",
             _ => "CLIENT_ERROR control character in a line",
         })

@@ -1,5 +1,6 @@
-//! Writes command outcomes as memcached text or meta responses.
+//! Writes command outcomes as memcached text, meta or binary responses.
 
+use super::binary::{self, REQUEST_MAGIC, RESPONSE_MAGIC, Status};
 use super::cas;
 use super::prefetch;
 use super::request::Verb;
@@ -66,6 +67,9 @@ impl Recache {
 
 impl Format for MemcachedFormat {
     fn error_code(reply: &[u8]) -> Option<&'static str> {
+        if reply.first() == Some(&RESPONSE_MAGIC) {
+            return binary::response::error_code(reply);
+        }
         let mut codes = ["ERROR", "CLIENT_ERROR", "SERVER_ERROR"].into_iter();
         codes.find(|code| reply.starts_with(code.as_bytes()))
     }
@@ -86,7 +90,10 @@ impl Format for MemcachedFormat {
 
     #[inline]
     fn first_key(received: &[u8]) -> Option<&[u8]> {
-        prefetch::keys(received, false).next()
+        match received.first() {
+            Some(&REQUEST_MAGIC) => binary::parse::keys(received).next(),
+            _ => prefetch::keys(received, false).next(),
+        }
     }
 
     #[inline]
@@ -100,7 +107,7 @@ impl Format for MemcachedFormat {
         responses.status = 200;
         let (_, key) = namespace::split(key);
         if self.verb == Verb::Refuse {
-            return self.line(TOO_LARGE, responses);
+            return self.refuse(Status::TooLarge, TOO_LARGE, responses);
         }
         if self.is_conditional {
             stats::count(self.verb, &outcome, responses);
@@ -176,6 +183,17 @@ impl MemcachedFormat {
                     Place::Only | Place::Last => b"\r\nEND\r\n",
                 });
             }
+            Style::Binary(binary) => {
+                let flags = found.attributes().client_flags().to_be_bytes();
+                let key = if binary.with_key { key } else { &[] };
+                let value = match self.verb {
+                    Verb::Touch => ValueView::Bytes(&[]),
+                    _ => value,
+                };
+                let length = value.bytes().len();
+                binary.head(Status::Success, cas::of(found), &flags, key, length, out);
+                responses.push_body(value);
+            }
             Style::Meta(meta) if self.verb == Verb::Debug => debug(meta, key, found, out, now),
             Style::Meta(meta) if meta.is_quiet && self.operation() != Operation::Get => {}
             Style::Meta(meta) => {
@@ -234,6 +252,11 @@ impl MemcachedFormat {
             Style::Text(_) => responses.bytes.extend_from_slice(b"END\r\n"),
             Style::Meta(meta) if meta.is_quiet => {}
             Style::Meta(meta) => meta.end(b"EN", key, None, None, &mut responses.bytes),
+            Style::Binary(binary) if binary.is_quiet => {}
+            Style::Binary(binary) if binary.with_key => {
+                binary.head(Status::NotFound, 0, &[], key, 0, &mut responses.bytes);
+            }
+            Style::Binary(binary) => binary.fail(Status::NotFound, &mut responses.bytes),
         }
     }
 
@@ -266,6 +289,17 @@ impl MemcachedFormat {
                 let bytes = Some(self.bytes);
                 meta.end(code, key, version, bytes, &mut responses.bytes);
             }
+            Style::Binary(binary) => {
+                let out = &mut responses.bytes;
+                let status = match (ending, self.verb) {
+                    (Ending::Done, Verb::Delete) => return binary.succeed(0, b"", out),
+                    (Ending::Done, _) => return binary.succeed(version.unwrap_or(0), b"", out),
+                    (Ending::Exists, _) | (Ending::NotStored, Verb::Add) => Status::Exists,
+                    (Ending::NotFound, _) | (Ending::NotStored, Verb::Replace) => Status::NotFound,
+                    (Ending::NotStored, _) => Status::NotStored,
+                };
+                binary.fail(status, out);
+            }
         }
     }
 
@@ -295,6 +329,7 @@ impl MemcachedFormat {
                 out.extend_from_slice(b"\r\n");
             }
             Style::Meta(meta) => meta.end(b"HD", key, Some(version), None, out),
+            Style::Binary(binary) => binary.succeed(version, &number.to_be_bytes(), out),
         }
     }
 
@@ -304,8 +339,8 @@ impl MemcachedFormat {
         let writes = self.operation() != Operation::Get && !self.is_conditional;
         responses.over_budget += u64::from(matches!(outcome, Outcome::OverBudget));
         match outcome {
-            Outcome::TooLarge(_) => self.line(TOO_LARGE, responses),
-            Outcome::NotANumber => self.line(NOT_A_NUMBER, responses),
+            Outcome::TooLarge(_) => self.refuse(Status::TooLarge, TOO_LARGE, responses),
+            Outcome::NotANumber => self.refuse(Status::NotANumber, NOT_A_NUMBER, responses),
             _ => self.error(&ApiError::of(outcome, writes), responses),
         }
     }
@@ -313,7 +348,23 @@ impl MemcachedFormat {
     #[cold]
     pub fn error(self, error: &ApiError, responses: &mut Responses) {
         responses.status = error.status as u16;
-        self.line(&error_line(error), responses);
+        match self.style {
+            // As in a multi-key text get, report the key as a miss.
+            Style::Binary(binary) if binary.is_quiet && self.verb == Verb::Get => {}
+            Style::Binary(_) => self.style.push_error(error, &mut responses.bytes),
+            _ => self.line(&error_line(error), responses),
+        }
+    }
+
+    /// Writes one of memcached's own errors, which is a `status` or a `line`.
+    fn refuse(self, status: Status, line: &str, responses: &mut Responses) {
+        match self.style {
+            Style::Binary(binary) => {
+                responses.status = 400;
+                binary.fail(status, &mut responses.bytes);
+            }
+            _ => self.line(line, responses),
+        }
     }
 
     /// Writes an error line, if the protocol allows one at this point.
@@ -380,6 +431,10 @@ mod tests {
 
     /// Renders an outcome for the key `k`.
     fn written(verb: Verb, style: Style, outcome: Outcome<ValueView<'_>>) -> String {
+        String::from_utf8(bytes_written(verb, style, outcome)).unwrap()
+    }
+
+    fn bytes_written(verb: Verb, style: Style, outcome: Outcome<ValueView<'_>>) -> Vec<u8> {
         let Ok(Invocation::Run(settings)) = Settings::from([], [], "n") else {
             panic!("the defaults are refused")
         };
@@ -399,7 +454,7 @@ mod tests {
         };
         let mut responses = Responses::default();
         format.write(b"k", outcome, &mut responses, &context);
-        String::from_utf8(responses.bytes).unwrap()
+        responses.bytes
     }
 
     fn found(value: &[u8]) -> Outcome<ValueView<'_>> {
@@ -458,6 +513,24 @@ mod tests {
         let unmet = Outcome::Unmet { present: None };
         assert_eq!(quiet(Verb::Add, unmet), "NS O7\r\n");
         assert!(quiet(Verb::Set, Outcome::Unknown).starts_with("SERVER_ERROR"));
+    }
+
+    #[test]
+    fn a_binary_error_says_whether_a_retry_is_safe() {
+        let status = |verb, is_quiet, outcome| {
+            let style = Style::Binary(binary::Binary {
+                is_quiet,
+                ..Default::default()
+            });
+            bytes_written(verb, style, outcome).get(7).copied()
+        };
+        let (temporary, internal) = (Status::TemporaryFailure, Status::InternalError);
+        assert_eq!(status(Verb::Get, false, TOO_FEW), Some(temporary as u8));
+        assert_eq!(status(Verb::Add, true, TOO_FEW), Some(temporary as u8));
+        let unknown = status(Verb::Increment, true, Outcome::Unknown);
+        assert_eq!(unknown, Some(internal as u8));
+        // Clients would take an error for the end of a multi-key get.
+        assert_eq!(status(Verb::Get, true, TOO_FEW), None);
     }
 
     #[test]

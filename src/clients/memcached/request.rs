@@ -93,7 +93,7 @@ impl<'a> KeyRequest<'a> {
     }
 }
 
-/// A text or meta request.
+/// A text, meta or binary request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     /// A request on one key.
@@ -102,17 +102,28 @@ pub enum Request<'a> {
     Other {
         /// The command.
         other: Other<'a>,
-        /// Whether the client wants no reply.
-        noreply: bool,
+        /// The reply style.
+        style: Style,
+    },
+    /// A SASL login.
+    LogIn {
+        mechanism: &'a [u8],
+        message: &'a [u8],
     },
 }
 
 impl Request<'_> {
-    /// Whether `noreply` is set. Even an error would then be mistaken for the next request's reply.
+    /// Whether this is a write whose success the client does not wait for.
     pub fn wants_no_reply(&self) -> bool {
-        match self {
-            Self::Key(request) => request.style == Style::text(true),
-            Self::Other { noreply, .. } => *noreply,
+        let style = match self {
+            Self::Key(request) if request.verb == Verb::Get => return false,
+            Self::Key(KeyRequest { style, .. }) | Self::Other { style, .. } => style,
+            Self::LogIn { .. } => return false,
+        };
+        match style {
+            Style::Text(text) => text.noreply,
+            Style::Meta(_) => false,
+            Style::Binary(binary) => binary.is_quiet,
         }
     }
 }
@@ -132,6 +143,8 @@ pub enum Other<'a> {
     Stats(&'a [u8]),
     /// `quit`
     Quit,
+    /// Lists the SASL mechanisms.
+    Mechanisms,
 }
 
 /// A request, without its value.
@@ -161,6 +174,7 @@ impl Parsed<'_> {
                 Other::Stats(_) => Some(Scope::Read),
                 _ => None,
             },
+            Request::LogIn { .. } => None,
         }
     }
 
@@ -171,7 +185,7 @@ impl Parsed<'_> {
             Request::Key(request) => request
                 .decoded_key()
                 .is_none_or(|key| caller.may(scope, &Namespace::DEFAULT, &key)),
-            Request::Other { .. } => true,
+            _ => true,
         }
     }
 
@@ -186,7 +200,7 @@ impl Parsed<'_> {
     pub fn value_bytes(&self) -> Option<usize> {
         match &self.request {
             Request::Key(request) => request.value_bytes,
-            Request::Other { .. } => None,
+            _ => None,
         }
     }
 
@@ -194,7 +208,16 @@ impl Parsed<'_> {
     #[inline]
     pub fn whole(&self) -> usize {
         let value = self.value_bytes();
-        self.len + value.map_or(0, |bytes| bytes + VALUE_END.len())
+        self.len + value.map_or(0, |bytes| bytes + self.value_end().len())
+    }
+
+    /// What follows the value.
+    #[inline]
+    pub fn value_end(&self) -> &'static [u8] {
+        match &self.request {
+            Request::Key(request) if matches!(request.style, Style::Binary(_)) => b"",
+            _ => VALUE_END,
+        }
     }
 
     /// Whether the request could be a login.

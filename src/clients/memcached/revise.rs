@@ -1,5 +1,5 @@
-//! Updates that return item data: `gat`, `gats`, `mg` with a new TTL, and `ma` that returns or sets
-//! the TTL.
+//! Updates that return item data: `gat`, `gats`, `mg` with a new TTL, `ma` that returns or sets
+//! the TTL, and the binary `touch`.
 
 use std::sync::Arc;
 

@@ -1,7 +1,9 @@
 //! `stats`: node-wide counters under memcached's names.
 
+use super::binary::Status;
 use super::render::push_line;
 use super::request::Verb;
+use super::style::Style;
 use crate::clients::service::KeyService;
 use crate::commands::Outcome;
 use crate::server::{Context, Responses};
@@ -33,7 +35,13 @@ pub fn count(verb: Verb, outcome: &Outcome<ValueView<'_>>, responses: &mut Respo
 }
 
 /// Writes the response to `stats` with the argument `of`.
-pub fn write(of: &[u8], service: &impl KeyService, context: &Context<'_>, out: &mut Vec<u8>) {
+pub fn write(
+    of: &[u8],
+    style: Style,
+    service: &impl KeyService,
+    context: &Context<'_>,
+    out: &mut Vec<u8>,
+) {
     let cores = service.counters();
     let sum = |cell: fn(&CoreCounters) -> &LocalCounter| -> u64 {
         cores.iter().map(|core| cell(core).get()).sum()
@@ -42,8 +50,13 @@ pub fn write(of: &[u8], service: &impl KeyService, context: &Context<'_>, out: &
         let of_core = |core: &CoreCounters| core.protocols.event(Event::memcached(result)).get();
         cores.iter().map(|core| of_core(core)).sum()
     };
-    let mut stat = |name: &str, value: &dyn std::fmt::Display| {
-        push_line(out, &format!("STAT {name} {value}"));
+    let mut stat = |name: &str, value: &dyn std::fmt::Display| match style {
+        Style::Binary(binary) => {
+            let value = value.to_string();
+            binary.head(Status::Success, 0, &[], name.as_bytes(), value.len(), out);
+            out.extend_from_slice(value.as_bytes());
+        }
+        _ => push_line(out, &format!("STAT {name} {value}")),
     };
     let settings = context.settings;
     match of {
@@ -102,7 +115,12 @@ pub fn write(of: &[u8], service: &impl KeyService, context: &Context<'_>, out: &
         }
         // There are no memcached slab classes or per-class item lists to report.
         b"items" | b"slabs" => {}
-        _ => return push_line(out, "CLIENT_ERROR unsupported stats argument"),
+        _ => {
+            return match style {
+                Style::Binary(binary) => binary.fail(Status::NotFound, out),
+                _ => push_line(out, "CLIENT_ERROR unsupported stats argument"),
+            };
+        }
     }
-    push_line(out, "END");
+    style.push_success("END", b"", out);
 }

@@ -1,9 +1,12 @@
-//! The response style of a request: text or meta.
+//! The response style of a request: text, meta or binary.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::binary::{Binary, Status};
+use super::render::{error_line, push_line};
 use crate::http::push_signed;
+use crate::server::ApiError;
 
 /// The protocol and options of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +15,8 @@ pub enum Style {
     Text(Text),
     /// For meta commands.
     Meta(Meta),
+    /// For the binary protocol.
+    Binary(Binary),
 }
 
 /// The reply options of a text command.
@@ -102,6 +107,24 @@ impl Style {
             noreply,
             ..Text::default()
         })
+    }
+
+    /// Reports the success of a command without a key: as `line`, or as a packet with `value`.
+    pub fn push_success(self, line: &str, value: &[u8], out: &mut Vec<u8>) {
+        match self {
+            Self::Binary(binary) => binary.succeed(0, value, out),
+            Self::Text(text) if text.noreply => {}
+            _ => push_line(out, line),
+        }
+    }
+
+    /// Writes an error, unless the client wants no reply at all.
+    pub fn push_error(self, error: &ApiError, out: &mut Vec<u8>) {
+        match self {
+            Self::Binary(binary) => binary.fail_with(Status::of(error), &error.message, out),
+            Self::Text(text) if text.noreply => {}
+            _ => push_line(out, &error_line(error)),
+        }
     }
 }
 

@@ -76,6 +76,11 @@ pub fn work<'a>(
             let touch = Revision::Touch(Touch::new(expires_at, context.view));
             return Work::Revise(Revise::new(touch, Some(expires_at), format));
         }
+        // The binary response to a touch has the item's flags and CAS value.
+        Verb::Touch if matches!(request.style, Style::Binary(_)) => {
+            let touch = Revision::Touch(Touch::new(expires_at, context.view));
+            return Work::Revise(Revise::new(touch, Some(expires_at), format));
+        }
         Verb::Touch => {
             let touch = Arc::new(Touch::new(expires_at, context.view));
             (Condition::Present, Change::Decided(touch))
