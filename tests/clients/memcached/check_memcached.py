@@ -16,11 +16,10 @@ import django.conf
 import pymemcache.test
 from pymemcache import Client, HashClient, MemcacheServerError, serde
 
-from nodes import MEMCACHED, Cluster, until_known
+from nodes import MEMCACHED, until_known
+from service import PROXY, behind_proxy
 
 NODES = 3
-# Each read sees the write before it, whichever nodes are asked.
-LEVELS = {"HYPERCACHE_READ_CONSISTENCY": "QUORUM", "HYPERCACHE_WRITE_CONSISTENCY": "QUORUM"}
 
 # Of pymemcache's own integration tests, those that concern no cache.
 LEFT_OUT = {
@@ -32,12 +31,12 @@ LEFT_OUT = {
 def setUpModule():
     global cluster
     work = unittest.enterModuleContext(tempfile.TemporaryDirectory())
-    cluster = unittest.enterModuleContext(Cluster(os.environ["NODE"], work, [2] * NODES, **LEVELS))
+    cluster = unittest.enterModuleContext(behind_proxy(os.environ["NODE"], work, NODES))
     backend = "django.core.cache.backends.memcached.PyMemcacheCache"
     locations = [cluster.address(node, MEMCACHED) for node in range(1, NODES + 1)]
     django.conf.settings.configure(
         CACHES={
-            "default": {"BACKEND": backend, "LOCATION": locations[0]},
+            "default": {"BACKEND": backend, "LOCATION": cluster.address(PROXY, MEMCACHED)},
             "spread": {"BACKEND": backend, "LOCATION": locations, "KEY_PREFIX": "spread"},
         }
     )
@@ -55,7 +54,7 @@ class Pymemcache(unittest.TestCase):
 
     def test_its_own_tests_pass(self):
         tests = Path(pymemcache.test.__file__).with_name("test_integration.py")
-        host, port = cluster.address(2, MEMCACHED).split(":")
+        host, port = cluster.address(PROXY, MEMCACHED).split(":")
         left_out = " and ".join(f"not {test}" for test in LEFT_OUT)
         command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "ignore"]
         options = ["-k", left_out, f"--server={host}", f"--port={port}", str(tests)]
