@@ -380,11 +380,11 @@ fn clients_are_greeted_as_they_expect() {
         ("CONFIG GET save", "*2 $4 save $0 "),
         ("TIME", "*2 $10 1800000005 $1 0"),
         (
-            "COMMAND INFO get lpush",
+            "COMMAND INFO get xadd",
             "*2 *6 $3 get :2 *1 +readonly :1 :1 :1 $-1",
         ),
         (
-            "COMMAND DOCS ttl lpush SELECT",
+            "COMMAND DOCS ttl xadd SELECT",
             "*4 $6 select *8 $7 summary $32 Selects a database from 0 to 15. \
              $5 since $1 - $5 group $10 connection \
              $9 arguments *1 *4 $4 name $8 database $4 type $6 string \
@@ -418,8 +418,8 @@ fn clients_are_greeted_as_they_expect() {
 fn what_is_not_served_is_named() {
     converse(&[
         (
-            "LPUSH l 1",
-            "-ERR unknown command 'LPUSH': this cache stores only strings; see COMMAND LIST",
+            "XADD l 1",
+            "-ERR unknown command 'XADD': see COMMAND LIST for those of this cache",
         ),
         ("GET", "-ERR wrong number of arguments for 'get' command"),
         (
@@ -436,15 +436,11 @@ fn no_part_of_a_request_is_ignored() {
     converse(&[
         (
             "EXPIREAT\0 k 500",
-            "-ERR unknown command 'EXPIREAT\\x00': this cache stores only strings; see COMMAND LIST",
+            "-ERR unknown command 'EXPIREAT\\x00': see COMMAND LIST for those of this cache",
         ),
         (
             "EXPIRE k 500 GT LT",
             "-ERR Unsupported option or conflicting options",
-        ),
-        (
-            "SCAN 0 TYPE hash",
-            "-ERR SCAN cannot tell hashes from strings here",
         ),
         (
             "COMMAND LIST FILTERBY PATTERN getd*",
@@ -621,9 +617,14 @@ fn entries_of_the_cache_of_net_are_hashes_of_three_fields() {
         (&format!("{script} 1 e 7 8 200 d"), ":1"),
         ("HMGET e absexp sldexp data", "*3 $1 7 $1 8 $1 d"),
         ("TTL e", ":200"),
+        ("HSET e sldexp 9", ":0"),
+        ("GET e", "$19 absexp=7 sldexp=9\nd"),
+        ("HSET e field value", ":1"),
+        ("HVALS e", "*4 $1 7 $1 9 $1 d $5 value"),
+        ("TTL e", ":200"),
         (
-            "HSET e field value",
-            "-ERR hashes are supported only for .NET's distributed cache (fields absexp, sldexp and data)",
+            "GET e",
+            "-WRONGTYPE Operation against a key holding the wrong kind of value",
         ),
         ("SET s v", "+OK"),
         (

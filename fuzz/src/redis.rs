@@ -54,13 +54,14 @@ fn behind_reply(bytes: &[u8], depth: usize) -> &[u8] {
             0
         }
         b'_' => 0,
+        b',' => line.parse::<f64>().map(|_| 0).expect("a double"),
         b'$' | b'*' if number() == -1 => 0,
         b'$' => {
             let length = usize::try_from(number()).expect("a length");
             let (_, rest) = rest.split_at(length);
             return rest.strip_prefix(b"\r\n").expect("an end");
         }
-        b'*' => number(),
+        b'*' | b'~' => number(),
         b'%' => 2 * number(),
         kind => panic!("no reply begins with {kind}"),
     };

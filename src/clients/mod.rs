@@ -1,7 +1,8 @@
 //! Client protocols: they translate requests to [`commands`](crate::commands), and outcomes to
 //! responses.
 //!
-//! Each protocol has a folder, and [`keyspace`] has what they all need to know about keys. To add one:
+//! Each protocol has a folder. [`keyspace`] has what they all need to know about keys, and
+//! [`collections`] the values that are not strings. To add a protocol:
 //!
 //! 1. **Parser.** Implement [`KeyProtocol`](requests::KeyProtocol) to parse requests from received
 //!    bytes. It must do no I/O, never panic, and limit every length that a client controls. Add a
@@ -22,6 +23,7 @@
 //! Commands are the only way to access data. If a protocol needs something that no [`Command`]
 //! expresses, add an [`Action`] that all protocols can use.
 
+pub mod collections;
 pub mod connected;
 pub mod http;
 pub mod keyspace;
@@ -31,12 +33,14 @@ pub mod requests;
 pub mod service;
 pub mod update;
 
+use std::sync::Arc;
+
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command, Consistency, Fanout, Via};
+use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome, Via};
 use crate::hash::{CoreId, KeyHash, RoughCores};
-use crate::server::pipeline::Format;
-use crate::server::{Context, Pipeline};
-use crate::store::PREFETCHED_MAX;
+use crate::server::pipeline::{Format, Replier};
+use crate::server::{Context, Pipeline, Responses};
+use crate::store::{PREFETCHED_MAX, ValueView};
 
 /// A client protocol. Each has its own listener on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +142,40 @@ pub fn execute<F: Format>(
     defer(command, owner, format, cluster, pipeline);
 }
 
+/// Like [`execute`] for an [`Action::Get`] whose response depends on the request. `answer` writes it
+/// if this core has the item, and otherwise a `replier` does. `format` only names it in metrics.
+#[inline]
+pub fn read<F: Format>(
+    command: &Command<'_>,
+    format: F,
+    cluster: &mut Coordinator,
+    pipeline: &mut Pipeline<F>,
+    context: &Context<'_>,
+    answer: impl FnOnce(Outcome<ValueView<'_>>, &mut Responses),
+    replier: impl FnOnce() -> Arc<dyn Replier>,
+) {
+    let (hash, key, consistency) = (command.hash, command.key, command.consistency);
+    let measured = &mut pipeline.measured;
+    measured.note_key(hash, key);
+    let owner = hash.partition().core(cluster.config().cores);
+    let outcome = match owner == cluster.config().core {
+        true if pipeline.fanout.writes(hash) => None,
+        true => cluster.get_here(hash, key, consistency, context.now),
+        false if pipeline.fanout.asks(owner) => None,
+        false => cluster.get_copy(hash, key, consistency, context.now),
+    };
+    if let Some(outcome) = outcome {
+        if let Some(recording) = &mut measured.recording {
+            recording.note(key, format, &outcome);
+        }
+        answer(outcome, &mut pipeline.responses);
+        measured.tally.count(format.operation(), Via::Local);
+        return;
+    }
+    let asked = ask(command, owner, cluster, &mut pipeline.fanout);
+    pipeline.wait_for_replier(asked, format, replier());
+}
+
 /// Queues a command for the key's core, and reserves a slot for its response.
 #[inline(never)]
 fn defer<F: Format>(
@@ -147,13 +185,25 @@ fn defer<F: Format>(
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
 ) {
+    let asked = ask(command, owner, cluster, &mut pipeline.fanout);
+    pipeline.wait_for(asked, format);
+}
+
+/// Queues a command for the key's core. A read of a hot key also asks for a copy.
+#[inline]
+fn ask(
+    command: &Command<'_>,
+    owner: CoreId,
+    cluster: &mut Coordinator,
+    fanout: &mut Fanout,
+) -> CommandId {
     let is_own = owner == cluster.config().core;
     let may_copy = command.consistency == Consistency::One || cluster.view().solo();
     let wants_copy =
         command.action.reads() && !is_own && may_copy && cluster.wants_copy(command.hash);
-    let command = pipeline.fanout.add_next(owner, command);
+    let command = fanout.add_next(owner, command);
     if wants_copy {
-        pipeline.fanout.want_copy(command);
+        fanout.want_copy(command);
     }
-    pipeline.wait_for(command, format);
+    command
 }

@@ -43,6 +43,7 @@ pub const KEYS_PARAMETERS: &[&str] = &[
     "namespace",
     "versions",
     "receiver",
+    "type",
 ];
 /// The same as [`RECEIVER`] for a listing, where `to` is a partition. Nodes before protocol 8 reject it.
 pub const KEYS_RECEIVER: &str = "receiver=";

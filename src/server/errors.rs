@@ -216,6 +216,11 @@ impl ApiError {
                 "CONFLICT",
                 "the key holds no whole number, or the result would be out of bounds; nothing was changed",
             ),
+            Outcome::WrongType => Self::new(
+                Status::Conflict,
+                "CONFLICT",
+                "the key holds a hash, list, set or sorted set, which only Redis commands can use",
+            ),
             // The pipeline read too many bytes at once. The client can retry.
             Outcome::OverRequestLimit => Self::unavailable("too many bytes in one pipelined batch"),
             Outcome::OverBudget => Self::over_budget(),

@@ -224,6 +224,9 @@ impl Request {
         let key = as_text(namespace::split(key).1);
         Ok(match outcome {
             Outcome::Missing => self.done(key, false),
+            Outcome::Found(found) if found.is_collection() => {
+                self.failed(key, ApiError::of(&Outcome::WrongType, false))
+            }
             Outcome::Found(found) => ItemResult {
                 value: Some(ItemFields::of(&found, context)),
                 owners,

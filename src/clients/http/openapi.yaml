@@ -73,6 +73,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "404": { $ref: "#/components/responses/NotFound" }
+        "409": { $ref: "#/components/responses/WrongType" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
         "503": { $ref: "#/components/responses/Unavailable" }
@@ -236,6 +237,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
+        "409": { $ref: "#/components/responses/WrongType" }
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
@@ -262,6 +264,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
+        "409": { $ref: "#/components/responses/WrongType" }
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
@@ -812,6 +815,7 @@ components:
     HeadTooLarge: { description: the request head is too large, content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     PreconditionFailed: { description: "The condition was not met; details contains the key's current version. Nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     NotANumber: { description: "The value is not an integer, or the result would be out of bounds; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    WrongType: { description: "The key holds a hash, list, set or sorted set, which only Redis commands can use.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Conditional: { description: "This write does not support the condition (such as If-Unmodified-Since); nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Unavailable:
       description: >-

@@ -116,7 +116,9 @@ impl Format for HttpFormat {
     ) {
         let mut writer = ResponseWriter::new(responses, context, self.form);
         match (self.body, &outcome) {
-            (Body::Value, Outcome::Found(found)) => value(&mut writer, found, None),
+            (Body::Value, Outcome::Found(found)) if !found.is_collection() => {
+                value(&mut writer, found, None)
+            }
             _ => self.write_other(key, outcome, writer),
         }
     }
@@ -131,6 +133,15 @@ impl HttpFormat {
         mut writer: ResponseWriter<'_>,
     ) {
         match (self.body, outcome) {
+            (
+                _,
+                Outcome::Found(found)
+                | Outcome::Due {
+                    found: Some(found), ..
+                },
+            ) if found.is_collection() && !matches!(self.body, Body::None) => {
+                writer.error(&ApiError::of(&Outcome::WrongType, false));
+            }
             (body, Outcome::Found(found)) => item(body, &mut writer, key, &found, None),
             (body, Outcome::Due { lease, found }) => match found {
                 Some(found) => item(body, &mut writer, key, &found, lease),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use super::glob::KeyFilter;
 use super::keys;
+use crate::clients::collections::{known_type, type_name};
 use crate::clock::{UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
 use crate::http::Query;
@@ -23,7 +24,7 @@ use crate::namespace::{self, Namespace};
 use crate::peers::keys::{Entry, Format};
 use crate::server::ApiError;
 use crate::server::response::as_text;
-use crate::store::{Resident, Shard};
+use crate::store::{Resident, Shard, ValueView};
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which a node scans all namespaces at once.
 pub const KNOWS_ALL_NAMESPACES: u8 = 8;
@@ -67,6 +68,8 @@ pub struct Request {
     partitions: Range<usize>,
     /// The format in which a peer returns its keys.
     pub format: Format,
+    /// The only type to list. Peers before protocol 8 reject it.
+    pub type_name: Option<&'static str>,
 }
 
 /// Parses the query parameter `name`.
@@ -105,6 +108,7 @@ pub fn check_pattern(pattern: &[u8]) -> Result<&[u8], ApiError> {
 pub struct KeyScan {
     namespace: Option<Namespace>,
     filter: Arc<KeyFilter>,
+    type_name: Option<&'static str>,
     pattern_len: usize,
     matches_max: usize,
     /// The partitions left to scan.
@@ -131,7 +135,13 @@ impl KeyScan {
                 shard.scan_stored(partition, |item| {
                     looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
                     if let Some(key) = self.select(item.key()) {
-                        self.add(key, item.resident(), now);
+                        let mut write = item.resident();
+                        // A value of another type hides an older one on a lagging replica.
+                        write.tombstone |= self.type_name.is_some_and(|wanted| {
+                            let value = item.value().map_or(&[][..], ValueView::bytes);
+                            type_name(item.attributes(), value) != wanted
+                        });
+                        self.add(key, write, now);
                     }
                 });
             }
@@ -213,6 +223,7 @@ impl Request {
             matches_max: MATCHES_DEFAULT,
             partitions: 0..PARTITION_COUNT,
             format: Format::Keys,
+            type_name: None,
         };
         for (name, value) in Query::new(query.unwrap_or_default()).flatten() {
             match name.as_ref() {
@@ -234,6 +245,7 @@ impl Request {
                 }
                 b"from" => request.partitions.start = number("from", &value, 0)?,
                 b"to" => request.partitions.end = number("to", &value, 0)?.min(PARTITION_COUNT),
+                b"type" => request.type_name = known_type(&value),
                 b"versions" => request.format = Format::Versions,
                 _ => {}
             }
@@ -250,6 +262,7 @@ impl Request {
             matches_max: MATCHES_MAX,
             partitions,
             format: Format::Keys,
+            type_name: None,
         }
     }
 
@@ -277,6 +290,7 @@ impl Request {
         KeyScan {
             namespace: self.namespace,
             filter: Arc::clone(&self.filter),
+            type_name: self.type_name,
             pattern_len: self.pattern.len(),
             matches_max: self.matches_max,
             partitions: self.partitions.clone(),
@@ -299,6 +313,9 @@ impl Request {
         let mut query = format!("{query}&max={}", self.matches_max);
         if self.format == Format::Versions {
             query.push_str("&versions=1");
+        }
+        if let Some(name) = self.type_name {
+            query.push_str(&format!("&type={name}"));
         }
         match self.namespace {
             // Releases without namespaces reject the parameter.

@@ -113,12 +113,14 @@ impl Format for MemcachedFormat {
             stats::count(self.verb, &outcome, responses);
         }
         match outcome {
+            Outcome::Found(found) if found.is_collection() => self.missing(key, responses),
             Outcome::Found(found) => {
                 self.found(key, &found, Recache::Unasked, responses, context.now);
             }
             Outcome::Due { lease, found } => {
                 let recache = lease.map_or(Recache::Taken, Recache::Won);
                 match found {
+                    Some(found) if found.is_collection() => self.missing(key, responses),
                     Some(found) => self.found(key, &found, recache, responses, context.now),
                     None => self.empty(key, recache, &mut responses.bytes),
                 }

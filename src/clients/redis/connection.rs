@@ -224,6 +224,8 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
         service.admit(state, shown, scope, |caller, scope| {
             let mut beginnings = command.concerns(args);
             beginnings.all(|beginning| caller.may(scope, &session.database, beginning))
+                && (command.concerns_elsewhere(args))
+                    .all(|(other, key)| caller.may(scope, &other, key))
         })
     };
     match admit(command.scope)? {

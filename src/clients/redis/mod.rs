@@ -9,7 +9,7 @@
 //! | [`commands`] | one function for each command, by family |
 //! | [`execution`] | runs a command: alone, on many keys, in a transaction or in a script |
 //! | [`render`], [`lua`] | outcomes as replies; the script interpreter |
-//! | [`time`], [`entry`], [`decimal`] | expiries, entries of .NET's cache, decimal numbers |
+//! | [`time`], [`decimal`] | expiries, decimal numbers |
 //! | [`parser`], [`reply`] | the wire format |
 //!
 //! To add a command, write its function in the file of its family, and its row in the table. A
@@ -20,7 +20,6 @@
 mod commands;
 mod connection;
 mod decimal;
-pub mod entry;
 mod execution;
 mod login;
 mod lua;

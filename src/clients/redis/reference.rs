@@ -42,10 +42,10 @@ fn page() -> String {
     let mut commands: Vec<&Command> = TABLE.commands.iter().collect();
     commands.sort_by_key(|command| command.group as u8);
     for family in commands.chunk_by(|one, other| one.group == other.group) {
-        let group = family[0].group;
+        let group = format!("{:?}", family[0].group).replace("SortedSets", "Sorted sets");
         write!(
             page,
-            "\n## {group:?}\n\n| command | does | scope | in scripts |\n|---|---|---|---|\n"
+            "\n## {group}\n\n| command | does | scope | in scripts |\n|---|---|---|---|\n"
         )
         .unwrap();
         page.extend(family.iter().map(|command| row(command)));

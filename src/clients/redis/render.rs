@@ -1,11 +1,11 @@
 //! Writes the outcomes of commands as replies.
 
-use super::entry;
 use super::parser::keys_to_prefetch;
 use super::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_null, push_word,
 };
 use super::time::{ExpiryUnit, Moment};
+use crate::clients::collections::type_name;
 use crate::commands::{Found, LeaseToken, Outcome};
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Responses};
@@ -25,6 +25,8 @@ pub struct RedisFormat {
 pub enum Reply {
     /// The value.
     Value,
+    /// The value, or null for a collection, as in MGET.
+    ValueOrNull,
     /// The value and a lease token.
     Lease,
     /// A range of the value. Negative offsets count from the end.
@@ -46,8 +48,6 @@ pub enum Reply {
     Memory,
     /// The TTL or expiry time.
     Expiry(ExpiryUnit),
-    /// An entry of .NET's cache.
-    Entry(entry::Fields),
     /// OK, or null if the condition failed. Holds the value's length.
     Stored(u32),
     /// 1 if written, otherwise 0. Holds the value's length.
@@ -121,8 +121,14 @@ impl Format for RedisFormat {
         context: &Context<'_>,
     ) {
         match (self.reply, &outcome) {
-            (Reply::Value, Outcome::Found(found)) => value(responses, found.value),
-            (Reply::Value, Outcome::Missing) => push_null(&mut responses.bytes, self.resp),
+            (Reply::Value | Reply::ValueOrNull, Outcome::Found(found))
+                if !found.is_collection() =>
+            {
+                value(responses, found.value)
+            }
+            (Reply::Value | Reply::ValueOrNull, Outcome::Missing) => {
+                push_null(&mut responses.bytes, self.resp)
+            }
             (Reply::Stored(_), Outcome::Stored(_)) => responses.bytes.extend_from_slice(OK),
             _ => self.write_rare(key, outcome, responses, &Moment::of(context)),
         }
@@ -142,8 +148,9 @@ fn value(responses: &mut Responses, value: ValueView<'_>) {
     responses.bytes.extend_from_slice(b"\r\n");
 }
 
+/// Refuses a reply for which the node has no memory.
 #[cold]
-fn over_budget(responses: &mut Responses) {
+pub fn over_budget(responses: &mut Responses) {
     responses.over_budget += 1;
     Error::from(ApiError::over_budget()).answer(responses);
 }
@@ -171,7 +178,17 @@ impl RedisFormat {
         moment: &Moment,
     ) {
         let out = &mut responses.bytes;
+        let needs_string = matches!(
+            self.reply,
+            Reply::Value | Reply::Lease | Reply::Part { .. } | Reply::Length
+        );
         match outcome {
+            Outcome::Found(found)
+            | Outcome::Due {
+                found: Some(found), ..
+            } if needs_string && found.is_collection() => {
+                Error::wrong_type().answer(responses);
+            }
             Outcome::Found(found) if self.reply == Reply::Lease => {
                 self.leased(Some(found.value), None, responses);
             }
@@ -232,7 +249,6 @@ impl RedisFormat {
         let out = &mut responses.bytes;
         match self.reply {
             Reply::Part { .. } => push_bulk(out, b""),
-            Reply::Entry(fields) => entry::push(None, fields, self.resp, out),
             Reply::Type => push_word(out, "none"),
             Reply::Expiry(expiry) => push_integer(out, expiry.told(None, moment)),
             Reply::Length | Reply::IsThere => push_integer(out, 0),
@@ -251,7 +267,8 @@ impl RedisFormat {
         let bytes = found.value.bytes();
         let out = &mut responses.bytes;
         match self.reply {
-            Reply::Value => value(responses, found.value),
+            Reply::ValueOrNull if found.is_collection() => push_null(out, self.resp),
+            Reply::Value | Reply::ValueOrNull => value(responses, found.value),
             Reply::Part { first, last } => {
                 let part = part(bytes, first, last);
                 match responses.has_room_for(part.len()) {
@@ -260,12 +277,8 @@ impl RedisFormat {
                 }
             }
             Reply::Length => push_integer(out, bytes.len() as i64),
-            Reply::Type if entry::Entry::of(bytes).is_some() => push_word(out, "hash"),
-            Reply::Type => push_word(out, "string"),
-            Reply::Entry(fields) => match responses.has_room_for(bytes.len()) {
-                true => entry::push(Some(bytes), fields, self.resp, &mut responses.bytes),
-                false => over_budget(responses),
-            },
+            Reply::Type => push_word(out, type_name(found.attributes(), bytes)),
+            Reply::Encoding if found.is_collection() => push_bulk(out, b"listpack"),
             Reply::Encoding => push_bulk(out, b"raw"),
             Reply::Memory => push_integer(out, (ITEM_OVERHEAD + key.len() + bytes.len()) as i64),
             Reply::Expiry(unit) => push_integer(out, unit.told(Some(found.expires_at), moment)),

@@ -66,6 +66,20 @@ impl Error {
         Self::new("value is not an integer or out of range")
     }
 
+    /// The key holds a type that the command does not work on.
+    #[cold]
+    pub fn wrong_type() -> Self {
+        Self::coded(
+            "WRONGTYPE",
+            "Operation against a key holding the wrong kind of value",
+        )
+    }
+
+    /// Whether the write that failed may have been applied.
+    pub fn is_unknown(&self) -> bool {
+        self.code == "UNKNOWN"
+    }
+
     /// This node has not joined the cluster yet, so its data may be out of date.
     pub fn joining() -> Self {
         Self::coded("LOADING", ApiError::joining().message)
@@ -83,6 +97,7 @@ impl Error {
             | Outcome::Counted { .. }
             | Outcome::Unmet { .. } => return None,
             Outcome::NotANumber => Self::not_an_integer(),
+            Outcome::WrongType => Self::wrong_type(),
             Outcome::Unknown => Self::coded("UNKNOWN", error().message),
             Outcome::OverRequestLimit => {
                 Self::new("the requested values exceed the total size limit; request fewer keys")

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
+use crate::clients::collections::KNOWS_COLLECTIONS;
 use crate::clock::UnixMs;
 use crate::server::{Calendar, Context};
 use crate::settings::Scripts;
@@ -20,6 +21,8 @@ pub struct Moment {
     pub script_cpu_limit: Duration,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
+    /// Whether all nodes know collections.
+    pub knows_collections: bool,
 }
 
 impl Moment {
@@ -32,6 +35,7 @@ impl Moment {
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
+            knows_collections: context.view.protocol() >= KNOWS_COLLECTIONS,
         }
     }
 
@@ -41,6 +45,11 @@ impl Moment {
         push_array(out, 2);
         push_bulk(out, (ms / 1000).to_string().as_bytes());
         push_bulk(out, (ms % 1000 * 1000).to_string().as_bytes());
+    }
+
+    /// How many bytes one request may copy, replies included. That work blocks its core.
+    pub fn work_bytes_max(&self) -> usize {
+        (1 << 20) + 4 * self.value_bytes_max as usize
     }
 }
 

@@ -145,6 +145,8 @@ pub enum Unchanged {
     Unmet,
     /// The value is not a number, or the sum is out of bounds.
     NotANumber,
+    /// The change needs a string, and the value is a collection.
+    WrongType,
 }
 
 impl Unchanged {
@@ -153,6 +155,7 @@ impl Unchanged {
         match self {
             Self::Unmet => Outcome::Unmet { present },
             Self::NotANumber => Outcome::NotANumber,
+            Self::WrongType => Outcome::WrongType,
         }
     }
 }
@@ -261,6 +264,9 @@ impl Change<ValueIn<'_>> {
                 })
             }
             Self::Delete => Ok(Made::default()),
+            Self::Append(_) | Self::Prepend(_) if is_collection(present) => {
+                Err(Unchanged::WrongType)
+            }
             Self::Append(value) => Ok(joined([before, value.bytes()])),
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
             Self::Add(addition) => addition.make(present),
@@ -289,6 +295,10 @@ fn looks_like_lock(value: &[u8], condition: Condition, present: Option<Present<'
         }
 }
 
+fn is_collection(present: Option<Present<'_>>) -> bool {
+    present.is_some_and(|known| known.attributes.is_collection())
+}
+
 /// The attributes that a new value inherits from the current one.
 fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
     let attributes = present.map_or(Attributes::NONE, |known| known.attributes);
@@ -298,6 +308,7 @@ fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
 impl Addition {
     pub(crate) fn make(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let (number, expires_at) = match present {
+            _ if is_collection(present) => return Err(Unchanged::WrongType),
             Some(known) => {
                 let number = number(known.value).ok_or(Unchanged::NotANumber)?;
                 let sum = self.sum(number).ok_or(Unchanged::NotANumber)?;

@@ -163,6 +163,8 @@ pub enum Outcome<V> {
     },
     /// The key holds no number, or the result would be out of bounds; nothing was changed.
     NotANumber,
+    /// The operation needs a string, and the key holds a collection; nothing was changed.
+    WrongType,
     /// The write is a lock that could be evicted, and the node is set to refuse those; nothing was
     /// changed.
     NoRoomForLock,
@@ -204,6 +206,7 @@ impl<V> Outcome<V> {
             Self::Counted { version, number } => Outcome::Counted { version, number },
             Self::Unmet { present } => Outcome::Unmet { present },
             Self::NotANumber => Outcome::NotANumber,
+            Self::WrongType => Outcome::WrongType,
             Self::NoRoomForLock => Outcome::NoRoomForLock,
             Self::Unknown => Outcome::Unknown,
             Self::OverRequestLimit => Outcome::OverRequestLimit,
@@ -242,6 +245,22 @@ impl<'a> Found<ValueView<'a>> {
     pub fn attributes(&self) -> Attributes<'a> {
         let bytes = self.attributes.map(ValueView::bytes);
         bytes.map_or(Attributes::NONE, Attributes::of)
+    }
+
+    #[inline]
+    pub fn is_collection(&self) -> bool {
+        self.attributes.is_some() && self.attributes().is_collection()
+    }
+
+    /// The item as the input of a change.
+    #[inline]
+    pub fn present(&self) -> change::Present<'a> {
+        change::Present {
+            version: self.version,
+            value: self.value.bytes(),
+            attributes: self.attributes(),
+            expires_at: self.expires_at,
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Item metadata: memcached client flags, HTTP content type and encoding, protection from eviction,
-//! and the freshness deadline. These are returned as written. Invalidation tags ([`super::marks`])
+//! the freshness deadline, and the type of a collection. These are returned as written. Invalidation tags ([`super::marks`])
 //! are stored only as hashes.
 //!
 //! The store, batches and peer messages carry [`Attributes`] as opaque bytes, so an attribute added
@@ -35,6 +35,7 @@ const TAGS: u8 = 5;
 const FRESH_UNTIL: u8 = 6;
 const VALUE_VERSION: u8 = 7;
 const PRESUMED_LOCK: u8 = 8;
+const COLLECTION: u8 = 9;
 
 /// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
@@ -57,6 +58,8 @@ const _: () = assert!(
         + HEAD_BYTES
         + size_of::<u64>()
         + HEAD_BYTES
+        + HEAD_BYTES
+        + size_of::<u8>()
         <= ATTRIBUTES_BYTES_MAX
 );
 
@@ -174,6 +177,42 @@ impl<'a> Attributes<'a> {
             true => [&[tag, 0], self.0].concat(),
             false => self.0.to_vec(),
         }
+    }
+
+    /// The number of the value's type, unless it is a string. A new encoding takes a new number.
+    #[inline]
+    pub fn collection(self) -> Option<u8> {
+        if self.is_empty() {
+            return None;
+        }
+        Some(self.find(COLLECTION)?.first().copied().unwrap_or(0))
+    }
+
+    /// Whether the value is a hash, a list, a set or a sorted set.
+    #[inline]
+    pub fn is_collection(self) -> bool {
+        self.collection().is_some()
+    }
+
+    /// The encoded attributes of a collection that is made from this item's value.
+    pub fn as_collection(self, kind: u8) -> Vec<u8> {
+        self.without(&[COLLECTION, VALUE_VERSION], &[COLLECTION, 1, kind])
+    }
+
+    /// The encoded attributes for a backup: those that [`Attributes::checked`] accepts, and any of a
+    /// later release.
+    pub fn for_backup(self) -> Vec<u8> {
+        self.without(&[COLLECTION, VALUE_VERSION, PRESUMED_LOCK], &[])
+    }
+
+    /// `first`, and then all attributes but those with these tags.
+    fn without(self, tags: &[u8], first: &[u8]) -> Vec<u8> {
+        let mut bytes = first.to_vec();
+        for (tag, value) in self.each().filter(|(tag, _)| !tags.contains(tag)) {
+            bytes.extend([tag, value.len() as u8]);
+            bytes.extend_from_slice(value);
+        }
+        bytes
     }
 
     /// The media type of the value (RFC 9110 section 8.3).

@@ -164,8 +164,8 @@ class RedisPy(unittest.TestCase):
             lock.release()
 
     def test_what_is_not_served_is_an_error(self):
-        with self.assertRaisesRegex(ResponseError, "unknown command 'LPUSH'"):
-            self.redis.lpush("list", 1)
+        with self.assertRaisesRegex(ResponseError, "unknown command 'XADD'"):
+            self.redis.xadd("stream", {"a": 1})
         with self.assertRaisesRegex(ResponseError, "WATCH supports only one key"):
             self.redis.pipeline().watch("a", "b")
 

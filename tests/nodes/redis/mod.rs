@@ -1,7 +1,8 @@
 //! Redis clients on real nodes. tests/redis_replies.rs has the replies of each command.
 
-mod client;
+pub mod client;
 mod client_list;
+pub mod collections;
 mod connections;
 mod errors;
 mod many_keys;

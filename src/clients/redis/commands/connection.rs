@@ -41,11 +41,16 @@ pub fn hello(call: Call<'_, '_>) -> Called {
 
 /// SELECT
 pub fn select(call: Call<'_, '_>) -> Called {
-    let number = u32::try_from(integer(call.args.get(1))?).ok();
+    call.session.database = database(call.args.get(1))?;
+    call.ok()
+}
+
+/// Parses the number of a database.
+pub fn database(text: &[u8]) -> Result<Namespace, Error> {
+    let number = u32::try_from(integer(text)?).ok();
     let number = number.filter(|&number| number < DATABASES);
     let number = number.ok_or_else(|| Error::new("DB index is out of range"))?;
-    call.session.database = Namespace::of_database(number);
-    call.ok()
+    Ok(Namespace::of_database(number))
 }
 
 /// PING

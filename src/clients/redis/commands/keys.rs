@@ -1,5 +1,6 @@
 //! Commands that delete, inspect and list keys, whatever their values.
 
+use crate::clients::collections::known_type;
 use crate::clients::redis::execution::effect::read;
 use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Wanted, push_page};
 use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
@@ -24,7 +25,7 @@ pub fn delete_if_equal<'a>(
     lookup: &Lookup<'a>,
     reply: &mut Vec<u8>,
 ) -> Result<Decision<'a>, Error> {
-    let is_equal = lookup.value() == Some(lookup.args.get(2));
+    let is_equal = lookup.string()? == Some(lookup.args.get(2));
     push_integer(reply, is_equal.into());
     Ok(lookup.deleted().filter(|_| is_equal))
 }
@@ -81,7 +82,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
     let cursor = std::str::from_utf8(call.args.get(1)).ok();
     let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
     let cursor = cursor.ok_or_else(|| Error::new("invalid cursor"))?;
-    let (mut pattern, mut count, mut has_strings) = (&b"*"[..], 0, true);
+    let (mut pattern, mut count, mut type_name) = (&b"*"[..], 0, None);
     for index in (2..call.args.len()).step_by(2) {
         let argument = call.args.get(index + 1);
         match call.args.get(index).to_ascii_uppercase().as_slice() {
@@ -91,18 +92,25 @@ pub fn scan(call: Call<'_, '_>) -> Called {
                 let number = integer(argument)?;
                 count = usize::try_from(number).map_err(|_| Error::syntax())?;
             }
-            b"TYPE" if argument.eq_ignore_ascii_case(b"hash") => {
-                return Err(Error::new("SCAN cannot tell hashes from strings here"));
-            }
-            b"TYPE" => has_strings = argument.eq_ignore_ascii_case(b"string"),
+            b"TYPE" => type_name = Some(argument),
             _ => return Err(Error::syntax()),
         }
     }
     let next = usize::try_from(cursor).unwrap_or(PARTITION_COUNT);
-    if next >= PARTITION_COUNT || !has_strings {
+    let only = type_name.and_then(known_type);
+    if next >= PARTITION_COUNT || type_name.is_some() && only.is_none() {
         push_page(&mut call.pipeline.responses.bytes, PARTITION_COUNT, &[]);
         return Ok(None);
     }
     let count = count.clamp(SCANNED_MIN, KEYS_AT_ONCE);
-    listing::start(&call, Wanted::Some, pattern, next, count)
+    let only = match only {
+        _ if call.moment().knows_collections => only,
+        None | Some("string") => None,
+        Some(_) => {
+            return Err(Error::new(
+                "SCAN cannot tell types apart while a node runs an older release",
+            ));
+        }
+    };
+    listing::start(&call, Wanted::Some(only), pattern, next, count)
 }

@@ -1,14 +1,19 @@
 //! The function of each command, by family. The [`table`](super::table) has their rows.
 
 pub mod client;
+mod collection;
 pub mod connection;
 pub mod expiry;
 pub mod hashes;
 pub mod keys;
 pub mod leases;
+pub mod lists;
 pub mod monitoring;
+pub mod moves;
 pub mod numbers;
 pub mod scripts;
 pub mod server;
+pub mod sets;
+pub mod sorted_sets;
 pub mod strings;
 pub mod transactions;

@@ -30,8 +30,7 @@ pub fn add<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 pub fn incrbyfloat<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
     let number =
         |text| Decimal::parse(text).ok_or_else(|| Error::new("value is not a valid float"));
-    let by = number(lookup.args.get(2))?;
-    let sum = number(lookup.value().unwrap_or(b"0"))?.plus(by);
+    let sum = number(lookup.string()?.unwrap_or(b"0"))?.plus(number(lookup.args.get(2))?);
     let sum = sum.ok_or_else(|| Error::new("increment would produce a number out of range"))?;
     let text = sum.to_string().into_bytes();
     push_bulk(reply, &text);

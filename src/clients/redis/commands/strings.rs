@@ -15,9 +15,14 @@ use crate::commands::change::Made;
 use crate::commands::{Action, Change, Condition};
 use crate::store::{Attributes, ValueIn};
 
-/// GET and MGET
+/// GET
 pub fn get<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
     read(Reply::Value)
+}
+
+/// MGET
+pub fn mget<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    read(Reply::ValueOrNull)
 }
 
 /// STRLEN
@@ -115,16 +120,15 @@ pub fn set<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
 /// SET with GET, KEEPTTL, IFEQ or IFNE, which no single action expresses
 fn set_after_reading<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
     let options = SetOptions::parse(lookup.args, &lookup.moment)?;
-    let former = lookup.value();
     let is_met = match options.when {
         When::Always => true,
-        When::Absent => former.is_none(),
-        When::Present => former.is_some(),
-        When::Equals(expected) => former == Some(expected),
-        When::Differs(other) => former != Some(other),
+        When::Absent => lookup.present.is_none(),
+        When::Present => lookup.present.is_some(),
+        When::Equals(expected) => lookup.string()? == Some(expected),
+        When::Differs(other) => lookup.string()? != Some(other),
     };
     match (options.returns_former, is_met) {
-        (true, _) => lookup.push_value(reply),
+        (true, _) => lookup.push_string(reply)?,
         (false, true) => reply.extend_from_slice(OK),
         (false, false) => push_null(reply, lookup.resp),
     }
@@ -194,7 +198,7 @@ pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
 
 /// GETSET
 pub fn getset<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
-    lookup.push_value(reply);
+    lookup.push_string(reply)?;
     Ok(Some(Made {
         value: Some(Cow::Borrowed(lookup.args.get(2))),
         ..Made::default()
@@ -203,7 +207,7 @@ pub fn getset<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'
 
 /// GETDEL
 pub fn getdel<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
-    lookup.push_value(reply);
+    lookup.push_string(reply)?;
     Ok(lookup.deleted())
 }
 
@@ -222,7 +226,7 @@ fn getex_with_option<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Dec
         4 => NewExpiry::parse(option, args.get(3), &lookup.moment)?.ok_or_else(Error::syntax)?,
         _ => return Err(Error::syntax()),
     };
-    lookup.push_value(reply);
+    lookup.push_string(reply)?;
     let end = expiry.end(None);
     // PERSIST on a key without expiry is no write, and must not abort a transaction on it.
     let is_write = end.is_some() || lookup.expires_at().is_some();
@@ -258,7 +262,7 @@ pub fn setrange<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision
     let part = lookup.args.get(3);
     let start = usize::try_from(integer(lookup.args.get(2))?)
         .map_err(|_| Error::new("offset is out of range"))?;
-    let former = lookup.value().unwrap_or_default();
+    let former = lookup.string()?.unwrap_or_default();
     if part.is_empty() {
         push_integer(reply, former.len() as i64);
         return Ok(None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::command::{Combine, Run};
 use super::draft::Draft;
 use super::plan::{Plan, Work};
-use super::{Command, Effect, Job, Session, Table, multi_key, script};
+use super::{Command, Effect, Job, Session, Table, across, multi_key, query, script};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::parser::{Args, OwnedArgs};
@@ -73,6 +73,11 @@ impl Call<'_, '_> {
                 script::begin(self, source)
             }
             Run::ReadModifyWrite(_) => self.read_modify_write(),
+            Run::Query(reply) => query::run(self, reply),
+            Run::Across(_) if self.command.writes() && self.command.has_one_key(self.args) => {
+                self.read_modify_write()
+            }
+            Run::Across(procedure) => across::begin(&self, procedure),
             Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
             Run::OnEachKey(translate, _) if !self.command.has_one_key(self.args) => {
                 multi_key::combined(self, translate)
@@ -81,6 +86,7 @@ impl Call<'_, '_> {
                 match translate(self.args, &self.moment())? {
                     Effect::Action(action, reply) => self.run(action, reply),
                     Effect::Decided(_) => self.read_modify_write(),
+                    Effect::Queried(reply) => query::run(self, reply),
                 }
             }
         }

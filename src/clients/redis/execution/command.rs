@@ -1,12 +1,16 @@
 //! What a row of the table says about a command.
 
+use std::ops::Range;
+
+use super::across::Procedure;
 use super::call::Respond;
-use super::effect::{Decide, Effect, Translate, Translated};
+use super::effect::{Decide, Effect, Query, Translate, Translated};
 use super::script::Source;
 use crate::auth::Scope;
-use crate::clients::redis::parser::Args;
+use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
+use crate::namespace::Namespace;
 
 /// All commands, for those that name others: scripts and COMMAND.
 #[derive(Debug)]
@@ -53,6 +57,9 @@ pub enum Group {
     Keys,
     Expiry,
     Hashes,
+    Lists,
+    Sets,
+    SortedSets,
     Leases,
     Transactions,
     Scripts,
@@ -67,6 +74,9 @@ impl Group {
             Self::Strings | Self::Numbers => "string",
             Self::Keys | Self::Expiry => "generic",
             Self::Hashes => "hash",
+            Self::Lists => "list",
+            Self::Sets => "set",
+            Self::SortedSets => "sorted-set",
             Self::Leases => "lease",
             Self::Transactions => "transactions",
             Self::Scripts => "scripting",
@@ -77,7 +87,7 @@ impl Group {
 }
 
 /// A command's function. All but a `Handler` are atomic with the other commands on their key in a
-/// transaction, and the first three also work in scripts.
+/// transaction if they name no other key, and all but the last two also work in scripts.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
     /// Translates a request on one key to an [`Effect`].
@@ -86,6 +96,10 @@ pub enum Run {
     ReadModifyWrite(Decide),
     /// Translates the request for each of its keys, which it sees as argument 1.
     OnEachKey(Translate, Combine),
+    /// Computes its reply from the value of one key.
+    Query(Query),
+    /// Reads and changes several keys, one after another.
+    Across(Procedure),
     /// Names a script to run on the first key.
     Script(fn(Args<'_>) -> Source<'_>),
     /// Needs the connection or the node.
@@ -121,12 +135,26 @@ pub enum Keys {
     All,
     /// The first of each key-value pair.
     Pairs,
+    /// The first two arguments.
+    Two,
+    /// Like `Two`, but the option DB names the database of the second.
+    TwoWithDatabase,
+    /// The first argument counts the keys after it.
+    Counted,
+    /// The first argument, and the keys after the second, which counts them.
+    OneAndCounted,
     /// The argument after the subcommand.
     OfSubcommand,
     /// The argument after the script and its key count.
     OfScript,
     /// No argument, but the command covers the whole database.
     Database,
+}
+
+/// The places of the keys that the argument at `counter` counts, as far as there are any.
+fn counted_keys(args: Args<'_>, counter: usize) -> Range<usize> {
+    let count = integer(args.get(counter)).map_or(0, |count| count.max(0) as usize);
+    counter + 1..args.len().min(counter + 1 + count)
 }
 
 /// Returns the first word and the number of words outside brackets, negated if there are brackets.
@@ -220,8 +248,12 @@ impl Command {
 
     /// Whether a transaction must finish the commands before this one, and only then begin those
     /// after it.
-    pub fn is_barrier(&self) -> bool {
-        self.changes_session || matches!(self.run, Run::Handler(_)) && self.uses_data()
+    pub fn is_barrier(&self, args: Args<'_>) -> bool {
+        match self.run {
+            Run::Handler(_) => self.changes_session || self.uses_data(),
+            Run::Across(_) => !self.has_one_key(args),
+            _ => false,
+        }
     }
 
     /// Checks the number of arguments.
@@ -271,6 +303,7 @@ impl Command {
             Run::OnKey(translate) => translate(args, moment),
             Run::OnEachKey(translate, _) if self.has_one_key(args) => translate(args, moment),
             Run::ReadModifyWrite(decide) => Ok(Effect::Decided(decide)),
+            Run::Query(query) => Ok(Effect::Queried(query)),
             _ => {
                 let name = self.name;
                 Err(Error::new(format!(
@@ -284,7 +317,7 @@ impl Command {
     #[inline]
     pub fn key<'a>(&self, args: Args<'a>) -> &'a [u8] {
         args.get(match self.keys {
-            Keys::OfSubcommand => 2,
+            Keys::OfSubcommand | Keys::Counted => 2,
             Keys::OfScript => 3,
             _ => 1,
         })
@@ -295,6 +328,8 @@ impl Command {
     pub fn has_one_key(&self, args: Args<'_>) -> bool {
         match self.keys {
             Keys::One | Keys::OfSubcommand | Keys::OfScript => true,
+            Keys::TwoWithDatabase => false,
+            _ if matches!(self.run, Run::Across(_)) => self.repeats_one_key(args),
             Keys::All => args.len() == 2,
             Keys::Pairs => args.len() == 3,
             _ => false,
@@ -304,6 +339,12 @@ impl Command {
     /// Whether the request runs a script that declares no key, and so can access none.
     pub fn is_script_without_keys(&self, args: Args<'_>) -> bool {
         matches!(self.keys, Keys::OfScript) && args.get(2) == b"0"
+    }
+
+    #[inline(never)]
+    fn repeats_one_key(&self, args: Args<'_>) -> bool {
+        let mut keys = self.concerns(args).peekable();
+        keys.peek().is_some() && keys.all(|key| key == self.key(args))
     }
 
     /// How many arguments belong to each key of a multi-key request.
@@ -344,6 +385,9 @@ impl Command {
             Keys::None => 0..0,
             Keys::One => 1..2,
             Keys::All | Keys::Pairs => 1..end,
+            Keys::Two | Keys::TwoWithDatabase => 1..3,
+            Keys::Counted => counted_keys(args, 1),
+            Keys::OneAndCounted => 1..counted_keys(args, 2).end,
             Keys::OfSubcommand => 2..3,
             Keys::OfScript if self.is_script_without_keys(args) => 0..0,
             // A script that turns to its other keys authorizes them then.
@@ -352,7 +396,28 @@ impl Command {
             Keys::Database => end..end + 1,
         };
         let step = self.arguments_per_key();
-        places.step_by(step).map(move |place| args.get(place))
+        let counter = matches!(self.keys, Keys::OneAndCounted).then_some(2);
+        let places = places
+            .step_by(step)
+            .filter(move |&place| Some(place) != counter);
+        places.map(move |place| args.get(place))
+    }
+
+    /// The other databases in which the request writes a key, each with that key.
+    pub fn concerns_elsewhere<'a>(
+        &self,
+        args: Args<'a>,
+    ) -> impl Iterator<Item = (Namespace, &'a [u8])> {
+        let end = if matches!(self.keys, Keys::TwoWithDatabase) {
+            args.len()
+        } else {
+            0
+        };
+        let numbers = (3..end).filter(move |&place| args.get(place).eq_ignore_ascii_case(b"DB"));
+        numbers.filter_map(move |place| {
+            let number = u32::try_from(integer(args.get(place + 1)).ok()?).ok()?;
+            Some((Namespace::of_database(number), args.get(2)))
+        })
     }
 
     /// Whether the request is a write that returns the stored value, and so needs the read scope.
@@ -393,8 +458,9 @@ impl Command {
     /// The fields for COMMAND: the arity, and `[first key, last key, step]`.
     pub fn described(&self) -> (i64, [i64; 3]) {
         let keys = match self.keys {
-            Keys::None | Keys::OfScript | Keys::Database => [0, 0, 0],
-            Keys::One => [1, 1, 1],
+            Keys::None | Keys::OfScript | Keys::Counted | Keys::Database => [0, 0, 0],
+            Keys::One | Keys::OneAndCounted => [1, 1, 1],
+            Keys::Two | Keys::TwoWithDatabase => [1, 2, 1],
             Keys::OfSubcommand => [2, 2, 1],
             Keys::All => [1, -1, 1],
             Keys::Pairs => [1, -1, 2],

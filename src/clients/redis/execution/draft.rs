@@ -2,23 +2,20 @@
 //!
 //! The total work is limited, because it blocks the key's core.
 
+use super::across::{self, Item};
+use super::command::Run;
 use super::{Command, Effect, Lookup};
-use crate::clients::redis::entry::Entry;
+use crate::clients::collections::Entry;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::commands::change::{Change, Condition, LOCK_BYTES_MAX, Made, Present};
+use crate::commands::change::{Change, Condition, Decide, LOCK_BYTES_MAX, Made, Present};
 use crate::commands::{Action, Found, Outcome};
+use crate::hash::splitmix64;
 use crate::server::ApiError;
 use crate::store::{Attributes, TooLarge, ValueView};
-
-/// A draft may copy this many bytes, replies included, plus [`VALUES_MAX`] maximum-size values.
-const COPIED_BYTES_MAX: usize = 1 << 20;
-
-/// See [`COPIED_BYTES_MAX`].
-const VALUES_MAX: usize = 4;
 
 /// The fixed cost charged per request, even if it fails.
 const REQUEST_BYTES: usize = 1 << 10;
@@ -41,7 +38,7 @@ impl<'a> Draft<'a> {
         Self {
             present,
             made: None,
-            bytes_left: COPIED_BYTES_MAX + moment.value_bytes_max as usize * VALUES_MAX,
+            bytes_left: moment.work_bytes_max(),
             moment,
             resp,
         }
@@ -157,23 +154,68 @@ impl<'a> Draft<'a> {
         args: Args<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        self.charge(REQUEST_BYTES)?;
+        if let Run::Across(procedure) = command.run
+            && command.has_one_key(args)
+        {
+            command.check(args.len())?;
+            self.charge(REQUEST_BYTES)?;
+            let written = across::run_on(self, procedure, args, self.moment, self.resp)?;
+            reply.extend_from_slice(&written);
+            return Ok(());
+        }
+        self.charge(REQUEST_BYTES + self.searched_bytes())?;
         let before = reply.len();
-        let effect = command.part(args, &self.moment)?;
-        let made = match effect {
+        let made = match command.part(args, &self.moment)? {
             Effect::Action(action, returns) => {
                 self.act(action, returns, command.key(args), reply)?
             }
-            Effect::Decided(decide) => {
-                let lookup = Lookup {
-                    args,
-                    present: self.present(),
-                    moment: self.moment,
-                    resp: self.resp,
-                };
-                decide(&lookup, reply)?.map(Made::into_owned)
-            }
+            Effect::Decided(decide) => decide(&self.lookup(args), reply)?.map(Made::into_owned),
+            Effect::Queried(query) => query(&self.lookup(args), reply).map(|()| None)?,
         };
+        self.adopt(made, reply.len() - before)
+    }
+
+    /// A copy of the item as modified so far.
+    ///
+    /// # Errors
+    ///
+    /// If it exceeds the copy budget.
+    pub fn copy(&mut self) -> Result<Option<Item>, Error> {
+        let bytes = self.present().map_or(0, |known| known.value.len());
+        self.charge(REQUEST_BYTES + bytes)?;
+        Ok(self.present().map(Item::of))
+    }
+
+    /// Applies one step of a command [across] keys.
+    ///
+    /// # Errors
+    ///
+    /// As [`Draft::request`].
+    pub fn change(&mut self, change: &dyn Decide) -> Result<(), Error> {
+        self.charge(REQUEST_BYTES)?;
+        self.adopt(change.decide(self.present()).ok(), 0)
+    }
+
+    fn lookup<'d>(&'d self, args: Args<'d>) -> Lookup<'d> {
+        let version = self.present.map_or(0, |stored| stored.version.get());
+        Lookup {
+            args,
+            present: self.present(),
+            moment: self.moment,
+            resp: self.resp,
+            // The version differs after each write, and the budget after each request.
+            seed: self.moment.now.0 ^ splitmix64(version) ^ (self.bytes_left as u64) << 32,
+        }
+    }
+
+    /// What a search of the item is charged: it reads a collection's lengths and some of its names.
+    fn searched_bytes(&self) -> usize {
+        let collection = self.present().filter(|it| it.attributes.is_collection());
+        collection.map_or(0, |known| known.value.len() / 8)
+    }
+
+    /// Makes a request's write, if it has one, the state of the draft.
+    fn adopt(&mut self, made: Option<Made<'static>>, reply_bytes: usize) -> Result<(), Error> {
         let value = made.as_ref().and_then(|made| made.value.as_ref());
         let (bytes, bytes_max) = (
             value.map_or(0, |value| value.len()),
@@ -185,7 +227,7 @@ impl<'a> Draft<'a> {
                 ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false).into(),
             );
         }
-        self.charge(reply.len() - before + bytes)?;
+        self.charge(reply_bytes + bytes)?;
         self.made = made.or(self.made.take());
         Ok(())
     }
@@ -240,7 +282,7 @@ impl<'a> Draft<'a> {
 fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
     Outcome::Found(Found {
         value: ValueView::Bytes(present.value),
-        attributes: None,
+        attributes: Some(ValueView::Bytes(present.attributes.bytes())),
         version: present.version,
         // A placeholder: no reply includes the origin.
         origin: Origin(0),

@@ -21,6 +21,8 @@ pub enum Effect<'a> {
     Action(Action<'a>, Reply),
     /// A read-modify-write function.
     Decided(Decide),
+    /// A read whose reply is computed.
+    Queried(Query),
 }
 
 /// Translates a request's arguments to an [`Effect`].
@@ -35,7 +37,7 @@ pub fn read<'a>(reply: Reply) -> Translated<'a> {
     Ok(Effect::Action(Action::Get, reply))
 }
 
-/// The input of a read-modify-write command.
+/// The input of a read-modify-write command or a query.
 pub struct Lookup<'a> {
     /// The request's arguments. The key is at index 1.
     pub args: Args<'a>,
@@ -44,6 +46,8 @@ pub struct Lookup<'a> {
     pub moment: Moment,
     /// The client's protocol version.
     pub resp: Resp,
+    /// For commands that pick at random.
+    pub seed: u64,
 }
 
 /// The write to commit, or `None` to leave the key unchanged.
@@ -52,10 +56,20 @@ pub type Decision<'a> = Option<Made<'a>>;
 /// Computes the write, and the reply to send once it is committed.
 pub type Decide = for<'a> fn(&Lookup<'a>, &mut Vec<u8>) -> Result<Decision<'a>, Error>;
 
+/// Computes the reply of a read.
+pub type Query = fn(&Lookup<'_>, &mut Vec<u8>) -> Result<(), Error>;
+
 impl<'a> Lookup<'a> {
     /// The current value.
-    pub fn value(&self) -> Option<&'a [u8]> {
-        self.present.map(|known| known.value)
+    ///
+    /// # Errors
+    ///
+    /// If it is a collection.
+    pub fn string(&self) -> Result<Option<&'a [u8]>, Error> {
+        match self.present {
+            Some(known) if known.attributes.is_collection() => Err(Error::wrong_type()),
+            present => Ok(present.map(|known| known.value)),
+        }
     }
 
     pub fn expires_at(&self) -> Option<UnixMs> {
@@ -63,11 +77,16 @@ impl<'a> Lookup<'a> {
     }
 
     /// Replies with the current value, or null.
-    pub fn push_value(&self, reply: &mut Vec<u8>) {
-        match self.value() {
+    ///
+    /// # Errors
+    ///
+    /// If it is a collection.
+    pub fn push_string(&self, reply: &mut Vec<u8>) -> Result<(), Error> {
+        match self.string()? {
             Some(value) => push_bulk(reply, value),
             None => push_null(reply, self.resp),
         }
+        Ok(())
     }
 
     /// Replaces the value, keeping the expiry and attributes.

@@ -1,6 +1,6 @@
 //! Requests that take several steps.
 
-use super::{connections, flush, listing, multi_key, plan, script, transaction};
+use super::{across, connections, flush, listing, multi_key, plan, script, transaction};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::service::{self, Answer, Step};
 use crate::clients::update::Update;
@@ -16,6 +16,8 @@ pub enum Job {
     Script(script::Work),
     /// A multi-key command with one combined reply.
     Several(multi_key::Work),
+    /// A command that carries data between keys.
+    Across(across::Work),
     /// The commands that a transaction has for some of its keys.
     Transaction(transaction::Commit),
     /// A key listing.
@@ -31,6 +33,7 @@ impl service::Job<RedisFormat> for Job {
         match self {
             Self::Change(_) | Self::Script(_) | Self::Transaction(_) => Operation::Put,
             Self::Several(work) => work.kind().operation(),
+            Self::Across(work) => work.operation(),
             Self::Keys(_) | Self::Connections(_) => Operation::List,
             Self::Clear(_) => Operation::BatchDelete,
         }
@@ -41,6 +44,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Change(update) => update.decides.weight(),
             Self::Script(work) => work.weight(),
             Self::Several(work) => work.weight(),
+            Self::Across(work) => work.weight,
             Self::Keys(work) => work.weight,
             Self::Transaction(_) | Self::Clear(_) | Self::Connections(_) => 0,
         }
@@ -49,6 +53,7 @@ impl service::Job<RedisFormat> for Job {
     fn collected(&self) -> usize {
         match self {
             Self::Script(work) => work.collected(),
+            Self::Across(work) => work.collected,
             Self::Keys(work) => work.collected(),
             Self::Clear(work) => work.collected(),
             _ => 0,
@@ -65,6 +70,7 @@ impl service::Job<RedisFormat> for Job {
             Self::Change(update) => Ok(update.step(pipeline, context)),
             Self::Script(work) => work.step(pipeline, context),
             Self::Several(work) => work.step(pipeline),
+            Self::Across(work) => work.step(pipeline),
             Self::Transaction(commit) => Ok(commit.step(pipeline, context)),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(work) => work.step(pipeline, answer),

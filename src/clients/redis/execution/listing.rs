@@ -23,8 +23,8 @@ const KEY_BYTES_GUESS: usize = 128;
 /// The command being served, and its state.
 #[derive(Debug)]
 pub enum Wanted {
-    /// SCAN: one page and the next cursor.
-    Some,
+    /// SCAN: one page and the next cursor, perhaps only of one type.
+    Some(Option<&'static str>),
     /// KEYS: the encoded keys found so far, and their count.
     All(Vec<u8>, usize),
     /// DBSIZE: the count so far. It is exact up to [`KEYS_AT_ONCE`]. Beyond that it is extrapolated
@@ -107,7 +107,10 @@ impl Work {
             return Ok(Step::Done);
         }
         let end = (self.next + self.partitions).min(PARTITION_COUNT);
-        let request = scan::Request::of_partitions(self.next..end, &self.pattern);
+        let mut request = scan::Request::of_partitions(self.next..end, &self.pattern);
+        if let Wanted::Some(only) = self.wanted {
+            request.type_name = only;
+        }
         Ok(Step::Keys(request.within(self.database)))
     }
 
@@ -139,7 +142,7 @@ impl Work {
         let is_last = self.next == PARTITION_COUNT;
         let responses = &mut pipeline.responses;
         match &mut self.wanted {
-            Wanted::Some => push_page(&mut responses.bytes, self.next, &found.keys),
+            Wanted::Some(_) => push_page(&mut responses.bytes, self.next, &found.keys),
             Wanted::All(replies, count) => {
                 *count += found.keys.len();
                 for key in &found.keys {

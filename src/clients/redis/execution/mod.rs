@@ -6,7 +6,9 @@
 //! | [`effect`] | what the function of a command on a key returns |
 //! | [`call`], [`session`] | a request, and the state of its connection |
 //! | [`draft`], [`plan`] | atomic execution on one key |
-//! | [`multi_key`] | requests on several keys |
+//! | [`query`] | reads of a part of a collection |
+//! | [`multi_key`] | requests on each of several keys |
+//! | [`across`] | requests that carry data between keys |
 //! | [`transaction`] | MULTI and EXEC |
 //! | [`script`] | runs and stores scripts |
 //! | [`listing`], [`flush`] | requests on all keys |
@@ -15,6 +17,7 @@
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
+pub mod across;
 pub mod call;
 pub mod command;
 pub mod connections;
@@ -25,6 +28,7 @@ pub mod job;
 pub mod listing;
 pub mod multi_key;
 pub mod plan;
+pub mod query;
 pub mod script;
 pub mod session;
 pub mod transaction;

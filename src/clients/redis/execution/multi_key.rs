@@ -42,7 +42,9 @@ fn action<'a>(
 ) -> Result<(Action<'a>, Reply), Error> {
     match translate(args, moment)? {
         Effect::Action(action, reply) => Ok((action, reply)),
-        Effect::Decided(_) => Err(Error::new("this command takes only one key")),
+        Effect::Decided(_) | Effect::Queried(_) => {
+            Err(Error::new("this command takes only one key"))
+        }
     }
 }
 

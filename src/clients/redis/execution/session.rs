@@ -35,6 +35,8 @@ pub struct Session {
     pub exec: Option<Box<Exec>>,
     /// Whether a request of the current pipeline was refused because the node is joining.
     pub is_loading: bool,
+    /// How many [queries](super::query) the connection has made.
+    pub queries: u64,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
     /// The scripts that the client has run lately.

@@ -351,7 +351,9 @@ impl Coordinator {
     fn finish_change(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>) {
         let outcome = self.finish_followers(slot, outcome);
         let counter = match outcome {
-            Outcome::Unmet { .. } | Outcome::NotANumber => &mut self.counters.changes_unmet,
+            Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
+                &mut self.counters.changes_unmet
+            }
             Outcome::Unknown => &mut self.counters.changes_unknown,
             Outcome::TooFewOwners { .. } | Outcome::NoRoomForLock => {
                 &mut self.counters.changes_refused

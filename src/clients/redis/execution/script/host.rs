@@ -1,5 +1,6 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
+use crate::clients::redis::execution::across::{self, Drafts, Procedure};
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
@@ -102,6 +103,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         }
         match command.run {
             Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
+            Run::Across(procedure) => self.run_across(command, procedure, args, resp, reply),
             _ => self.run_on_key(command, args, resp, reply),
         }
     }
@@ -157,6 +159,31 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
+    fn run_across(
+        &mut self,
+        command: &Command,
+        procedure: Procedure,
+        args: Args<'_>,
+        resp: Resp,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        self.charge(KEYLESS_BYTES + args.size())?;
+        // A key without a draft ends the script before the first step.
+        for key in command.concerns(args) {
+            self.draft_of(key)?;
+        }
+        let moment = self.drafts[0].moment();
+        let result = across::run_on(self, procedure, args, moment, resp);
+        // A move that has failed may have written its source too, to restore it.
+        for key in command.concerns(args) {
+            if self.draft_of(key)?.is_changed() && command.writes() {
+                self.effects.first_written.get_or_insert(self.current);
+            }
+        }
+        reply.extend_from_slice(&result?);
+        Ok(())
+    }
+
     fn run_on_key(
         &mut self,
         command: &Command,
@@ -205,6 +232,13 @@ impl<'a, 'd> Commands<'a, 'd> {
 fn check(command: &Command, args: Args<'_>) -> Result<(), Error> {
     let wrong = |_| Error::new("Wrong number of args calling Redis command from script");
     command.check(args.len()).map_err(wrong)
+}
+
+impl<'d> Drafts<'d> for Commands<'_, 'd> {
+    fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Error> {
+        self.draft_of(key)
+            .map_err(|(Failure::Reply(error) | Failure::Fatal(error))| error)
+    }
 }
 
 impl Host for Commands<'_, '_> {

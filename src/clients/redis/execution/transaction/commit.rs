@@ -145,15 +145,7 @@ impl Commit {
         for &(index, command) in asked {
             let group = &self.groups[index];
             match script::outcome(fanout, command) {
-                Outcome::Found(found) => {
-                    let present = Present {
-                        version: found.version,
-                        value: found.value.bytes(),
-                        attributes: found.attributes(),
-                        expires_at: found.expires_at,
-                    };
-                    end_read(group, Some(present));
-                }
+                Outcome::Found(found) => end_read(group, Some(found.present())),
                 Outcome::Missing => end_read(group, None),
                 // It ran ahead, and reads again in its turn.
                 Outcome::OverBudget if index > 0 => {}

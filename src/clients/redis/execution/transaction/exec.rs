@@ -88,7 +88,8 @@ fn keys_of<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u
         Run::Handler(_) => 0,
         Run::Script(_) if command.is_script_without_keys(args) => 0,
         Run::OnEachKey(..) => command.key_count(args).unwrap_or(0),
-        Run::OnKey(_) | Run::ReadModifyWrite(_) | Run::Script(_) => 1,
+        Run::Across(_) => command.has_one_key(args).into(),
+        Run::OnKey(_) | Run::ReadModifyWrite(_) | Run::Query(_) | Run::Script(_) => 1,
     };
     (0..count).map(move |index| match command.run {
         Run::OnEachKey(..) => command.for_key(args, index).get(1),
@@ -170,7 +171,7 @@ impl Exec {
             (self.segment, self.stage) = (None, Stage::Replying);
             let is_barrier = |index| {
                 let (command, args) = self.requests.get(index);
-                command.is_barrier() || script::may_span_keys(command, args, &self.moment)
+                command.is_barrier(args) || script::may_span_keys(command, args, &self.moment)
             };
             let end = (self.next..count).find(|&index| is_barrier(index));
             match end.unwrap_or(count) {

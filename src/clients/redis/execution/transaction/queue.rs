@@ -81,7 +81,7 @@ impl Session {
             return Ok(false);
         };
         if let Some(watched) = &self.watched {
-            if command.is_barrier() {
+            if command.is_barrier(args) {
                 let name = command.name;
                 return Err(Error::new(format!(
                     "'{name}' is not allowed in a transaction after WATCH"

@@ -1,0 +1,427 @@
+//! What the commands on hashes, lists, sets and sorted sets have in common.
+
+use std::ops::Range;
+
+use crate::clients::collections::{Collection, Editor, Element, Kind, score};
+use crate::clients::keyspace::glob::KeyFilter;
+use crate::clients::keyspace::scan::check_pattern;
+use crate::clients::redis::execution::across::Keys;
+use crate::clients::redis::execution::{Decision, Lookup};
+use crate::clients::redis::parser::{self, Args};
+use crate::clients::redis::reply::{
+    Error, Resp, push_array, push_bulk, push_integer, push_length, push_no_array, push_null,
+};
+use crate::cluster::rng::Rng;
+use crate::commands::change::{LOCK_BYTES_MAX, Made, Present};
+use crate::store::Attributes;
+
+/// The limit on the length of a MATCH pattern times the size of the collection.
+const COMPARISONS_MAX: usize = 1 << 28;
+
+/// The result of a command that writes.
+pub type Changed = Result<Decision<'static>, Error>;
+
+/// The result of a command that only reads.
+pub type Replied = Result<(), Error>;
+
+/// The collection in an item. That of a missing key is empty.
+#[inline]
+pub fn open(present: Option<Present<'_>>, kind: Kind) -> Result<Collection<'_>, Error> {
+    match present {
+        None => Ok(Collection::empty(kind)),
+        Some(known) if known.attributes.collection() == Some(kind as u8) => {
+            Collection::parse(kind, known.value).ok_or_else(Error::wrong_type)
+        }
+        Some(_) => Err(Error::wrong_type()),
+    }
+}
+
+/// The write that applies the edits. The key keeps its expiry, and goes with its last element.
+pub fn edited(lookup: &Lookup<'_>, editor: Editor<'_>) -> Changed {
+    match editor.has_edits() {
+        true => holding(lookup, editor.kind(), editor.finish()),
+        false => Ok(None),
+    }
+}
+
+/// The write that makes `value` the key's collection.
+pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Changed {
+    let Some(value) = value else {
+        return Ok(Some(Made::default()));
+    };
+    if !lookup.moment.knows_collections {
+        return Err(Error::new(
+            "hashes, lists, sets and sorted sets cannot be written while a node runs an older release",
+        ));
+    }
+    let (bytes, limit) = (value.len(), lookup.moment.value_bytes_max);
+    if bytes as u64 > limit {
+        return Err(Error::new(format!(
+            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_VALUE_LIMIT",
+            kind.name()
+        )));
+    }
+    let attributes = lookup
+        .present
+        .map_or(Attributes::NONE, |old| old.attributes);
+    let mut attributes = attributes.as_collection(kind as u8);
+    // What a script left as small as a lock must not take the room of locks once it has grown.
+    if bytes > LOCK_BYTES_MAX && Attributes::of(&attributes).is_kept() {
+        attributes = Attributes::of(&attributes).with_kept(false);
+    }
+    Ok(Some(Made {
+        value: Some(value.into()),
+        attributes: attributes.into(),
+        expires_at: lookup.expires_at(),
+        number: None,
+    }))
+}
+
+/// Replaces whatever the first key holds by a result, and returns the reply: its number of elements.
+pub async fn store(keys: &Keys, kind: Kind, value: Option<Vec<u8>>) -> Result<Vec<u8>, Error> {
+    let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
+    let reply = count_reply(result.map_or(0, |result| result.len()));
+    let replace = move |lookup: &Lookup<'_>| {
+        if value.is_none() && lookup.present.is_none() {
+            return Ok((None, ()));
+        }
+        let present = None;
+        Ok((
+            holding(&Lookup { present, ..*lookup }, kind, value.clone())?,
+            (),
+        ))
+    };
+    keys.change(1, replace).await?;
+    Ok(reply)
+}
+
+/// Parses an integer. Like Redis, it refuses leading zeros.
+pub fn integer(text: &[u8]) -> Result<i64, Error> {
+    match text {
+        [b'0', _, ..] | [b'-', b'0', ..] => Err(Error::not_an_integer()),
+        _ => parser::integer(text),
+    }
+}
+
+/// Parses an integer that can be negated.
+pub fn signed_count(text: &[u8]) -> Result<i64, Error> {
+    match integer(text)? {
+        i64::MIN => Err(Error::new(format!(
+            "value is out of range, value must between {} and {}",
+            -i64::MAX,
+            i64::MAX
+        ))),
+        count => Ok(count),
+    }
+}
+
+/// Parses an integer of at least `least`, or fails with `message`.
+pub fn at_least(least: usize, text: &[u8], message: &'static str) -> Result<usize, Error> {
+    let number = integer(text).ok().and_then(|it| usize::try_from(it).ok());
+    (number.filter(|&number| number >= least)).ok_or_else(|| Error::new(message))
+}
+
+/// The optional count of SPOP, LPOP, ZPOPMIN and their like.
+pub fn pop_count(args: Args<'_>) -> Result<Option<usize>, Error> {
+    match args.len() {
+        2 => Ok(None),
+        3 => at_least(0, args.get(2), "value is out of range, must be positive").map(Some),
+        _ => Err(Error::syntax()),
+    }
+}
+
+/// The error for too many arguments, or for a pair that lacks its second half.
+pub fn wrong_arity(args: Args<'_>) -> Error {
+    let name = args.get(0).to_ascii_lowercase();
+    let name = name.escape_ascii();
+    Error::new(format!("wrong number of arguments for '{name}' command"))
+}
+
+/// Whether an argument is this keyword.
+pub fn is(argument: &[u8], keyword: &str) -> bool {
+    argument.eq_ignore_ascii_case(keyword.as_bytes())
+}
+
+/// Which of two keywords an argument is: `false` for the first.
+pub fn either(argument: &[u8], [first, second]: [&str; 2]) -> Result<bool, Error> {
+    match is(argument, first) || is(argument, second) {
+        true => Ok(is(argument, second)),
+        false => Err(Error::syntax()),
+    }
+}
+
+/// The indexes from `first` to `last`, inclusive. Negative ones count from the end.
+pub fn indexes(first: i64, last: i64, len: usize) -> Range<usize> {
+    let place = |index: i64| if index < 0 { index + len as i64 } else { index };
+    let end = place(last).saturating_add(1).max(0);
+    place(first).max(0) as usize..end as usize
+}
+
+pub fn push_count(out: &mut Vec<u8>, count: usize) {
+    push_integer(out, count as i64);
+}
+
+/// A reply that is only a number.
+pub fn count_reply(count: usize) -> Vec<u8> {
+    let mut reply = Vec::new();
+    push_count(&mut reply, count);
+    reply
+}
+
+pub fn push_optional(out: &mut Vec<u8>, bytes: Option<&[u8]>, resp: Resp) {
+    match bytes {
+        Some(bytes) => push_bulk(out, bytes),
+        None => push_null(out, resp),
+    }
+}
+
+/// Begins a set, which in RESP2 is an array.
+pub fn push_set(out: &mut Vec<u8>, length: usize, resp: Resp) {
+    push_length(out, if resp == Resp::V3 { b'~' } else { b'*' }, length);
+}
+
+/// Writes a double, which in RESP2 is a bulk string.
+pub fn push_score(out: &mut Vec<u8>, score: f64, resp: Resp) {
+    let mut buffer = [0; 32];
+    let text = score::text(score, &mut buffer);
+    match resp {
+        Resp::V2 => push_bulk(out, text),
+        Resp::V3 => {
+            out.push(b',');
+            out.extend_from_slice(text);
+            out.extend_from_slice(b"\r\n");
+        }
+    }
+}
+
+/// How elements are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    Names,
+    /// Each name is followed by its value or score.
+    Flat,
+    /// Each name and its value or score form an array.
+    Pairs,
+}
+
+impl Layout {
+    /// The layout of most commands with WITHSCORES or WITHVALUES.
+    pub fn of(with_values: bool, resp: Resp) -> Self {
+        match (with_values, resp) {
+            (false, _) => Self::Names,
+            (true, Resp::V2) => Self::Flat,
+            (true, Resp::V3) => Self::Pairs,
+        }
+    }
+
+    /// Begins the array of `count` elements.
+    pub fn begin(self, out: &mut Vec<u8>, count: usize) {
+        push_array(out, if self == Self::Flat { 2 * count } else { count });
+    }
+
+    pub fn push(self, out: &mut Vec<u8>, element: Element<'_>, kind: Kind, resp: Resp) {
+        if self == Self::Pairs {
+            push_array(out, 2);
+        }
+        push_bulk(out, element.name);
+        match (self, kind) {
+            (Self::Names, _) => {}
+            (_, Kind::SortedSet) => push_score(out, element.score(), resp),
+            _ => push_bulk(out, element.value),
+        }
+    }
+
+    /// Writes a run of elements as an array.
+    pub fn push_all(self, out: &mut Vec<u8>, run: Collection<'_>, from_back: bool, resp: Resp) {
+        self.begin(out, run.len());
+        for element in run.iter_from(from_back) {
+            self.push(out, element, run.kind(), resp);
+        }
+    }
+}
+
+/// Limits a reply that can repeat elements.
+pub fn check_reply(lookup: &Lookup<'_>, bytes: usize) -> Replied {
+    let limit = lookup.moment.work_bytes_max();
+    match bytes <= limit {
+        true => Ok(()),
+        false => Err(Error::new(format!("the reply would exceed {limit} bytes"))),
+    }
+}
+
+/// Writes an array with an answer for each argument after the key.
+pub fn push_each<'a>(
+    lookup: &Lookup<'_>,
+    collection: Collection<'a>,
+    out: &mut Vec<u8>,
+    push: impl Fn(&mut Vec<u8>, Option<Element<'a>>),
+) -> Replied {
+    let start = out.len();
+    push_array(out, lookup.args.len() - 2);
+    for located in collection.locate(lookup.args.from(2)) {
+        push(out, located.element);
+        check_reply(lookup, out.len() - start)?;
+    }
+    Ok(())
+}
+
+/// Removes the elements that the arguments after the key name, and replies with their number.
+pub fn remove<'a>(args: Args<'_>, collection: Collection<'a>, out: &mut Vec<u8>) -> Editor<'a> {
+    let (mut editor, mut count) = (Editor::new(collection), 0);
+    for (index, located) in collection.locate(args.from(2)).into_iter().enumerate() {
+        if let Some(element) = located.element.filter(|_| located.first == index) {
+            editor.remove(element);
+            count += 1;
+        }
+    }
+    push_count(out, count);
+    editor
+}
+
+/// Picks `count` distinct elements at random, or all if there are fewer.
+pub fn sample<'a>(collection: Collection<'a>, count: usize, seed: u64) -> Vec<Element<'a>> {
+    let mut rng = Rng::new(seed);
+    if count == 1 {
+        return Vec::from_iter(collection.get(rng.below(collection.len())));
+    }
+    let mut picked = Vec::with_capacity(count.min(collection.len()));
+    for element in collection.iter() {
+        if rng.below(collection.len() - element.at.index) < count - picked.len() {
+            picked.push(element);
+        }
+    }
+    rng.shuffle(&mut picked);
+    picked
+}
+
+/// The options of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
+pub struct Draw {
+    /// A negative count allows repeats.
+    count: Option<i64>,
+    with_values: bool,
+}
+
+impl Draw {
+    /// `keyword` is the option that asks for values, if the command has one.
+    pub fn parse(args: Args<'_>, keyword: Option<&str>) -> Result<Self, Error> {
+        if keyword.is_none() && args.len() > 3 {
+            return Err(Error::syntax());
+        }
+        let count = args.from(2).next().map(signed_count).transpose()?;
+        let with_values = match args.len() {
+            ..=3 => false,
+            4 if keyword.is_some_and(|keyword| is(args.get(3), keyword)) => true,
+            _ => return Err(Error::syntax()),
+        };
+        if with_values && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+            return Err(Error::new("value is out of range"));
+        }
+        Ok(Self { count, with_values })
+    }
+
+    pub fn reply(&self, lookup: &Lookup<'_>, from: Collection<'_>, out: &mut Vec<u8>) -> Replied {
+        let (kind, resp) = (from.kind(), lookup.resp);
+        let layout = Layout::of(self.with_values, resp);
+        let Some(count) = self.count else {
+            let picked = sample(from, 1, lookup.seed);
+            push_optional(out, picked.first().map(|element| element.name), resp);
+            return Ok(());
+        };
+        let size = count.unsigned_abs() as usize;
+        if count >= -1 || from.is_empty() {
+            let picked = sample(from, size, lookup.seed);
+            layout.begin(out, picked.len());
+            (picked.into_iter()).for_each(|element| layout.push(out, element, kind, resp));
+            return Ok(());
+        }
+        check_reply(lookup, size)?;
+        let (mut rng, start) = (Rng::new(lookup.seed), out.len());
+        let elements = Vec::from_iter(from.iter());
+        layout.begin(out, size);
+        for _ in 0..size {
+            layout.push(out, elements[rng.below(elements.len())], kind, resp);
+            check_reply(lookup, out.len() - start)?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks the cursor of HSCAN, SSCAN or ZSCAN.
+pub fn check_cursor(args: Args<'_>) -> Replied {
+    let cursor = str::from_utf8(args.get(2)).ok();
+    let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
+    cursor.map(drop).ok_or_else(|| Error::new("invalid cursor"))
+}
+
+/// HSCAN, SSCAN and ZSCAN. They return everything at once, so no cursor has to fit another replica.
+pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Replied {
+    let (kind, mut filter) = (collection.kind(), None);
+    let mut layout = Layout::of(kind.has_values(), Resp::V2);
+    // Redis ignores the options for a missing key.
+    let mut options = args.from(3).filter(|_| !collection.is_empty());
+    while let Some(option) = options.next() {
+        if kind == Kind::Hash && is(option, "NOVALUES") {
+            layout = Layout::Names;
+            continue;
+        }
+        match options.next() {
+            Some(count) if is(option, "COUNT") && integer(count)? > 0 => {}
+            Some(pattern) if is(option, "MATCH") => {
+                if check_pattern(pattern)?.len() * collection.bytes() > COMPARISONS_MAX {
+                    return Err(Error::new("the pattern is too long for a key of this size"));
+                }
+                filter = (pattern != b"*").then(|| KeyFilter::Redis(pattern.to_vec()));
+            }
+            _ => return Err(Error::syntax()),
+        }
+    }
+    let matches = |one: &Element<'_>| filter.as_ref().is_none_or(|it| it.matches(one.name));
+    let found = Vec::from_iter(collection.iter().filter(matches));
+    push_array(out, 2);
+    push_bulk(out, b"0");
+    layout.begin(out, found.len());
+    // Scores are strings here, also in RESP3.
+    (found.into_iter()).for_each(|element| layout.push(out, element, kind, Resp::V2));
+    Ok(())
+}
+
+/// LMPOP and ZMPOP. `ends` names the front and the back.
+pub async fn pop_first(keys: Keys, kind: Kind, ends: [&str; 2]) -> Result<Vec<u8>, Error> {
+    let args = keys.args();
+    let end = at_least(1, args.get(1), "numkeys should be greater than 0")?.saturating_add(2);
+    let from_back = either(args.get(end), ends)?;
+    let has_count = args.len() > end + 2 && is(args.get(end + 1), "COUNT");
+    let count = match has_count {
+        true => at_least(1, args.get(end + 2), "count should be greater than 0")?,
+        false => 1,
+    };
+    if args.len() != end + if has_count { 3 } else { 1 } {
+        return Err(Error::syntax());
+    }
+    for argument in 2..end {
+        let pop = move |lookup: &Lookup<'_>| {
+            let collection = open(lookup.present, kind)?;
+            let (mut editor, mut reply) = (Editor::new(collection), Vec::new());
+            let popped = collection.take(count, from_back);
+            push_array(&mut reply, 2);
+            push_bulk(&mut reply, lookup.args.get(argument));
+            Layout::of(kind.has_values(), Resp::V3).push_all(
+                &mut reply,
+                popped,
+                from_back,
+                lookup.resp,
+            );
+            editor.remove_all(popped);
+            Ok((
+                edited(lookup, editor)?,
+                (!popped.is_empty()).then_some(reply),
+            ))
+        };
+        if let Some(reply) = keys.change(argument, pop).await? {
+            return Ok(reply);
+        }
+    }
+    let mut reply = Vec::new();
+    push_no_array(&mut reply, keys.resp);
+    Ok(reply)
+}

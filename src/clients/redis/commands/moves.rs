@@ -1,0 +1,83 @@
+//! Commands that move or copy a whole item to another key.
+
+use super::collection::{count_reply, is};
+use super::connection::database;
+use crate::clients::keyspace::keys::check;
+use crate::clients::redis::execution::Lookup;
+use crate::clients::redis::execution::across::{Item, Key, Keys, Running};
+use crate::clients::redis::reply::{Error, OK};
+
+/// RENAME and RENAMENX
+///
+/// The source is taken first. If it were copied first, two renames could both succeed, and a
+/// concurrent delete could be undone.
+pub fn rename(keys: Keys) -> Running {
+    Box::pin(async move {
+        let args = keys.args();
+        let replaces = is(args.get(0), "RENAME");
+        let reply = |is_moved: bool| match replaces {
+            true => Ok(OK.to_vec()),
+            false => Ok(count_reply(is_moved.into())),
+        };
+        let no_such_key = || Error::new("no such key");
+        check(&keys.database.unwrap_or_default(), args.get(2))?;
+        if !replaces || args.get(1) == args.get(2) {
+            match &keys.read(1..3).await?[..] {
+                [None, _] => return Err(no_such_key()),
+                [_, Some(_)] => return reply(false),
+                _ => {}
+            }
+        }
+        let take = |lookup: &Lookup<'_>| {
+            let delete = lookup.present.map(|_| Default::default());
+            Ok((delete, lookup.present.map(Item::of)))
+        };
+        let item = keys.change(1, take).await?.ok_or_else(no_such_key)?;
+        let restore = put(&keys, 1.into(), &item, false);
+        match put(&keys, 2.into(), &item, replaces).await {
+            Ok(true) => reply(true),
+            // Another client has created the destination since it was read.
+            Ok(false) => restore.await.map_err(Error::of_some_keys).and(reply(false)),
+            Err(error) => Err(keys.undo(error, restore).await),
+        }
+    })
+}
+
+/// COPY
+pub fn copy(keys: Keys) -> Running {
+    Box::pin(async move {
+        let args = keys.args();
+        let (mut destination, mut replaces) = (Key::from(2), false);
+        let mut options = args.from(3);
+        while let Some(option) = options.next() {
+            if is(option, "REPLACE") {
+                replaces = true;
+                continue;
+            }
+            let number = options.next().filter(|_| is(option, "DB"));
+            let other = Some(database(number.ok_or_else(Error::syntax)?)?);
+            if keys.database.is_none() {
+                return Err(Error::new("a script cannot copy to another database"));
+            }
+            destination.database = other.filter(|_| other != keys.database);
+        }
+        if args.get(1) == args.get(2) && destination.database.is_none() {
+            return Err(Error::new("source and destination objects are the same"));
+        }
+        let is_copied = match &keys.read(1..2).await?[0] {
+            Some(item) => put(&keys, destination, item, replaces).await?,
+            None => false,
+        };
+        Ok(count_reply(is_copied.into()))
+    })
+}
+
+/// Stores an item with its type, expiry and attributes. Returns whether it did.
+async fn put(keys: &Keys, key: Key, item: &Item, replaces: bool) -> Result<bool, Error> {
+    let item = item.clone();
+    let put = move |lookup: &Lookup<'_>| {
+        let is_free = replaces || lookup.present.is_none();
+        Ok((is_free.then(|| item.made()), is_free))
+    };
+    keys.change(key, put).await
+}

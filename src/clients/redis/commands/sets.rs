@@ -1,0 +1,233 @@
+//! Commands on sets.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use super::collection::{
+    self, Changed, Draw, Replied, at_least, count_reply, edited, is, open, pop_count, push_count,
+    push_each, push_optional, push_set, sample,
+};
+use crate::clients::collections::{Collection, Editor, Kind, Value};
+use crate::clients::redis::execution::across::{Item, Keys, Running};
+use crate::clients::redis::execution::{Decision, Lookup};
+use crate::clients::redis::reply::{Error, push_bulk, push_integer};
+
+fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
+    open(lookup.present, Kind::Set)
+}
+
+/// SADD
+pub fn sadd(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
+    let (set, members) = (set(lookup)?, lookup.args.without(2));
+    let (mut editor, mut added) = (Editor::new(set), 0);
+    for (index, located) in set.locate(members.from(0)).into_iter().enumerate() {
+        if located.element.is_none() && located.first == index {
+            editor.push(members.get(index), Value::None);
+            added += 1;
+        }
+    }
+    push_count(out, added);
+    edited(lookup, editor)
+}
+
+/// SREM
+pub fn srem(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
+    edited(lookup, collection::remove(lookup.args, set(lookup)?, out))
+}
+
+/// SPOP
+pub fn spop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
+    let (count, set) = (pop_count(lookup.args)?, set(lookup)?);
+    let picked = sample(set, count.unwrap_or(1), lookup.seed);
+    if count.is_some() {
+        push_set(out, picked.len(), lookup.resp);
+        picked.iter().for_each(|member| push_bulk(out, member.name));
+    } else {
+        push_optional(out, picked.first().map(|member| member.name), lookup.resp);
+    }
+    let mut editor = Editor::new(set);
+    picked.into_iter().for_each(|member| editor.remove(member));
+    edited(lookup, editor)
+}
+
+/// SCARD
+pub fn scard(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    push_count(out, set(lookup)?.len());
+    Ok(())
+}
+
+/// SISMEMBER
+pub fn sismember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    push_integer(out, set(lookup)?.find(lookup.args.get(2)).is_some().into());
+    Ok(())
+}
+
+/// SMISMEMBER
+pub fn smismember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    push_each(lookup, set(lookup)?, out, |out, member| {
+        push_integer(out, member.is_some().into());
+    })
+}
+
+/// SMEMBERS
+pub fn smembers(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    let set = set(lookup)?;
+    push_set(out, set.len(), lookup.resp);
+    set.iter().for_each(|member| push_bulk(out, member.name));
+    Ok(())
+}
+
+/// SRANDMEMBER
+pub fn srandmember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    Draw::parse(lookup.args, None)?.reply(lookup, set(lookup)?, out)
+}
+
+/// SSCAN
+pub fn sscan(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
+    collection::check_cursor(lookup.args)?;
+    collection::scan(lookup.args, set(lookup)?, out)
+}
+
+/// SMOVE
+pub fn smove(keys: Keys) -> Running {
+    Box::pin(async move {
+        let (args, items) = (keys.args(), keys.read(1..3).await?);
+        if items[0].is_none() {
+            return Ok(count_reply(0));
+        }
+        let is_member = sets(&items)?[0].find(args.get(3)).is_some();
+        if !is_member || args.get(1) == args.get(2) {
+            return Ok(count_reply(is_member.into()));
+        }
+        if !keys.change(1, take_member).await? {
+            return Ok(count_reply(0));
+        }
+        match keys.change(2, add_member).await {
+            Ok(()) => Ok(count_reply(1)),
+            Err(error) => Err(keys.undo(error, keys.change(1, add_member)).await),
+        }
+    })
+}
+
+/// The first step of SMOVE. Returns whether the member was there.
+fn take_member(lookup: &Lookup<'_>) -> Result<(Decision<'static>, bool), Error> {
+    let set = set(lookup)?;
+    let (mut editor, member) = (Editor::new(set), set.find(lookup.args.get(3)));
+    member.into_iter().for_each(|member| editor.remove(member));
+    Ok((edited(lookup, editor)?, member.is_some()))
+}
+
+/// The second step of SMOVE.
+fn add_member(lookup: &Lookup<'_>) -> Result<(Decision<'static>, ()), Error> {
+    let (set, member) = (set(lookup)?, lookup.args.get(3));
+    let mut editor = Editor::new(set);
+    if set.find(member).is_none() {
+        editor.push(member, Value::None);
+    }
+    Ok((edited(lookup, editor)?, ()))
+}
+
+/// How several sets or sorted sets become one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operator {
+    Union,
+    Intersection,
+    Difference,
+}
+
+impl Operator {
+    /// Reads it from a command name such as SUNION or ZDIFFSTORE.
+    pub fn of(command: &[u8]) -> Self {
+        match command.get(1) {
+            Some(b'U' | b'u') => Self::Union,
+            Some(b'I' | b'i') => Self::Intersection,
+            _ => Self::Difference,
+        }
+    }
+
+    /// The members of the result, in the order in which they first occur.
+    pub fn members<'a>(self, sets: &[Collection<'a>]) -> Vec<&'a [u8]> {
+        let names = |set: &Collection<'a>| set.iter().map(|member| member.name);
+        let Some((first, others)) = sets.split_first().filter(|_| self != Self::Union) else {
+            let mut seen = HashSet::new();
+            let all = sets.iter().flat_map(names);
+            return all.filter(|name| seen.insert(*name)).collect();
+        };
+        let mut members = Vec::from_iter(names(first));
+        for other in others {
+            let mut located = other.locate(members.iter().copied()).into_iter();
+            let mut is_in_other = || located.next().is_some_and(|it| it.element.is_some());
+            members.retain(|_| is_in_other() == (self == Self::Intersection));
+        }
+        members
+    }
+}
+
+fn sets(items: &[Option<Item>]) -> Result<Vec<Collection<'_>>, Error> {
+    let presents = items.iter().map(|item| item.as_ref().map(Item::present));
+    presents.map(|present| open(present, Kind::Set)).collect()
+}
+
+/// Reads the sets in `sources`, and calls `run` with the members of the command's result.
+async fn combined<T>(
+    keys: &Keys,
+    sources: Range<usize>,
+    run: impl FnOnce(Vec<&[u8]>) -> T,
+) -> Result<T, Error> {
+    let items = keys.read(sources).await?;
+    Ok(run(Operator::of(keys.args().get(0)).members(&sets(&items)?)))
+}
+
+/// SUNION, SINTER and SDIFF
+pub fn combine(keys: Keys) -> Running {
+    Box::pin(async move {
+        let reply = |members: Vec<&[u8]>| {
+            let mut out = Vec::new();
+            push_set(&mut out, members.len(), keys.resp);
+            members.iter().for_each(|name| push_bulk(&mut out, name));
+            out
+        };
+        combined(&keys, 1..keys.args().len(), reply).await
+    })
+}
+
+/// SUNIONSTORE, SINTERSTORE and SDIFFSTORE
+pub fn store(keys: Keys) -> Running {
+    Box::pin(async move {
+        let encode = |members: Vec<&[u8]>| {
+            Editor::build(Kind::Set, members.iter().map(|&name| (name, Value::None)))
+        };
+        let value = combined(&keys, 2..keys.args().len(), encode).await?;
+        collection::store(&keys, Kind::Set, value).await
+    })
+}
+
+/// SINTERCARD
+pub fn sintercard(keys: Keys) -> Running {
+    Box::pin(async move {
+        let args = keys.args();
+        let count = at_least(1, args.get(1), "numkeys should be greater than 0")?;
+        if count > args.len() - 2 {
+            return Err(Error::new(
+                "Number of keys can't be greater than number of args",
+            ));
+        }
+        let limit = cardinality_limit(args.from(2 + count))?;
+        let count = combined(&keys, 2..2 + count, |members| members.len()).await?;
+        Ok(count_reply(count.min(limit)))
+    })
+}
+
+/// Parses the options of SINTERCARD and ZINTERCARD.
+pub fn cardinality_limit<'a>(mut options: impl Iterator<Item = &'a [u8]>) -> Result<usize, Error> {
+    let mut limit = 0;
+    while let Some(option) = options.next() {
+        let number = options.next().filter(|_| is(option, "LIMIT"));
+        limit = at_least(
+            0,
+            number.ok_or_else(Error::syntax)?,
+            "LIMIT can't be negative",
+        )?;
+    }
+    Ok(if limit == 0 { usize::MAX } else { limit })
+}
