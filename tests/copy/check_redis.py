@@ -98,18 +98,41 @@ class FromRedis(Check):
 
     def test_what_a_node_cannot_store_is_reported_key_by_key(self):
         redis = self.server()
-        redis("HSET", "hash", "a", 1, "b", 2, "c", 3)
-        redis("RPUSH", "list", 1)
-        redis("SADD", "set", 1)
-        redis("ZADD", "zset", 1, 1)
+        redis("RPUSH", "huge list", *[b"v" * (1 << 20)] * 5)
         redis("XADD", "stream", "*", "a", 1)
         redis("MSET", "string", "v", "", "v", "k" * 1025, "v", "huge", b"v" * (5 << 20))
         report = Path(self.work) / "report"
         summary = self.copy(self.source, url(self.nodes), "--report", report, exits=1)
-        types = {kind: f"type:{kind}" for kind in ("hash", "list", "set", "zset", "stream")}
         reasons = {line["key"]: line["reason"] for line in map(json.loads, report.read_text().splitlines())}
-        self.assertEqual(reasons, types | dict.fromkeys(("", "k" * 1025, "huge"), "refused"))
+        self.assertEqual(reasons, {"stream": "type:stream"} | dict.fromkeys(("", "k" * 1025, "huge", "huge list"), "refused"))
         self.assertEqual((summary["copied"], summary["complete"]), (1, False))
+
+    def test_collections_keep_their_types_and_ttls_also_through_a_file(self):
+        redis = self.server()
+        many = [f"member {number}" for number in range(3000)]
+        redis("HSET", "hash", "a", 1, b"\xff", b"\0" * 300, "", "")
+        redis("RPUSH", "list", "b", "a", "b", *many)
+        redis("SADD", "set", *many)
+        redis("ZADD", "zset", "-inf", "low", 0.1, "b", 0.1, "a", 1700000000000, "now", 1e300, "high")
+        redis("EXPIRE", "zset", 3600)
+        backup = Path(self.work) / "backup"
+        self.assertEqual(self.copy(self.source, backup)["copied"], 4)
+        self.assertEqual(self.copy(backup, url(self.nodes))["copied"], 4)
+
+        def contents(server):
+            scored = server("ZRANGE", "zset", 0, -1, "WITHSCORES")
+            fields = server("HGETALL", "hash")
+            return (
+                dict(zip(fields[::2], fields[1::2], strict=True)),
+                server("LRANGE", "list", 0, -1),
+                sorted(server("SMEMBERS", "set")),
+                (scored[::2], list(map(float, scored[1::2]))),
+                [int(server("TTL", key)) > 0 for key in ("set", "zset")],
+            )
+
+        ours = Redis(f"{self.nodes.network}.1", REDIS)
+        self.addCleanup(ours.stream.close)
+        self.assertEqual(contents(ours), contents(redis))
 
     def test_an_entry_of_dotnets_cache_is_still_a_hash(self):
         redis = self.server()

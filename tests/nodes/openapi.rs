@@ -409,6 +409,26 @@ fn check_invalidation(client: &mut Client, checker: &mut Checker) {
 }
 
 fn check_transfers(client: &mut Client, checker: &mut Checker) {
+    let set = Record {
+        kind: 3,
+        value: b"\x04\x01a"[..].into(),
+        ..Record::of_key(Namespace::DEFAULT, b"set")
+    };
+    client.request(
+        "POST",
+        "/v1/import",
+        "",
+        &record::encode_body(UnixMs(0), [set]),
+    );
+    checker.check("getCacheItem", &client.get("/v1/cache/set"));
+    checker.check(
+        "appendToCacheItem",
+        &client.post("/v1/cache/set/append", "b"),
+    );
+    checker.check(
+        "prependToCacheItem",
+        &client.post("/v1/cache/set/prepend", "b"),
+    );
     let records = |count| {
         let record = Record::of_key(Namespace::DEFAULT, b"plain");
         record::encode_body(UnixMs(0), vec![record; count])

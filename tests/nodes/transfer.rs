@@ -27,6 +27,16 @@ fn an_invalid_record_fails_alone() {
             kind: 1,
             ..record(b"bad")
         },
+        // A set with one member twice, and a stream.
+        Record {
+            kind: 3,
+            value: b"\x08\x01\x01aa"[..].into(),
+            ..record(b"bad")
+        },
+        Record {
+            kind: 5,
+            ..record(b"bad")
+        },
         Record {
             expires_at: Some(NOW),
             ..record(b"bad")
@@ -52,7 +62,7 @@ fn an_invalid_record_fails_alone() {
             .iter()
             .map(|failed| &failed["status"]),
     );
-    assert_eq!(statuses, [400; 7], "{answer}");
+    assert_eq!(statuses, [400; 9], "{answer}");
     assert_eq!(client.get("/v1/cache/bad").status, 404);
     assert_eq!(
         client.request("HEAD", "/v1/cache/good", "", b"").status,

@@ -1,11 +1,13 @@
 //! Reads Redis or Valkey, alone or as a cluster, with SCAN. The server keeps serving its clients.
 
+mod collections;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use redis::{
     Client, ClientTlsConfig, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, InfoDict,
-    IntoConnectionInfo, Pipeline, RedisError, TlsCertificates, Value,
+    IntoConnectionInfo, Pipeline, ProtocolVersion, RedisError, TlsCertificates, Value,
 };
 
 use super::Item;
@@ -15,14 +17,10 @@ use crate::cli::access::Access;
 use crate::cli::failure::Failure;
 use crate::cli::listing::Filter;
 use crate::cli::retry::check_interrupt;
-use crate::clients::collections::Entry;
-use crate::clients::keyspace::record::Record;
+use crate::clients::keyspace::record::{Record, STRING};
 use crate::clock::UnixMs;
 use crate::namespace::Namespace;
 use crate::runtime::wall_time;
-
-/// The fields of an entry of .NET's distributed cache, the only hash that a node stores.
-const ENTRY_FIELDS: [&str; 3] = ["absexp", "sldexp", "data"];
 
 /// The first and last slot of a range, and the host and port of its primary.
 type Slots = BTreeSet<(i64, i64, String, u16)>;
@@ -57,7 +55,7 @@ impl Source {
         if let Some(password) = access.token.as_ref().filter(|_| login.password().is_none()) {
             login = login.set_password(password);
         }
-        seed = seed.set_redis_settings(login.set_db(0));
+        seed = seed.set_redis_settings(login.set_db(0).set_protocol(ProtocolVersion::RESP2));
         let mut source = Self {
             seed: with_tls(seed, access)?,
             database: after_host.filter(|path| !path.is_empty()).map(|_| database),
@@ -369,84 +367,20 @@ impl Node {
                 replies.next().unwrap_or_default(),
             ) {
                 (Value::BulkString(value), ttl) => {
-                    found(namespace, key, value, &ttl, asked_at, feed)?
+                    found(namespace, key, (STRING, value), &ttl, asked_at, feed)?
                 }
                 (reply, _) => unreadable(&namespace, key, &reply, feed.report)?,
             }
         }
         Ok(())
     }
-
-    /// Reads the keys that are not strings.
-    fn read_others(
-        &mut self,
-        namespace: Namespace,
-        keys: &[&Vec<u8>],
-        feed: &mut Feed<'_>,
-    ) -> Result<(), Failure> {
-        let replies = self.for_each_key(&["TYPE", "HLEN"], keys)?;
-        for (key, replies) in keys.iter().zip(replies.chunks(2)) {
-            match replies {
-                [Value::SimpleString(kind), _] if kind == "none" => {
-                    unreadable(&namespace, key, &Value::Nil, feed.report)?
-                }
-                [_, Value::Int(3)] if self.read_entry(namespace, key, feed)? => {}
-                [Value::SimpleString(kind), _] => {
-                    feed.report
-                        .skip(&namespace, key, Reason::Type(kind.clone()), "")?
-                }
-                _ => unreadable(&namespace, key, &replies[0], feed.report)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Copies a hash if it is an entry of .NET's cache, and returns whether it is one.
-    fn read_entry(
-        &mut self,
-        namespace: Namespace,
-        key: &[u8],
-        feed: &mut Feed<'_>,
-    ) -> Result<bool, Failure> {
-        let asked_at = wall_time();
-        let replies = self.pipelined(
-            redis::pipe()
-                .cmd("HMGET")
-                .arg(key)
-                .arg(&ENTRY_FIELDS)
-                .cmd("PTTL")
-                .arg(key),
-        )?;
-        let [Value::Array(fields), ttl] = &replies[..] else {
-            return Ok(false);
-        };
-        let [
-            Value::BulkString(absexp),
-            Value::BulkString(sldexp),
-            Value::BulkString(data),
-        ] = &fields[..]
-        else {
-            return Ok(false);
-        };
-        let entry = Entry {
-            absexp,
-            sldexp,
-            data,
-        };
-        let value = entry.value();
-        let is_entry = Entry::of(&value) == Some(entry);
-        if is_entry {
-            found(namespace, key, value, ttl, asked_at, feed)?;
-        }
-        Ok(is_entry)
-    }
 }
 
-/// Passes on a value, with the reply to its PTTL.
+/// Passes on a value and its kind, with the reply to its PTTL.
 fn found(
     namespace: Namespace,
     key: &[u8],
-    value: Vec<u8>,
+    (kind, value): (u8, Vec<u8>),
     ttl: &Value,
     asked_at: UnixMs,
     feed: &mut Feed<'_>,
@@ -457,6 +391,7 @@ fn found(
         _ => return unreadable(&namespace, key, ttl, feed.report),
     };
     feed.item(Item {
+        kind,
         value: value.into(),
         expires_at,
         ..Record::of_key(namespace, key).into_owned()

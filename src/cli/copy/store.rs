@@ -14,6 +14,7 @@ use super::{Item, unexpired};
 use crate::cli::failure::Failure;
 use crate::cli::retry::retrying;
 use crate::cli::server::{Generation, Server, is_transient, key_path};
+use crate::clients::collections::Kind;
 use crate::clients::keyspace::record::{self, STRING};
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
@@ -69,11 +70,15 @@ impl Destination {
 
     /// Stores the items, or reports why not.
     pub fn store(&self, mut items: Vec<Item>, report: &Report) -> Result<(), Failure> {
+        let is_known = |kind| {
+            kind == STRING
+                || self.generation == Generation::Transfer && Kind::of_number(kind).is_some()
+        };
         for item in items.extract_if(.., |item| {
-            item.kind != STRING || item.key.len() > KEY_BYTES_MAX
+            !is_known(item.kind) || item.key.len() > KEY_BYTES_MAX
         }) {
             let (reason, detail) = match item.kind {
-                STRING => (
+                kind if is_known(kind) => (
                     Reason::Refused,
                     format!("the key is longer than {KEY_BYTES_MAX} bytes"),
                 ),

@@ -266,7 +266,13 @@ fn respond_otherwise(
                 Operation::Export => {
                     transfer::Request::export(request.body.into_owned(), consistency, caller)
                 }
-                _ => transfer::Request::import(head.query, &request.body, consistency, caller)?,
+                _ => transfer::Request::import(
+                    head.query,
+                    &request.body,
+                    consistency,
+                    caller,
+                    context.view.protocol(),
+                )?,
             };
             return Ok(Some(Job::Transfer(Box::new(request))));
         }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
 use crate::auth::{Identity, Scope};
+use crate::clients::collections::{Collection, KNOWS_COLLECTIONS, Kind as CollectionKind};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys::{self, value_in};
 use crate::clients::keyspace::record::{self, Record, STRING};
@@ -39,6 +40,8 @@ pub struct Request {
     body: Vec<u8>,
     consistency: Consistency,
     caller: Option<Identity>,
+    /// The cluster's peer protocol. Only an import needs it.
+    protocol: u8,
 }
 
 /// The command of each record, or why it has none.
@@ -67,6 +70,7 @@ impl Request {
             body,
             consistency,
             caller: caller.cloned(),
+            protocol: 0,
         }
     }
 
@@ -78,6 +82,7 @@ impl Request {
         body: &[u8],
         consistency: Consistency,
         caller: Option<&Identity>,
+        protocol: u8,
     ) -> Result<Self, ApiError> {
         let condition = match Query::first(query, b"overwrite").as_deref() {
             None | Some(b"false") => Condition::Absent,
@@ -92,6 +97,7 @@ impl Request {
             body: [&head, body].concat(),
             consistency,
             caller: caller.cloned(),
+            protocol,
         })
     }
 
@@ -150,9 +156,19 @@ impl Request {
         };
         keys::check_right(self.caller.as_ref(), scope, &record.namespace, &record.key)?;
         let key = keys::stored(&record.namespace, &record.key)?;
+        let attributes;
         let action = match self.kind {
             Kind::Export => Action::Get,
-            Kind::Import(condition) => put(record, condition, now)?,
+            Kind::Import(condition) => {
+                attributes = stored_attributes(record, self.protocol, now)?;
+                let attributes = (!attributes.is_empty()).then(|| ValueIn::Bytes(&attributes));
+                Action::put_if(
+                    condition,
+                    value_in(&record.value),
+                    attributes,
+                    record.expires_at,
+                )
+            }
         };
         Ok(fanout.ask(Command::new(&key, action, self.consistency)))
     }
@@ -170,29 +186,30 @@ impl Request {
     }
 }
 
-fn put<'r>(
-    record: &'r Record<'_>,
-    condition: Condition,
-    now: UnixMs,
-) -> Result<Action<'r>, ApiError> {
-    if record.kind != STRING {
-        let kind = record::kind_name(record.kind);
-        return Err(ApiError::bad_request(format!(
-            "the type {kind} is not supported"
-        )));
-    }
+/// Checks a record that is to be stored, and returns the attributes of its item.
+fn stored_attributes(record: &Record<'_>, protocol: u8, now: UnixMs) -> Result<Vec<u8>, ApiError> {
     if record.expires_at.is_some_and(|at| at <= now) {
         return Err(ApiError::bad_request("the item has expired"));
     }
     let attributes = Attributes::checked(&record.attributes)
         .ok_or_else(|| ApiError::bad_request("an attribute is malformed, or of a later release"))?;
-    let attributes = (!attributes.is_empty()).then(|| ValueIn::Bytes(attributes.bytes()));
-    Ok(Action::put_if(
-        condition,
-        value_in(&record.value),
-        attributes,
-        record.expires_at,
-    ))
+    if record.kind == STRING {
+        return Ok(attributes.bytes().to_vec());
+    }
+    let why = match CollectionKind::of_number(record.kind) {
+        None => "is not supported",
+        Some(_) if protocol < KNOWS_COLLECTIONS => {
+            "cannot be stored while a node runs an older release"
+        }
+        Some(kind) => match Collection::parse(kind, &record.value) {
+            Some(collection) if collection.is_consistent() => {
+                return Ok(attributes.as_collection(record.kind));
+            }
+            _ => "does not fit the value, which is malformed",
+        },
+    };
+    let kind = record::kind_name(record.kind);
+    Err(ApiError::bad_request(format!("the type {kind} {why}")))
 }
 
 fn no_outcome() -> ApiError {
@@ -246,7 +263,8 @@ fn exported(
         };
         let (name, key) = namespace::split(stored);
         let record = Record {
-            attributes: found.attributes().bytes().into(),
+            kind: found.attributes().collection().unwrap_or(STRING),
+            attributes: found.attributes().for_backup().into(),
             value: found.value.bytes().into(),
             expires_at: found.expires_at,
             ..Record::of_key(Namespace::parse(name).unwrap_or_default(), key)

@@ -18,7 +18,8 @@ use crate::store::Attributes;
 
 pub const MEDIA_TYPE: &str = "application/octet-stream";
 
-/// The kind of a value that is a string of bytes. Nodes store no other kind yet.
+/// The kind of a value that is a string of bytes. The others that nodes store are those of
+/// [`Kind`](crate::clients::collections::Kind).
 pub const STRING: u8 = 0;
 
 /// The names of kinds, by their numbers.

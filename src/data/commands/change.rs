@@ -251,7 +251,9 @@ impl Change<ValueIn<'_>> {
                     attributes.as_ref().map_or(&[][..], ValueIn::bytes),
                 );
                 let attributes = match looks_like_lock(value, condition, present) {
-                    true if !Attributes::of(given).is_kept() => {
+                    true if !Attributes::of(given).is_kept()
+                        && !Attributes::of(given).is_collection() =>
+                    {
                         Cow::Owned(Attributes::of(given).as_presumed_lock())
                     }
                     _ => Cow::Borrowed(given),

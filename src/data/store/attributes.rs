@@ -196,19 +196,24 @@ impl<'a> Attributes<'a> {
 
     /// The encoded attributes of a collection that is made from this item's value.
     pub fn as_collection(self, kind: u8) -> Vec<u8> {
-        self.without(&[COLLECTION, VALUE_VERSION], &[COLLECTION, 1, kind])
+        self.derived(&[COLLECTION, 1, kind])
     }
 
     /// The encoded attributes for a backup: those that [`Attributes::checked`] accepts, and any of a
     /// later release.
     pub fn for_backup(self) -> Vec<u8> {
-        self.without(&[COLLECTION, VALUE_VERSION, PRESUMED_LOCK], &[])
+        self.derived(&[])
     }
 
-    /// `first`, and then all attributes but those with these tags.
-    fn without(self, tags: &[u8], first: &[u8]) -> Vec<u8> {
+    /// `first`, and then the attributes that a client gave, without those that a node has noted.
+    fn derived(self, first: &[u8]) -> Vec<u8> {
+        let is_given = |tag| match tag {
+            COLLECTION | VALUE_VERSION | PRESUMED_LOCK => false,
+            KEPT => !self.is_presumed_lock(),
+            _ => true,
+        };
         let mut bytes = first.to_vec();
-        for (tag, value) in self.each().filter(|(tag, _)| !tags.contains(tag)) {
+        for (tag, value) in self.each().filter(|(tag, _)| is_given(*tag)) {
             bytes.extend([tag, value.len() as u8]);
             bytes.extend_from_slice(value);
         }

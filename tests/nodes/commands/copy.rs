@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{Ran, closed_port, command, run, run_with, url};
+use crate::redis::client::{Client as Redis, LISTENS};
+use crate::redis::collections::{assert_samples, write_samples};
 use crate::support::cluster::{API, Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{Client, Node};
@@ -85,6 +87,32 @@ fn a_backup_and_a_restore_keep_everything_about_an_item() {
     );
     client.post("/v1/invalidate", r#"{"namespace": "shop", "tags": ["b"]}"#);
     assert_eq!(client.get("/v1/ns/shop/cache/page").status, 404);
+}
+
+#[test]
+fn collections_keep_their_types_between_nodes_and_through_a_file() {
+    let [source, second, third] = [(); 3].map(|()| Node::start(&[LISTENS]));
+    write_samples(&mut Redis::of(&source));
+    let folder = Folder::new();
+    let file = folder.path("backup");
+    for (from, to) in [
+        (&url(&source), &url(&second)),
+        (&url(&second), &file),
+        (&file, &url(&third)),
+    ] {
+        assert_eq!(copy(from, to, &[]).exits(0).json()["copied"], 4);
+    }
+    assert_samples(&mut Redis::of(&third));
+}
+
+#[test]
+fn what_a_node_has_noted_about_an_item_does_not_fail_its_copy() {
+    let (source, destination) = (Node::start(&[MEMCACHED]), Node::start(&[]));
+    assert_eq!(memcached(&source, "add added 0 0 1\r\nv\r\n"), "STORED");
+    assert_eq!(memcached(&source, "set touched 0 0 1\r\nv\r\n"), "STORED");
+    assert_eq!(memcached(&source, "touch touched 3600\r\n"), "TOUCHED");
+    let copied = copy(&url(&source), &url(&destination), &[]);
+    assert_eq!(copied.exits(0).json()["copied"], 2);
 }
 
 #[test]
