@@ -65,6 +65,20 @@ impl Namespace {
         })
     }
 
+    /// The namespace with this name in stored keys, unless it is the default one.
+    pub fn of_stored(name: &[u8]) -> Option<Self> {
+        match name == Self::SCRIPTS.as_bytes() {
+            true => Some(Self::SCRIPTS),
+            false => Self::parse(name).filter(|it| *it != Self::DEFAULT),
+        }
+    }
+
+    /// Its number as a Redis database, if it is one.
+    pub fn database(&self) -> Option<u32> {
+        let number = self.name().parse().ok();
+        number.filter(|&number| Self::of_database(number) == *self)
+    }
+
     /// The namespace of a Redis database number.
     pub fn of_database(number: u32) -> Self {
         match number {
@@ -93,7 +107,7 @@ impl Namespace {
     }
 
     /// The stored name; empty for the default namespace.
-    fn as_bytes(&self) -> &[u8] {
+    pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.name[..usize::from(self.length)]
     }
 
@@ -213,6 +227,12 @@ impl fmt::Debug for Namespace {
     }
 }
 
+/// False if a stored key is certain to be in the default namespace.
+#[inline]
+pub fn may_be_named(stored: &[u8]) -> bool {
+    stored.first() == Some(&MARKER)
+}
+
 /// Splits a stored key into its namespace name (empty for the default) and the client's key.
 #[inline]
 pub fn split(stored: &[u8]) -> (&[u8], &[u8]) {
@@ -237,8 +257,7 @@ fn is_unescaped(key: &[u8]) -> bool {
 fn spells_namespace(key: &[u8]) -> bool {
     match &key[2..][..usize::from(key[1])] {
         [] => key[2] == MARKER,
-        name if name == Namespace::SCRIPTS.as_bytes() => true,
-        name => Namespace::parse(name).is_some_and(|it| it != Namespace::DEFAULT),
+        name => Namespace::of_stored(name).is_some(),
     }
 }
 

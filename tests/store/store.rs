@@ -4,8 +4,10 @@
 
 use hypercache_test_support::store as support;
 
+mod curve;
 mod defects;
 mod model;
 mod moves;
+mod namespaces;
 mod resize;
 mod shard;

@@ -23,14 +23,17 @@
 //!                                       timing wheel are threaded through items
 //! ```
 
+mod accounts;
 mod allocator;
 mod attributes;
 mod block;
 mod copies;
+mod curve;
 mod digest;
 mod eviction;
 mod floors;
 mod frequency;
+mod groups;
 mod hotkeys;
 mod item;
 mod kept;
@@ -48,12 +51,14 @@ mod table;
 mod timing_wheel;
 mod write;
 
+pub use accounts::{ACCOUNTS_MAX, NamespaceUsage};
 pub use allocator::Allocator;
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
     NewAttributes, TAGS_MAX,
 };
 pub use copies::{Copies, CopyCounts};
+pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use digest::Digest;
 pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
@@ -64,5 +69,5 @@ pub use marks::{
 };
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
-pub use shard::{PREFETCHED_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
+pub use shard::{PREFETCHED_MAX, QUOTAS_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

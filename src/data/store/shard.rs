@@ -18,16 +18,17 @@
 //! (`forgetting`).
 //!
 //! Invariants between calls:
-//! * every item is in one table, in one list (values in the policy's, tombstones in the queue, kept
+//! * every item is in one table, in one list (values in their group's, tombstones in the queue, kept
 //!   items and their tombstones in [`Kept`]) and, if it expires, in the wheel; an overdue tombstone
 //!   is only in [`Overdue`];
-//! * a partition's digest is the sum over its items;
+//! * a partition's digest is the sum over its items, and a namespace's account that over its values;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
 //! * an item with a valid permit is unchanged since the permit was granted ([`super::permit`]).
 //!
 //! An item's id changes when it moves ([`super::slab`]), so never hold an id across `tidy`,
 //! `insert`, `replace` or `make_room_and_link`. The last three return their item's new id.
 //!
+//! A write that exceeds its namespace's quota evicts from that namespace (`quotas`).
 //! A call that exceeds a limit makes room: it purges overdue tombstones, evicts values, then purges
 //! the oldest tombstones, then kept items. The item being written is in no list meanwhile and cannot
 //! be evicted, so a write that `apply` reports as stored can be read afterwards. It always fits:
@@ -35,19 +36,23 @@
 //! items gone, tables and slab shrink to less than the last quarter.
 
 mod forgetting;
+mod quotas;
 mod recency;
-
 mod resize;
+mod usage;
 
 use std::fmt;
 use std::mem::size_of;
 use std::sync::Arc;
 
+use super::accounts::Accounts;
 use super::attributes::Attributes;
 use super::block::Block;
+use super::curve::Curve;
 use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
 use super::floors::Floors;
+use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS, Shortage};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
 use super::kept::{Kept, Tiers};
 use super::list::List;
@@ -61,7 +66,9 @@ use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
+use crate::namespace;
 use forgetting::Overdue;
+pub use quotas::QUOTAS_MAX;
 
 /// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
 const FIXED_SHARE: usize = 4;
@@ -69,8 +76,6 @@ const FIXED_SHARE: usize = 4;
 const ITEM_SHARE: usize = 2;
 /// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
-/// The assumed item size, for estimating the item count from the byte limit.
-const ITEM_BYTES_GUESS: usize = 256;
 
 /// Maximum keys per [`Shard::prefetch`]: a few more than the loads a CPU core can have in flight.
 pub const PREFETCHED_MAX: usize = 16;
@@ -223,7 +228,12 @@ fn look_at_lines(bytes: &[u8]) -> u8 {
 pub struct Shard {
     slab: Slab,
     partitions: Partitions,
-    policy: Evictor,
+    groups: Groups,
+    eviction: EvictionPolicy,
+    /// What `groups` were made from.
+    group_configs: Box<[GroupConfig]>,
+    accounts: Accounts,
+    curve: Curve,
     /// Tombstones, the oldest arrival first.
     tombstones: List,
     overdue: Overdue,
@@ -232,7 +242,7 @@ pub struct Shard {
     hits: Option<Vec<KeyHash>>,
     kept: Kept,
     wheel: Wheel,
-    /// The size of this struct and of `floors`.
+    /// The size of this struct, of `floors` and of `groups`.
     own_bytes: usize,
     /// The number of values.
     len: usize,
@@ -270,11 +280,20 @@ impl Shard {
         };
         let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
         let floors = Floors::new(config.cores);
+        let shared = GroupConfig {
+            quota: None,
+            items: items_max.min(bytes_max / ITEM_BYTES_GUESS),
+        };
+        let groups = Groups::new(config.eviction, shared, std::iter::empty());
         let mut shard = Self {
-            own_bytes: size_of::<Self>() + floors.bytes(),
+            own_bytes: size_of::<Self>() + floors.bytes() + groups.own_bytes(),
             slab: Slab::default(),
             partitions: Partitions::new(config.cores, config.core),
-            policy: Evictor::new(config.eviction, items_max.min(bytes_max / ITEM_BYTES_GUESS)),
+            groups,
+            eviction: config.eviction,
+            group_configs: [shared].into(),
+            accounts: Accounts::new(GroupId::DEFAULT),
+            curve: Curve::default(),
             tombstones: List::default(),
             overdue: Overdue::default(),
             floors,
@@ -308,7 +327,7 @@ impl Shard {
             return Ok(shard);
         }
         // The policy's memory grows slowly with the limit, so iterate to a fixed point.
-        let others = fixed - shard.policy.bytes();
+        let others = fixed - shard.groups.own_bytes();
         loop {
             let items = items_max.min(bytes_min / ITEM_BYTES_GUESS);
             let policy = Evictor::new(config.eviction, items).bytes();
@@ -331,9 +350,23 @@ impl Shard {
     }
 
     /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
-    /// requires rewriting the item as stale.
+    /// requires rewriting the item as stale, or if an account or the curve's sample has to grow.
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
+        if namespace::may_be_named(key) || self.curve.samples(hash) {
+            return self.get_counted(hash, key, now);
+        }
+        let (id, is_kept) = self.find_visible(hash, key, now)?;
+        let policy = &mut self.groups[GroupId::DEFAULT].policy;
+        if !is_kept && policy.access(&mut self.slab, id) {
+            self.note_hit(hash);
+        }
+        Some(self.slab.item(id).view())
+    }
+
+    /// Counts a read. Returns the item that it sees, and whether that is kept.
+    #[inline(always)]
+    fn find_visible(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<(ItemId, bool)> {
         self.stats.gets += 1;
         let (mut id, mut item) = self.partitions.find(&self.slab, hash, key)?;
         match self.fate_of(&item) {
@@ -348,10 +381,7 @@ impl Shard {
             return None;
         }
         self.stats.hits += 1;
-        if !item.is_kept() && self.policy.access(&mut self.slab, id) {
-            self.note_hit(hash);
-        }
-        Some(self.slab.item(id).view())
+        Some((id, item.is_kept()))
     }
 
     /// Loads the items of these keys into the CPU cache ahead of their lookups. Changes nothing.
@@ -432,14 +462,14 @@ impl Shard {
     pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
         let mut hits = Vec::new();
         self.permits.sweep(|id, uses| {
-            if !self.slab[id].is_kept() {
-                self.policy.access(&mut self.slab, id);
-            }
             let item = &self.slab[id];
-            hits.push(item.hash());
+            hits.push((item.hash(), id));
             used(item.hash(), item.key(), uses);
         });
-        hits.into_iter().for_each(|hash| self.note_hit(hash));
+        for (hash, id) in hits {
+            self.touch_item(hash, id);
+            self.note_hit(hash);
+        }
     }
 
     /// The number of outstanding permits, and the total revoked.
@@ -571,7 +601,7 @@ impl Shard {
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
         let item = write.item(kept);
-        match found {
+        let id = match found {
             Some((id, _)) => {
                 if write.origin == Origin::DENIAL {
                     self.note_denied(id);
@@ -580,6 +610,10 @@ impl Shard {
             }
             None => self.insert(hash, &item, now),
         };
+        // A denial is another owner's eviction, which would not happen at every size.
+        if self.curve.samples(hash) && write.origin != Origin::DENIAL {
+            self.sample_write(hash, id, now);
+        }
         self.tidy(1);
         Ok(Applied::Stored)
     }
@@ -640,7 +674,10 @@ impl Shard {
         let shape = write.shape();
         check(write.key.len(), KEY_BYTES_MAX)?;
         check(shape.value_len, self.value_bytes_max)?;
-        check(shape.charge(), self.charge_max)
+        match write.content {
+            Content::Value { .. } => check(shape.charge(), self.charge_max_of(write.key)),
+            Content::Tombstone { .. } => check(shape.charge(), self.charge_max),
+        }
     }
 
     /// Whether a write of a new key asks to be kept from eviction and there is room to keep it.
@@ -701,7 +738,9 @@ impl Shard {
 
     /// Evicts up to `count` values, never kept ones. Returns the number evicted.
     pub fn evict(&mut self, count: usize) -> usize {
-        let evicted = (0..count).take_while(|_| self.evict_one()).count();
+        let evicted = (0..count)
+            .take_while(|_| self.evict_one(Shortage::Items))
+            .count();
         self.make_room(self.items_max, &mut ItemId::default());
         self.tidy(evicted);
         evicted
@@ -714,6 +753,7 @@ impl Shard {
         if kept_from > self.kept_from {
             self.kept_from = kept_from;
             self.rounds.rests_until = UnixMs(0);
+            self.curve.clear(None);
             self.begin_clearing(now);
         }
     }
@@ -779,6 +819,9 @@ impl Shard {
                     }
                     Fate::Kept | Fate::Forgotten => {}
                 }
+                if self.curve.keys() > 0 && self.curve.samples(item.hash()) {
+                    self.curve.remove(item.hash());
+                }
                 self.remove(id);
             }
             for (key, (item, until, kept)) in deleted {
@@ -810,6 +853,9 @@ impl Shard {
         let ids: Vec<_> = self.partitions.ids(partition).take(steps_max).collect();
         for &id in &ids {
             self.remove(id);
+        }
+        if !ids.is_empty() && self.partitions.len(partition) == 0 {
+            self.curve.clear(Some(partition));
         }
         self.tidy(ids.len());
         ids.len()
@@ -887,15 +933,16 @@ impl Shard {
         self.tombstones.len() + self.kept.tombstones()
     }
 
-    /// Total memory use, excluding permits (at most 64 K of them), noted hits and lent values.
+    /// Total memory use, excluding lent values and what has a small fixed bound: permits, noted
+    /// hits, accounts and the curve's sample.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.own_bytes + self.partitions.bytes() + self.slab.bytes() + self.policy.bytes()
+        self.own_bytes + self.partitions.bytes() + self.slab.bytes()
     }
 
     /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
     pub fn touched_bytes(&self) -> usize {
-        self.bytes() - self.policy.untouched_bytes()
+        self.bytes() - self.groups.untouched_bytes()
     }
 
     /// The part of [`Shard::bytes`] that is mapped from the OS, bypassing malloc.
@@ -939,7 +986,10 @@ impl Shard {
         // Only an evictable value that replaces another inherits its eviction position.
         let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
         self.unschedule(old_id);
-        if !keeps_place {
+        let group = self.group_of(old_id);
+        if keeps_place {
+            self.uncount_value(old_id);
+        } else {
             self.unlist(old_id);
             self.slab[old_id].set_state(0);
         }
@@ -951,7 +1001,7 @@ impl Shard {
             }
             self.partitions.moved(hash, old_id, id);
             if keeps_place {
-                self.policy.moved(&mut self.slab, old_id, id);
+                self.groups[group].policy.moved(&mut self.slab, old_id, id);
             }
         }
         // An item that replaces itself still holds the same value.
@@ -961,10 +1011,11 @@ impl Shard {
             self.let_go(value);
         }
         if keeps_place {
+            self.count_value(id);
             if replaces == Replaces::Another {
-                self.policy.access(&mut self.slab, id);
+                self.groups[group].policy.access(&mut self.slab, id);
             }
-            if self.bytes() <= self.bytes_max {
+            if self.bytes() <= self.bytes_max && !self.groups[group].exceeds_quota(0) {
                 if item.expires_at.is_some() {
                     self.wheel.insert(&mut self.slab, id, now);
                 }
@@ -993,14 +1044,18 @@ impl Shard {
                     self.retire_tombstone(oldest);
                 }
             }
-            _ => {}
+            (false, false) => self.make_room_in_quota(id),
+            (true, false) => {}
         }
         self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
-        self.len += usize::from(!is_tombstone);
+        if !is_tombstone {
+            self.count_value(id);
+        }
+        let group = self.group_of(id);
         match (is_kept, is_tombstone) {
             (true, _) => self.kept.insert(&mut self.slab, id),
             (_, true) => self.tombstones.push_back(&mut self.slab, id),
-            _ => self.policy.insert(&mut self.slab, id),
+            _ => self.groups[group].policy.insert(&mut self.slab, id),
         }
         self.wheel.insert(&mut self.slab, id, now);
         id
@@ -1013,7 +1068,11 @@ impl Shard {
             if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
                 continue;
             }
-            if !self.drop_one() {
+            let shortage = match self.len > len_max {
+                true => Shortage::Items,
+                false => Shortage::Bytes,
+            };
+            if !self.drop_one(shortage) {
                 break;
             }
         }
@@ -1024,20 +1083,24 @@ impl Shard {
     }
 
     /// Evicts a value or, if there is none, purges whatever is least needed.
-    fn drop_one(&mut self) -> bool {
-        self.evict_one() || self.purge_overdue(true) || self.purge_oldest()
+    fn drop_one(&mut self, shortage: Shortage) -> bool {
+        self.evict_one(shortage) || self.purge_overdue(true) || self.purge_oldest()
     }
 
-    fn evict_one(&mut self) -> bool {
-        let Some(id) = self.policy.evict(&mut self.slab) else {
-            return false;
-        };
-        self.len -= 1;
+    fn evict_one(&mut self, shortage: Shortage) -> bool {
+        let victim = self.take_victim(self.groups.to_evict_from(shortage));
+        victim.inspect(|&id| self.retire_evicted(id)).is_some()
+    }
+
+    /// Takes a group's next victim out of its list and the wheel, and counts its eviction.
+    fn take_victim(&mut self, group: GroupId) -> Option<ItemId> {
+        let id = self.groups[group].policy.evict(&mut self.slab)?;
+        self.accounts.of(self.slab[id].key()).usage.evictions += 1;
+        self.uncount_value(id);
         self.wheel.remove(&mut self.slab, id);
         self.stats.evicted_items += 1;
         self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
-        self.retire_evicted(id);
-        true
+        Some(id)
     }
 
     /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
@@ -1084,12 +1147,15 @@ impl Shard {
     fn unlist(&mut self, id: ItemId) {
         let item = &self.slab[id];
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
-        self.len -= usize::from(!is_tombstone);
+        if !is_tombstone {
+            self.uncount_value(id);
+        }
+        let group = self.group_of(id);
         match (is_kept, is_tombstone) {
-            _ if Overdue::contains(&self.slab, id) => self.overdue.remove(&mut self.slab, id),
+            _ if Overdue::contains(&self.slab, id) => self.unlist_overdue(id),
             (true, _) => self.kept.remove(&mut self.slab, id),
             (_, true) => self.tombstones.remove(&mut self.slab, id),
-            _ => self.policy.remove(&mut self.slab, id),
+            _ => self.groups[group].policy.remove(&mut self.slab, id),
         }
     }
 
@@ -1141,10 +1207,11 @@ impl Shard {
                 self.overdue.moved(&mut self.slab, to);
                 continue;
             }
+            let group = self.group_of(to);
             match (item.is_kept(), item.is_tombstone()) {
                 (true, _) => self.kept.moved(&mut self.slab, to),
                 (_, true) => self.tombstones.moved(&mut self.slab, to),
-                _ => self.policy.moved(&mut self.slab, from, to),
+                _ => self.groups[group].policy.moved(&mut self.slab, from, to),
             }
             self.wheel.moved(&mut self.slab, to);
         }

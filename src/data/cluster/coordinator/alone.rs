@@ -38,6 +38,7 @@ impl Coordinator {
     ) -> Option<Outcome<ValueView<'_>>> {
         let any_level = consistency != Consistency::One;
         let item = self.reads.copies.get(hash, key, any_level, now)?;
+        self.local.shard_mut().count_copy_hit(key);
         Some(Outcome::Found(item.into()))
     }
 

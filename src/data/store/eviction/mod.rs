@@ -176,6 +176,13 @@ impl Evictor {
             EvictionPolicy::Clock => Self::Clock(Clock::default()),
         }
     }
+
+    /// Makes the policy of a miniature act as if it had been created for `items`, however few.
+    pub(super) fn scale_down(&mut self, items: usize) {
+        if let Self::S3Fifo(policy) = self {
+            policy.scale_down(items);
+        }
+    }
 }
 
 macro_rules! dispatch {

@@ -46,6 +46,12 @@ impl S3Fifo {
         }
     }
 
+    pub(super) fn scale_down(&mut self, items: usize) {
+        let sets = main_share(items).div_ceil(WAYS);
+        self.ghost.used_min = 1;
+        self.ghost.used_max = sets.clamp(1, self.ghost.sets.len());
+    }
+
     fn small_is_due(&self) -> bool {
         self.main.is_empty() || self.small.len() * SMALL_SHARE >= self.small.len() + self.main.len()
     }
@@ -172,6 +178,8 @@ struct Ghost {
     sets: Box<[[u32; WAYS]]>,
     /// How many leading sets are in use.
     used: usize,
+    used_min: usize,
+    used_max: usize,
     /// The highest value of `used` at any insertion.
     touched: usize,
 }
@@ -182,6 +190,8 @@ impl Ghost {
         Self {
             sets: vec![[0; WAYS]; sets].into_boxed_slice(),
             used: sets,
+            used_min: GHOST_SETS_USED_MIN.min(sets),
+            used_max: sets,
             touched: 0,
         }
     }
@@ -189,8 +199,7 @@ impl Ghost {
     /// Resizes to hold `entries`, unless already within a quarter of that. Resizing remaps keys to
     /// other sets, which in effect empties the ghost.
     fn fit(&mut self, entries: usize) {
-        let least = GHOST_SETS_USED_MIN.min(self.sets.len());
-        let wanted = entries.div_ceil(WAYS).clamp(least, self.sets.len());
+        let wanted = entries.div_ceil(WAYS).clamp(self.used_min, self.used_max);
         if wanted.abs_diff(self.used) > self.used / 4 {
             self.used = wanted;
         }

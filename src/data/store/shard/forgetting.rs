@@ -43,6 +43,10 @@ impl Overdue {
         slab[id].is_tombstone() && slab[id].state() == OVERDUE
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     fn has_unchecked(&self) -> bool {
         self.unchecked > 0
     }
@@ -53,7 +57,7 @@ impl Overdue {
         self.list.push_back(slab, id);
     }
 
-    pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
+    fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         self.bytes -= slab.item(id).charge();
         self.list.remove(slab, id);
     }
@@ -130,7 +134,8 @@ impl Shard {
         let item = &self.slab[id];
         if !item.is_tombstone() && !item.is_kept() {
             self.stats.denied += 1;
-            self.policy.evicted_elsewhere(&self.slab, id);
+            let group = self.group_of(id);
+            self.groups[group].policy.evicted_elsewhere(&self.slab, id);
         }
     }
 
@@ -148,7 +153,7 @@ impl Shard {
     /// Gives up an expired item or a surplus tombstone, which is in no list and not in the wheel.
     pub(super) fn retire(&mut self, id: ItemId) {
         // In a full shard, a lone overdue tombstone would make way for the next write.
-        let is_pressed = self.overdue.list.is_empty() && self.is_full();
+        let is_pressed = self.has_only_paid_overdue() && self.is_full();
         let origin = self.slab.item(id).origin();
         self.give_up(
             id,
@@ -161,6 +166,28 @@ impl Shard {
     pub(super) fn retire_evicted(&mut self, id: ItemId) {
         // Other owners have the value under its own origin, so its tombstone must outrank that.
         self.give_up(id, Origin::DENIAL, true);
+    }
+
+    /// Gives up a value that was evicted for its namespace's quota. See [`super::quotas`].
+    pub(super) fn retire_over_quota(&mut self, id: ItemId) {
+        self.give_up(id, Origin::DENIAL, false);
+    }
+
+    /// Whether quotas pay for all overdue tombstones, if there are any.
+    fn has_only_paid_overdue(&self) -> bool {
+        self.overdue.bytes <= self.groups.paid_overdue_bytes()
+    }
+
+    fn list_overdue(&mut self, id: ItemId) {
+        let group = self.group_of(id);
+        self.groups[group].overdue_bytes += self.slab.item(id).charge();
+        self.overdue.insert(&mut self.slab, id);
+    }
+
+    pub(super) fn unlist_overdue(&mut self, id: ItemId) {
+        let group = self.group_of(id);
+        self.groups[group].overdue_bytes -= self.slab.item(id).charge();
+        self.overdue.remove(&mut self.slab, id);
     }
 
     fn give_up(&mut self, id: ItemId, origin: Origin, is_pressed: bool) {
@@ -192,7 +219,7 @@ impl Shard {
     fn make_overdue(&mut self, hash: KeyHash, old_id: ItemId, origin: Origin) {
         let old = self.slab.item(old_id);
         if old.is_tombstone() {
-            return self.overdue.insert(&mut self.slab, old_id);
+            return self.list_overdue(old_id);
         }
         let (key, version) = (old.key().to_vec(), old.version());
         let tombstone = NewItem {
@@ -218,7 +245,7 @@ impl Shard {
         if let Some(value) = value {
             self.let_go(value);
         }
-        self.overdue.insert(&mut self.slab, id);
+        self.list_overdue(id);
     }
 
     /// Checks one overdue tombstone against its horizon. Returns false if none is left to check.
@@ -235,7 +262,7 @@ impl Shard {
         self.overdue.unchecked -= 1;
         let hash = self.slab[id].hash();
         if self.is_covered(hash, id) {
-            self.overdue.remove(&mut self.slab, id);
+            self.unlist_overdue(id);
             self.forget_for_good(hash, id);
             self.tidy(1);
         } else {
@@ -245,11 +272,14 @@ impl Shard {
     }
 
     /// Forgets the oldest overdue tombstone to free memory. Unless `is_last_resort`, spares one
-    /// whose partition is being copied. Returns whether it forgot one.
+    /// that a quota pays for or whose partition is being copied. Returns whether it forgot one.
     pub(super) fn purge_overdue(&mut self, is_last_resort: bool) -> bool {
         let Some(id) = self.overdue.list.front() else {
             return false;
         };
+        if !is_last_resort && self.has_only_paid_overdue() {
+            return false;
+        }
         let hash = self.slab[id].hash();
         let is_spared = self.floors.horizon(hash.partition()).is_none()
             && self.overdue.bytes <= self.bytes_max / OVERDUE_SHARE;
@@ -257,7 +287,7 @@ impl Shard {
             self.overdue.move_to_back(&mut self.slab, id);
             return false;
         }
-        self.overdue.remove(&mut self.slab, id);
+        self.unlist_overdue(id);
         self.forget_for_good(hash, id);
         true
     }

@@ -1,7 +1,8 @@
 //! What a shard tells its co-owners about reads, so that all of them evict the same items.
 //!
 //! A hit is noted if it changes the item's standing with the eviction policy. The hits of a hot item
-//! soon change nothing, so a sample of all reads is noted too.
+//! soon change nothing, so a sample of all reads is noted too. So are the reads that matter to
+//! the hit ratio curve.
 
 use super::super::eviction::{Heat, Policy};
 use super::super::item::ItemId;
@@ -42,8 +43,20 @@ impl Shard {
     /// Counts a hit on another owner as a use of the local item.
     pub fn touch(&mut self, hash: KeyHash) {
         let found = self.partitions.with_hash(&self.slab, hash).next();
-        if let Some(id) = found.filter(|&id| self.is_evictable(id)) {
-            self.policy.access(&mut self.slab, id);
+        match found.filter(|&id| !self.slab[id].is_tombstone()) {
+            Some(id) => self.touch_item(hash, id),
+            None if self.curve.samples(hash) => self.curve.touch(hash, None),
+            None => {}
+        }
+    }
+
+    pub(super) fn touch_item(&mut self, hash: KeyHash, id: ItemId) {
+        if self.is_evictable(id) {
+            let group = self.group_of(id);
+            self.groups[group].policy.access(&mut self.slab, id);
+            if self.curve.samples(hash) {
+                self.curve.touch(hash, Some(self.sampled_value(id)));
+            }
         }
     }
 
@@ -53,18 +66,21 @@ impl Shard {
             && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
             && self.is_evictable(id)
         {
-            self.policy.set_heat(&mut self.slab, id, heat);
+            let group = self.group_of(id);
+            self.groups[group].policy.set_heat(&mut self.slab, id, heat);
         }
     }
 
     pub(super) fn heat(&self, id: ItemId) -> Heat {
         match self.is_evictable(id) {
-            true => self.policy.heat(self.slab[id].state()),
+            true => self.groups[self.group_of(id)]
+                .policy
+                .heat(self.slab[id].state()),
             false => Heat::UNKNOWN,
         }
     }
 
-    fn is_evictable(&self, id: ItemId) -> bool {
+    pub(super) fn is_evictable(&self, id: ItemId) -> bool {
         !self.slab[id].is_tombstone() && !self.slab[id].is_kept()
     }
 }

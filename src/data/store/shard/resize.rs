@@ -1,5 +1,6 @@
 //! Changes a shard's byte limit while it runs.
 
+use super::super::groups::Shortage;
 use super::{SHARD_BYTES_MAX, Shard};
 
 impl Shard {
@@ -35,6 +36,6 @@ impl Shard {
             self.evacuate(size, None);
             return true;
         }
-        self.purge_overdue(false) || self.drop_one()
+        self.purge_overdue(false) || self.drop_one(Shortage::Bytes)
     }
 }

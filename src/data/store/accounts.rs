@@ -1,0 +1,246 @@
+//! What each namespace holds and does in a shard.
+//!
+//! Clients choose namespaces freely, so only [`ACCOUNTS_MAX`] of them get an account. The rest share
+//! one. An item does not record its account, so a namespace must keep its account, or its lack of
+//! one, while it has items: no account is opened while the shared one has any.
+
+use hashbrown::HashTable;
+
+use super::groups::GroupId;
+use super::item::Item;
+use crate::clock::UnixMs;
+use crate::hash::KeyHash;
+use crate::namespace::{self, Namespace};
+
+/// How many namespaces are counted apart, besides the default one.
+pub const ACCOUNTS_MAX: usize = 128;
+
+/// What one namespace holds and has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceUsage {
+    /// `None` for the namespaces beyond [`ACCOUNTS_MAX`] together.
+    pub namespace: Option<Namespace>,
+    /// Values, including expired ones not yet reaped.
+    pub items: u64,
+    /// Those with a TTL.
+    pub expiring: u64,
+    /// The sum of their expiry times.
+    expiries_ms: u128,
+    /// The memory of the values with their keys and headers.
+    pub bytes: u64,
+    /// The limit on the memory of its evictable values.
+    pub quota_bytes: Option<u64>,
+    /// Reads that found a value.
+    pub hits: u64,
+    /// Reads that found none.
+    pub misses: u64,
+    /// Values evicted for any reason.
+    pub evictions: u64,
+    /// Those evicted because the namespace was at its quota.
+    pub quota_evictions: u64,
+}
+
+impl NamespaceUsage {
+    /// An empty account.
+    pub fn of(namespace: Option<Namespace>) -> Self {
+        Self {
+            namespace,
+            ..Self::default()
+        }
+    }
+
+    /// Adds the figures of another shard or namespace.
+    pub fn add(&mut self, other: &Self) {
+        self.items += other.items;
+        self.expiring += other.expiring;
+        self.expiries_ms += other.expiries_ms;
+        self.bytes += other.bytes;
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.evictions += other.evictions;
+        self.quota_evictions += other.quota_evictions;
+        if let Some(quota) = other.quota_bytes {
+            *self.quota_bytes.get_or_insert(0) += quota;
+        }
+    }
+
+    /// The average time left to the values that have a TTL.
+    pub fn average_ttl_ms(&self, now: UnixMs) -> Option<u64> {
+        let expiry = self.expiries_ms.checked_div(self.expiring.into())?;
+        Some((expiry as u64).saturating_sub(now.0))
+    }
+
+    #[inline]
+    pub(super) fn add_item(&mut self, item: Item<'_>) {
+        self.items += 1;
+        self.bytes += item.charge() as u64;
+        if let Some(at) = item.expires_at() {
+            self.expiring += 1;
+            self.expiries_ms += u128::from(at.0);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove_item(&mut self, item: Item<'_>) {
+        self.items -= 1;
+        self.bytes -= item.charge() as u64;
+        if let Some(at) = item.expires_at() {
+            self.expiring -= 1;
+            self.expiries_ms -= u128::from(at.0);
+        }
+    }
+}
+
+/// A namespace's figures, and the group that evicts its items.
+pub(super) struct Account {
+    pub(super) usage: NamespaceUsage,
+    pub(super) group: GroupId,
+}
+
+impl Account {
+    fn new(namespace: Option<Namespace>, group: GroupId) -> Self {
+        Self {
+            usage: NamespaceUsage::of(namespace),
+            group,
+        }
+    }
+
+    #[inline]
+    fn name(&self) -> &[u8] {
+        let namespace = self.usage.namespace.as_ref();
+        namespace.map_or(&[], Namespace::as_bytes)
+    }
+}
+
+/// The accounts of a shard. See the module's comment.
+pub(super) struct Accounts {
+    /// Its hits and misses are not counted here, which keeps that off the usual read.
+    default: Account,
+    /// For namespaces without an account.
+    overflow: Account,
+    named: Vec<Account>,
+    /// Positions in `named`.
+    by_name: HashTable<u8>,
+    /// The position that was found last.
+    recent: usize,
+}
+
+impl Accounts {
+    /// `shared` is the group of the namespaces without a quota.
+    pub(super) fn new(shared: GroupId) -> Self {
+        Self {
+            default: Account::new(Some(Namespace::DEFAULT), GroupId::DEFAULT),
+            overflow: Account::new(None, shared),
+            named: Vec::new(),
+            by_name: HashTable::new(),
+            recent: 0,
+        }
+    }
+
+    /// Opens an account that is never closed, for a namespace with a quota.
+    pub(super) fn open_with_quota(&mut self, namespace: Namespace, group: GroupId, bytes: usize) {
+        let mut account = Account::new(Some(namespace), group);
+        account.usage.quota_bytes = Some(bytes as u64);
+        if namespace == Namespace::DEFAULT {
+            self.default = account;
+        } else {
+            self.push(account);
+        }
+    }
+
+    /// The account of a stored key. Opens one if there is room.
+    #[inline]
+    pub(super) fn of(&mut self, key: &[u8]) -> &mut Account {
+        match namespace::may_be_named(key) {
+            false => &mut self.default,
+            true => self.of_named(key),
+        }
+    }
+
+    fn of_named(&mut self, key: &[u8]) -> &mut Account {
+        let (name, _) = namespace::split(key);
+        match self.position(name) {
+            Some(at) => {
+                self.recent = at;
+                &mut self.named[at]
+            }
+            None => self.open(name),
+        }
+    }
+
+    #[inline]
+    fn position(&self, name: &[u8]) -> Option<usize> {
+        let is_named = |at: usize| self.named.get(at).is_some_and(|it| it.name() == name);
+        if is_named(self.recent) {
+            return Some(self.recent);
+        }
+        let hash = KeyHash::of(name).0;
+        let found = self.by_name.find(hash, |&at| is_named(at.into()));
+        found.map(|&at| at.into())
+    }
+
+    /// The group of the account that [`Accounts::of`] returns.
+    pub(super) fn group_of(&self, key: &[u8]) -> GroupId {
+        let (name, _) = namespace::split(key);
+        if name.is_empty() {
+            return self.default.group;
+        }
+        match self.position(name) {
+            Some(at) => self.named[at].group,
+            None if Namespace::of_stored(name).is_some() => self.overflow.group,
+            None => self.default.group,
+        }
+    }
+
+    #[cold]
+    fn open(&mut self, name: &[u8]) -> &mut Account {
+        // A release without namespaces may have stored any bytes there.
+        let Some(namespace) = Namespace::of_stored(name) else {
+            return &mut self.default;
+        };
+        if self.overflow.usage.items > 0 || self.named.len() == ACCOUNTS_MAX && !self.close_unused()
+        {
+            return &mut self.overflow;
+        }
+        self.push(Account::new(Some(namespace), self.overflow.group))
+    }
+
+    fn push(&mut self, account: Account) -> &mut Account {
+        let at = self.named.len();
+        self.named.push(account);
+        self.index(at);
+        &mut self.named[at]
+    }
+
+    fn index(&mut self, at: usize) {
+        let hash = |&at: &u8| KeyHash::of(self.named[usize::from(at)].name()).0;
+        let at = at as u8;
+        self.by_name.insert_unique(hash(&at), at, hash);
+    }
+
+    /// Closes the accounts of empty namespaces, and returns whether there was one.
+    fn close_unused(&mut self) -> bool {
+        let is_unused = |it: &mut Account| it.usage.items == 0 && it.usage.quota_bytes.is_none();
+        for closed in self.named.extract_if(.., is_unused) {
+            self.overflow.usage.add(&closed.usage);
+        }
+        let has_room = self.named.len() < ACCOUNTS_MAX;
+        if has_room {
+            self.by_name.clear();
+            (0..self.named.len()).for_each(|at| self.index(at));
+        }
+        has_room
+    }
+
+    /// All accounts in use, given the hits and misses of all namespaces together.
+    pub(super) fn all(&self, hits: u64, misses: u64) -> impl Iterator<Item = NamespaceUsage> {
+        let overflow = Some(&self.overflow).filter(|it| it.usage != NamespaceUsage::of(None));
+        let others = self.named.iter().chain(overflow).map(|it| it.usage);
+        let default = NamespaceUsage {
+            hits: hits.saturating_sub(others.clone().map(|it| it.hits).sum()),
+            misses: misses.saturating_sub(others.clone().map(|it| it.misses).sum()),
+            ..self.default.usage
+        };
+        [default].into_iter().chain(others)
+    }
+}

@@ -1,0 +1,116 @@
+//! A scaled-down cache. Its items have no values, and are charged what the real ones cost.
+
+use super::super::attributes::Attributes;
+use super::super::eviction::{EvictionPolicy, Policy};
+use super::super::groups::{GroupConfig, GroupId, Groups, Shortage};
+use super::super::item::{Body, ItemId, NewItem};
+use super::super::slab::Slab;
+use super::{Entry, Room, SampledKey};
+use crate::clock::{Origin, Version};
+
+pub(super) struct Miniature {
+    /// The size that it stands for, as a multiple of the real one.
+    factor: f64,
+    groups: Groups,
+    has_evicted: bool,
+}
+
+impl Miniature {
+    pub(super) fn new(
+        factor: f64,
+        policy: EvictionPolicy,
+        real: &[GroupConfig],
+        keys_max: usize,
+    ) -> Self {
+        let config = |group: &GroupConfig| GroupConfig {
+            items: keys_max.min(group.items),
+            ..*group
+        };
+        Self {
+            factor,
+            groups: Groups::new(policy, config(&real[0]), real[1..].iter().map(config)),
+            has_evicted: false,
+        }
+    }
+
+    /// Follows the sampling rate. Quotas are settings of their own, so the factor leaves them alone.
+    pub(super) fn scale(&mut self, real: &[GroupConfig], rate: f64) {
+        for (group, real) in self.groups.all_mut().zip(real) {
+            group.quota = real.quota.map(|quota| (quota as f64 * rate) as usize);
+            let factor = real.quota.map_or(self.factor, |_| 1.0);
+            let items = real.items as f64 * factor * rate;
+            group.policy.scale_down(items as usize);
+        }
+    }
+
+    #[inline]
+    pub(super) fn access(&mut self, slab: &mut Slab, group: GroupId, id: ItemId) -> bool {
+        self.groups[group].policy.access(slab, id)
+    }
+
+    pub(super) fn insert(&mut self, slab: &mut Slab, entry: &Entry) -> ItemId {
+        let id = slab.insert(&NewItem {
+            key: &entry.key.0.to_le_bytes(),
+            version: Version::ZERO,
+            origin: Origin(0),
+            expires_at: None,
+            attributes: Attributes::NONE,
+            kept: false,
+            body: Body::Inline(&[]),
+        });
+        let group = &mut self.groups[entry.group];
+        group.policy.insert(slab, id);
+        group.add(entry.charge as usize);
+        id
+    }
+
+    pub(super) fn resize(&mut self, old: &Entry, new: &Entry) {
+        self.count_removed(old);
+        self.groups[new.group].add(new.charge as usize);
+    }
+
+    pub(super) fn remove(&mut self, slab: &mut Slab, entry: &Entry, id: ItemId) {
+        self.groups[entry.group].policy.remove(slab, id);
+        slab.remove(id);
+        self.count_removed(entry);
+    }
+
+    pub(super) fn count_removed(&mut self, entry: &Entry) {
+        self.groups[entry.group].remove(entry.charge as usize);
+    }
+
+    /// Evicts one item if a limit is exceeded, counting a new item of `charge` bytes in `group`. The
+    /// caller passes the entry of the returned key to [`Miniature::count_removed`].
+    pub(super) fn evict(
+        &mut self,
+        slab: &mut Slab,
+        room: Room,
+        rate: f64,
+        group: GroupId,
+        charge: Option<usize>,
+    ) -> Option<SampledKey> {
+        let groups = &mut self.groups;
+        let len = groups.len() + usize::from(charge.is_some());
+        let charge = charge.unwrap_or(0);
+        let bytes = groups.item_bytes() + charge;
+        let group = if groups[group].exceeds_quota(charge) {
+            group
+        } else if len as f64 > room.items * self.factor * rate {
+            groups.to_evict_from(Shortage::Items)
+        } else if bytes as f64 > (room.bytes * self.factor - room.fixed_bytes) * rate {
+            groups.to_evict_from(Shortage::Bytes)
+        } else {
+            return None;
+        };
+        let id = groups[group].policy.evict(slab)?;
+        let key = slab[id].key().try_into().map(u64::from_le_bytes);
+        slab.remove(id);
+        self.has_evicted = true;
+        key.ok().map(SampledKey)
+    }
+
+    /// Whether it has evicted since the last call.
+    pub(super) fn take_has_evicted(&mut self) -> bool {
+        std::mem::take(&mut self.has_evicted)
+    }
+}

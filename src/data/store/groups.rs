@@ -1,0 +1,203 @@
+//! Eviction groups: each namespace with a quota has its own instance of the eviction policy, and
+//! all other namespaces share one.
+//!
+//! A quota is a limit, and as far as memory allows also a reservation. A group at its quota evicts
+//! its own items. When the whole shard is full, the shared group gives way first, down to
+//! 1/[`SHARED_SHARE_MIN`] of the items' memory; then the group that is nearest to its quota.
+//!
+//! Kept items are in no group: they have their own room ([`super::kept`]).
+
+use std::iter::once;
+use std::ops::{Index, IndexMut};
+
+use super::eviction::{EvictionPolicy, Evictor, Policy};
+use super::memory::malloc_charge;
+
+/// Quotas leave 1/N of a full shard to the namespaces without one, if these need it.
+const SHARED_SHARE_MIN: usize = 10;
+
+/// A group pays for its overdue tombstones with up to 1/N of its quota.
+const OVERDUE_SHARE: usize = 4;
+
+/// The assumed item size, for estimating the item count from a byte limit.
+pub(super) const ITEM_BYTES_GUESS: usize = 256;
+
+/// A group's position among those of its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct GroupId(pub(super) u8);
+
+impl GroupId {
+    /// The group of the default namespace. Unless that has a quota, it is the shared group.
+    pub(super) const DEFAULT: Self = Self(0);
+}
+
+/// Which of a shard's limits an eviction is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shortage {
+    Bytes,
+    Items,
+}
+
+/// What a group is made from.
+#[derive(Clone, Copy)]
+pub(super) struct GroupConfig {
+    /// `None` for the shared group.
+    pub(super) quota: Option<usize>,
+    /// About how many items it holds when full.
+    pub(super) items: usize,
+}
+
+/// The evictable values of one namespace with a quota, or of all without one.
+pub(super) struct Group {
+    pub(super) policy: Evictor,
+    pub(super) quota: Option<usize>,
+    len: usize,
+    bytes: usize,
+    /// The memory of its namespaces' overdue tombstones.
+    pub(super) overdue_bytes: usize,
+}
+
+impl Group {
+    fn new(policy: EvictionPolicy, config: GroupConfig) -> Self {
+        Self {
+            policy: Evictor::new(policy, config.items),
+            quota: config.quota,
+            len: 0,
+            bytes: 0,
+            overdue_bytes: 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, charge: usize) {
+        self.len += 1;
+        self.bytes += charge;
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, charge: usize) {
+        self.len -= 1;
+        self.bytes -= charge;
+    }
+
+    /// Whether the group would be over its quota with `more` bytes.
+    #[inline]
+    pub(super) fn exceeds_quota(&self, more: usize) -> bool {
+        self.quota
+            .is_some_and(|quota| self.bytes + self.paid_overdue_bytes() + more > quota)
+    }
+
+    fn paid_overdue_bytes(&self) -> usize {
+        let most = self.quota.unwrap_or(0) / OVERDUE_SHARE;
+        self.overdue_bytes.min(most)
+    }
+
+    fn fullness(&self) -> f64 {
+        self.quota
+            .map_or(0.0, |quota| self.bytes as f64 / quota.max(1) as f64)
+    }
+}
+
+/// The groups of a shard. See the module's comment.
+pub(super) struct Groups {
+    /// Inline, for the usual read.
+    default: Group,
+    others: Box<[Group]>,
+}
+
+impl Groups {
+    /// Exactly one of the groups must be the shared one.
+    pub(super) fn new(
+        policy: EvictionPolicy,
+        default: GroupConfig,
+        others: impl Iterator<Item = GroupConfig>,
+    ) -> Self {
+        Self {
+            default: Group::new(policy, default),
+            others: others.map(|config| Group::new(policy, config)).collect(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_quotas(&self) -> bool {
+        !self.others.is_empty()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Group> {
+        once(&self.default).chain(&self.others)
+    }
+
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Group> {
+        once(&mut self.default).chain(&mut self.others)
+    }
+
+    /// The number of evictable values.
+    pub(super) fn len(&self) -> usize {
+        self.all().map(|group| group.len).sum()
+    }
+
+    /// The memory of the evictable values.
+    pub(super) fn item_bytes(&self) -> usize {
+        self.all().map(|group| group.bytes).sum()
+    }
+
+    /// The memory of the overdue tombstones that count against quotas.
+    pub(super) fn paid_overdue_bytes(&self) -> usize {
+        self.all().map(Group::paid_overdue_bytes).sum()
+    }
+
+    /// The memory of the groups and their policies, which is fixed.
+    pub(super) fn own_bytes(&self) -> usize {
+        let policies: usize = self.all().map(|group| group.policy.bytes()).sum();
+        policies + malloc_charge(size_of_val(&*self.others))
+    }
+
+    /// The part of [`Groups::own_bytes`] that was never written.
+    pub(super) fn untouched_bytes(&self) -> usize {
+        self.all().map(|group| group.policy.untouched_bytes()).sum()
+    }
+
+    /// The group that gives up an item when the shard is full. It has one, if any group does.
+    #[inline]
+    pub(super) fn to_evict_from(&self, shortage: Shortage) -> GroupId {
+        match self.has_quotas() {
+            false => GroupId::DEFAULT,
+            true => self.most_crowded(shortage),
+        }
+    }
+
+    fn most_crowded(&self, shortage: Shortage) -> GroupId {
+        let shared_bytes_min = self.item_bytes() / SHARED_SHARE_MIN;
+        let crowding = |group: &Group| match (shortage, group.quota) {
+            // Quotas say nothing about the number of items.
+            (Shortage::Items, _) => group.len as f64,
+            (Shortage::Bytes, None) if group.bytes > shared_bytes_min => f64::INFINITY,
+            (Shortage::Bytes, _) => group.fullness(),
+        };
+        let crowdings = self.all().map(crowding).enumerate();
+        let most = crowdings.max_by(|(_, a), (_, b)| a.total_cmp(b));
+        GroupId(most.map_or(0, |(at, _)| at as u8))
+    }
+}
+
+impl Index<GroupId> for Groups {
+    type Output = Group;
+
+    #[inline]
+    fn index(&self, id: GroupId) -> &Group {
+        match usize::from(id.0) {
+            0 => &self.default,
+            at => &self.others[at - 1],
+        }
+    }
+}
+
+impl IndexMut<GroupId> for Groups {
+    #[inline]
+    fn index_mut(&mut self, id: GroupId) -> &mut Group {
+        match usize::from(id.0) {
+            0 => &mut self.default,
+            at => &mut self.others[at - 1],
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Who uses a shard, and whether more memory would help: its side of [`super::super::accounts`] and
+//! [`super::super::curve`].
+
+use super::super::accounts::NamespaceUsage;
+use super::super::curve::{Curve, CurveCounts, Room, Value};
+use super::super::eviction::Policy;
+use super::super::item::{ItemId, ItemView};
+use super::Shard;
+use crate::clock::UnixMs;
+use crate::hash::{KeyHash, PartitionId};
+use crate::namespace;
+
+/// A slot has 5 bytes, and a table is about two thirds full.
+const TABLE_BYTES_PER_ITEM: usize = 8;
+
+impl Shard {
+    /// Starts to estimate hit ratios at other sizes. Call it after [`Shard::with_quotas`].
+    pub fn start_curve(&mut self) {
+        if cfg!(not(feature = "without-telemetry")) {
+            let cores = self.partitions.cores();
+            self.curve = Curve::new(self.eviction, self.group_configs.to_vec(), cores);
+        }
+    }
+
+    /// [`Shard::get`] for a key that is sampled or may have a namespace.
+    #[inline(never)]
+    pub(super) fn get_counted(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        now: UnixMs,
+    ) -> Option<ItemView<'_>> {
+        let found = self.find_visible(hash, key, now);
+        let account = self.accounts.of(key);
+        account.usage.hits += u64::from(found.is_some());
+        account.usage.misses += u64::from(found.is_none());
+        let policy = &mut self.groups[account.group].policy;
+        let mut is_news = match found {
+            Some((id, true)) => return Some(self.slab.item(id).view()),
+            Some((id, false)) => policy.access(&mut self.slab, id),
+            None => false,
+        };
+        if self.curve.samples(hash) {
+            let value = found.map(|(id, _)| self.sampled_value(id));
+            is_news |= self.curve.read(hash, value, now);
+        }
+        if is_news {
+            self.note_hit(hash);
+        }
+        found.map(|(id, _)| self.slab.item(id).view())
+    }
+
+    /// Counts a read that this core answered from its copy of another core's item.
+    #[inline]
+    pub fn count_copy_hit(&mut self, key: &[u8]) {
+        if namespace::may_be_named(key) {
+            self.accounts.of(key).usage.hits += 1;
+        }
+    }
+
+    /// Counts a value that enters its list.
+    #[inline]
+    pub(super) fn count_value(&mut self, id: ItemId) {
+        let item = self.slab.item(id);
+        let account = self.accounts.of(item.key());
+        self.len += 1;
+        account.usage.add_item(item);
+        if !item.is_kept() {
+            self.groups[account.group].add(item.charge());
+        }
+    }
+
+    /// Undoes [`Shard::count_value`].
+    #[inline]
+    pub(super) fn uncount_value(&mut self, id: ItemId) {
+        let item = self.slab.item(id);
+        let account = self.accounts.of(item.key());
+        self.len -= 1;
+        account.usage.remove_item(item);
+        if !item.is_kept() {
+            self.groups[account.group].remove(item.charge());
+        }
+    }
+
+    pub(super) fn sampled_value(&self, id: ItemId) -> Value {
+        let item = self.slab.item(id);
+        let written_at = item.version().stamped_at();
+        Value {
+            group: self.group_of(id),
+            charge: item.charge(),
+            ttl_ms: item
+                .expires_at()
+                .map(|at| at.0.saturating_sub(written_at.0)),
+        }
+    }
+
+    /// Tells the curve of a write of a sampled key, which made this item.
+    #[inline(never)]
+    pub(super) fn sample_write(&mut self, hash: KeyHash, id: ItemId, now: UnixMs) {
+        if self.is_evictable(id) {
+            let (value, room) = (self.sampled_value(id), self.room());
+            self.curve.write(hash, value, room, now);
+        } else {
+            self.curve.remove(hash);
+        }
+    }
+
+    /// The room for evictable values. Their tables grow with them. Tombstones, kept items and
+    /// partly used pages would take as much at any size; overdue tombstones would give way.
+    fn room(&self) -> Room {
+        let policies = self.groups.own_bytes();
+        let values = self.groups.item_bytes();
+        let with_tables = values + self.groups.len() * TABLE_BYTES_PER_ITEM;
+        let fixed = self.bytes() - policies - self.overdue.bytes();
+        let density = values.max(1) as f64 / with_tables.max(1) as f64;
+        Room {
+            bytes: (self.bytes_max - policies) as f64 * density,
+            fixed_bytes: fixed.saturating_sub(with_tables) as f64 * density,
+            items: self.items_max.saturating_sub(self.kept.len()) as f64,
+        }
+    }
+
+    /// The figures of each namespace, the default one first. `copy_hits` is the number of all calls
+    /// of [`Shard::count_copy_hit`].
+    pub fn namespaces(&self, copy_hits: u64) -> impl Iterator<Item = NamespaceUsage> {
+        let misses = self.stats.gets - self.stats.hits;
+        self.accounts.all(self.stats.hits + copy_hits, misses)
+    }
+
+    /// The counts for the hit ratio curve since the start.
+    pub fn curve_counts(&self, copy_hits: u64) -> CurveCounts {
+        let mut counts = self.curve.counts();
+        counts.reads = (self.stats.gets + copy_hits) as f64;
+        counts.misses = (self.stats.gets - self.stats.hits) as f64;
+        counts
+    }
+
+    /// How many keys the curve rests on.
+    pub fn sampled_keys(&self) -> usize {
+        self.curve.keys()
+    }
+
+    /// The key and the memory of each value in a partition, in an order unrelated to both. Yields
+    /// `None` for a tombstone or a cleared value, so that each step is short.
+    pub fn sizes(&self, partition: PartitionId) -> impl Iterator<Item = Option<(&[u8], usize)>> {
+        self.partitions.ids(partition).map(|id| {
+            let item = self.slab.item(id);
+            let is_shown = !item.is_tombstone() && self.fate_of(&item).is_shown();
+            is_shown.then(|| (item.block.key(), item.charge()))
+        })
+    }
+}
