@@ -8,11 +8,13 @@
 
 mod cluster;
 mod dashboard;
+mod prefixes;
 mod recovery;
 mod requests;
 pub mod routes;
 mod stats;
 pub mod status;
+mod usage;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -248,6 +250,7 @@ impl Admin {
             }
             Operation::Status => return Ok(Some(Job::Status)),
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
+            Operation::Top => return Ok(Some(Job::Top)),
             Operation::Keys => return Ok(Some(Job::Keys(requests::cursor(head.query)?))),
             Operation::Digests => return Ok(Some(Job::Digests(requests::cursor(head.query)?))),
             Operation::Events => return Ok(Some(Job::Events)),
@@ -276,6 +279,7 @@ impl Admin {
                 writer.json(Status::Ok, &json!({"key": text, "owners": owners}));
             }
             Operation::Stats => writer.json(Status::Ok, &Stats(&self.snapshot())),
+            Operation::Usage => writer.json(Status::Ok, &self.usage()),
             Operation::Cores => {
                 let uptime = self.started.elapsed().as_secs_f64();
                 let cores = stats::cores(&self.snapshot(), wall_time().0, uptime);
@@ -338,6 +342,8 @@ pub enum Job {
     /// Clear everything, or one namespace.
     Clear(Option<Namespace>),
     HotKeys,
+    /// The largest prefixes, the hottest keys and the busiest clients.
+    Top,
     Status,
     /// List the keys of partitions from this one on.
     Keys(PartitionId),
@@ -379,6 +385,7 @@ impl Service for Admin {
             Job::Clear(namespace) => self.clear(namespace).await,
             Job::Status => self.status().await,
             Job::HotKeys => self.cores.hot_keys().await,
+            Job::Top => self.top().await,
             Job::Keys(from) => self.cores.keys(from).await,
             Job::Digests(from) => self.cores.digests(from).await,
             Job::Events => {

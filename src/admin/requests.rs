@@ -17,6 +17,7 @@ use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
 use crate::node::core::admin::{ADMIN_REQUESTS_MAX, AdminRequest, PartitionDigest};
+use crate::node::core::sampling::Samples;
 use crate::node::messages::CoreMessage;
 use crate::runtime::{self, oneshot};
 use crate::server::ApiError;
@@ -104,6 +105,11 @@ impl Cores {
         all.sort_by_key(|line: &Value| std::cmp::Reverse(line["count"].as_u64()));
         all.truncate(HOTTEST_OF_ALL);
         Ok(json!({"sample": HOT_KEYS_SAMPLE, "keys": all, "cores": cores}))
+    }
+
+    /// What each core has sampled. Dashboards poll this, so it leaves room for controls.
+    pub async fn samples(&self) -> Result<Vec<Samples>, ApiError> {
+        self.ask(READERS_MAX, AdminRequest::Samples)?.await
     }
 
     /// A page of `/internal/keys`: the keys of whole partitions.

@@ -22,11 +22,13 @@ pub enum Operation {
     Owners,
     Stats,
     Cores,
+    Usage,
     Config,
     Partitions,
     Keys,
     Digests,
     HotKeys,
+    Top,
     Evict,
     Expire,
     Clear,
@@ -42,7 +44,7 @@ const OPEN: Option<Scope> = None;
 
 const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
 
-pub static ENDPOINTS: [Endpoint<Operation>; 24] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 26] = {
     use Method::{Get, Post};
     use Operation::*;
     [
@@ -63,6 +65,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 24] = {
             .guarding(&[Meaning::Namespace]),
         Endpoint::new(Get, "/stats", Stats, READ),
         Endpoint::new(Get, "/stats/cores", Cores, READ),
+        Endpoint::new(Get, "/stats/usage", Usage, READ),
         Endpoint::new(Get, "/config", Config, READ),
         Endpoint::new(Get, "/cluster/partitions", Partitions, READ),
         Endpoint::new(Get, "/internal/keys", Keys, READ)
@@ -70,6 +73,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 24] = {
             .guarding(SELECTS),
         Endpoint::new(Get, "/internal/merkle", Digests, READ).taking(&["cursor"]),
         Endpoint::new(Get, "/debug/hotkeys", HotKeys, ADMIN),
+        Endpoint::new(Get, "/debug/usage", Top, ADMIN),
         Endpoint::new(Post, "/evict", Evict, ADMIN),
         Endpoint::new(Post, "/trigger-expiration", Expire, ADMIN),
         Endpoint::new(Post, "/clear", Clear, ADMIN)

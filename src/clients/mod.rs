@@ -25,6 +25,7 @@
 
 pub mod collections;
 pub mod connected;
+pub mod counted;
 pub mod http;
 pub mod keyspace;
 pub mod memcached;
@@ -54,6 +55,9 @@ pub enum ClientProtocol {
 }
 
 impl ClientProtocol {
+    /// Every protocol.
+    pub const ALL: [Self; 3] = [Self::Http, Self::Redis, Self::Memcached];
+
     /// The name used in logs.
     pub fn name(self) -> &'static str {
         match self {

@@ -14,6 +14,7 @@
 use std::rc::Rc;
 
 use super::service::KeyService;
+use super::{ClientProtocol, counted};
 use crate::budget::ConnectionBudget;
 use crate::server::connection::{Limits, Next, Protocol};
 use crate::server::input::Input;
@@ -21,6 +22,9 @@ use crate::server::{ApiError, Pipeline};
 
 /// Handles the requests of one connection.
 pub trait KeyProtocol<S: KeyService> {
+    /// Which protocol it is.
+    const PROTOCOL: ClientProtocol;
+
     /// Handles the first request in `received`. `others` counts those handled earlier in this pass.
     fn handle(
         &mut self,
@@ -170,6 +174,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
 
     fn refuse(&self, _: &S, error: &ApiError, _: &[u8], pipeline: &mut Pipeline<S::Format>) {
         pipeline.closes = true;
+        pipeline
+            .responses
+            .events
+            .refuse(counted::other(P::PROTOCOL));
         self.protocol
             .write_error(error, &mut pipeline.responses.bytes);
     }

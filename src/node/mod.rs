@@ -21,6 +21,7 @@ pub mod messages;
 mod newest;
 pub mod readiness;
 pub mod security;
+pub mod usage;
 pub mod verifying;
 
 use std::io;

@@ -100,7 +100,7 @@ pub trait Service {
     }
 
     /// For measuring only. Called when all requests are handled that need no waiting.
-    fn handled(&self, _pipeline: &mut Pipeline<Self::Format>) {}
+    fn handled(&self, _state: &Self::State, _pipeline: &mut Pipeline<Self::Format>) {}
 
     /// How much memory a job takes, besides its response.
     fn weight(&self, _job: &Self::Job) -> usize {
@@ -312,7 +312,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 &self.budget,
                 pipeline,
             );
-            self.service.handled(pipeline);
+            self.service.handled(&self.state, pipeline);
             if !self.input.timed {
                 self.watch.wait_for(Wait::Nothing);
             }

@@ -208,7 +208,7 @@ impl ApiError {
     pub fn of(failed: &Outcome<ValueView<'_>>, is_plain_write: bool) -> Self {
         match *failed {
             Outcome::TooLarge(why) => Self::too_large(format!(
-                "{why}: see HYPERCACHE_VALUE_LIMIT and HYPERCACHE_MEMORY_LIMIT"
+                "{why}: see HYPERCACHE_VALUE_LIMIT, HYPERCACHE_MEMORY_LIMIT and HYPERCACHE_NAMESPACE_QUOTA"
             )),
             Outcome::Unmet { present } => Self::precondition_failed(present),
             Outcome::NotANumber => Self::new(

@@ -19,6 +19,7 @@ use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::Segment;
 use crate::store::ValueView;
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::latency::{Operation, Tally, Via};
 use crate::telemetry::protocols::Events;
 use crate::telemetry::trace::{self, ActiveSpan};
@@ -233,6 +234,7 @@ struct Waiting<F> {
     at: usize,
     command: CommandId,
     format: F,
+    counted_as: CommandIndex,
     /// If the request is traced.
     recording: Option<Box<Recorded>>,
 }
@@ -243,6 +245,8 @@ struct Cursor {
     waiting: usize,
     at: usize,
     shared: usize,
+    /// The command of the last request, whose job may follow.
+    last_counted_as: CommandIndex,
 }
 
 /// The responses to pipelined requests, in the making.
@@ -389,6 +393,7 @@ impl<F: Format> Pipeline<F> {
             at: self.responses.bytes.len(),
             command,
             format,
+            counted_as: self.responses.events.running,
             recording: self.measured.recording.take().map(Box::new),
         });
     }
@@ -425,7 +430,10 @@ impl<F: Format> Pipeline<F> {
             responses.over_budget = std::mem::take(&mut between.over_budget);
             responses.stale = std::mem::take(&mut between.stale);
             std::mem::swap(&mut responses.events, &mut between.events);
-            Cursor::default()
+            Cursor {
+                last_counted_as: responses.events.running,
+                ..Cursor::default()
+            }
         });
         while let Some(next) = waiting.get_mut(cursor.waiting) {
             if responses.len() > PIPELINE_BYTES_MAX {
@@ -434,6 +442,7 @@ impl<F: Format> Pipeline<F> {
             responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
             cursor.at = next.at;
             cursor.waiting += 1;
+            responses.events.running = next.counted_as;
             let via = fanout.via(next.command, core);
             measured.tally.count(next.format.operation(), via);
             // Every batch comes back with all its outcomes.
@@ -458,6 +467,7 @@ impl<F: Format> Pipeline<F> {
         }
         let end = between.bytes.len();
         responses.append_from(between, cursor.at, end, &mut cursor.shared);
+        responses.events.running = cursor.last_counted_as;
         between.clear(PIPELINE_BYTES_KEPT);
         waiting.clear();
         *completing = None;

@@ -94,6 +94,10 @@ impl<'a> ResponseWriter<'a> {
 
     /// The same with further header fields.
     pub fn error_with(&mut self, error: &ApiError, more: &[(&str, &[u8])]) {
+        // A miss and an unmet condition are answers, as in the other protocols.
+        if !matches!(error.status, Status::NotFound | Status::PreconditionFailed) {
+            self.responses.events.fail();
+        }
         let mut body = Vec::with_capacity(128);
         if to_json(&mut body, error).is_err() {
             body.clear();

@@ -16,7 +16,7 @@ use crate::auth::oidc::{self, Issuer, Scheme};
 use crate::cluster::membership::Seed;
 use crate::cluster::zone::Zone;
 use crate::commands::Consistency;
-use crate::namespace::NamespaceTtls;
+use crate::namespace::{Namespace, NamespaceTtls};
 use crate::runtime::DriverChoice;
 use crate::store::{EvictionPolicy, MARKS_MAX};
 use crate::telemetry::otlp;
@@ -146,6 +146,9 @@ settings! {
         pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
             accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse),
             "default and maximum TTL per namespace; use the same value on every node";
+        pub namespace_quota: Vec<(Namespace, ByteSize)> = "HYPERCACHE_NAMESPACE_QUOTA", "",
+            accepts("a comma list such as shop=512MiB,0=1GiB: up to 64 namespaces, each once, with at least 1MiB", quotas),
+            "memory quota per namespace on this node: a namespace at its quota evicts its own items; use the same value on every node";
         pub refuse_unkept_locks: bool = "HYPERCACHE_REFUSE_UNKEPT_LOCKS", "false", BOOLEAN,
             "refuse a lock that has no room to be protected from eviction, instead of storing it unprotected";
         pub tombstones: usize = "HYPERCACHE_TOMBSTONES", "100000", COUNT,

@@ -433,6 +433,25 @@ fn durations_take_days_and_words() {
 }
 
 #[test]
+fn quotas_name_each_namespace_once_with_a_usable_size() {
+    let quotas = settings(&["--namespace-quota", "shop=512mb, 0=1GiB"], &[]).namespace_quota;
+    let quotas = Vec::from_iter(quotas.iter().map(|(it, size)| (it.name(), size.0)));
+    assert_eq!(quotas, [("shop", 512 << 20), ("0", 1 << 30)]);
+    let too_many = String::from_iter((0..65).map(|number| format!("{number}=1MiB,")));
+    for wrong in [
+        "shop",
+        "shop=",
+        "shop=512",
+        "shop=10%",
+        "a b=1GiB",
+        "a=1GiB,a=2GiB",
+        &too_many,
+    ] {
+        assert_eq!(value::quotas(wrong), None, "{wrong}");
+    }
+}
+
+#[test]
 fn addresses_may_be_quoted_or_a_bare_port() {
     for text in ["6379", "\":6379\"", "'6379'"] {
         let address = settings(&["--redis-addr", text], &[]).redis_addr;

@@ -10,6 +10,8 @@ use crate::auth::mistakes::is_file_contents;
 use crate::cluster::membership::Seed;
 use crate::commands::Consistency;
 use crate::duration::GoDuration;
+use crate::namespace::Namespace;
+use crate::store::QUOTAS_MAX;
 use crate::tls::ClientAuth;
 
 /// What a setting accepts.
@@ -192,6 +194,21 @@ pub(super) fn bytes(text: &str, range: RangeInclusive<u64>) -> Option<ByteSize> 
     let value = digits * scale / 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let value = u64::try_from(value).ok()?;
     range.contains(&value).then_some(ByteSize(value))
+}
+
+/// A comma list of namespaces with sizes, such as `shop=512MiB`.
+pub(super) fn quotas(text: &str) -> Option<Vec<(Namespace, ByteSize)>> {
+    let entries = text.split(',').map(str::trim);
+    let mut quotas: Vec<(Namespace, ByteSize)> = Vec::new();
+    for entry in entries.filter(|entry| !entry.is_empty()) {
+        let (name, size) = entry.split_once('=')?;
+        let namespace = Namespace::parse(name.trim().as_bytes())?;
+        if quotas.len() == QUOTAS_MAX || quotas.iter().any(|(other, _)| *other == namespace) {
+            return None;
+        }
+        quotas.push((namespace, bytes(size.trim(), 1 << 20..=1 << 50)?));
+    }
+    Some(quotas)
 }
 
 /// The memory for the items of a node.

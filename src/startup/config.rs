@@ -109,8 +109,13 @@ pub(super) fn coordinators(
                 "a core stores at most {gib} GiB: run more cores to use all of HYPERCACHE_MEMORY_LIMIT"
             );
         }
-        let shard = Shard::new(shard)
+        let quotas = settings.namespace_quota.iter();
+        let share = |bytes: u64| limits::core_share(bytes as usize, core, cores);
+        let quotas = Vec::from_iter(quotas.map(|&(namespace, quota)| (namespace, share(quota.0))));
+        let mut shard = Shard::new(shard)
+            .and_then(|shard| shard.with_quotas(&quotas))
             .map_err(|error| StartError(format!("HYPERCACHE_MEMORY_LIMIT: {error}")))?;
+        shard.start_curve();
         let mut coordinator = Coordinator::new(
             cluster_config(settings, core, cores, copies_bytes_max),
             LocalStore::new(shard, origin),

@@ -9,6 +9,7 @@ use super::histogram::Histogram;
 use super::latency::Latencies;
 use super::protocols::ProtocolCounters;
 use super::slow_log::SlowLog;
+use super::usage::SharedUsage;
 use super::work::WorkCounters;
 
 /// Declares a structure of counters and, as its `METRICS`, what they are to operators:
@@ -165,6 +166,8 @@ counters! {
         pub protocols: ProtocolCounters,
         /// The latest slow requests.
         pub slow_log: SlowLog,
+        /// What its namespaces hold, and its hit ratio curve.
+        pub usage: SharedUsage,
     }
 }
 

@@ -34,6 +34,8 @@ impl Unit {
     /// A plain number. Its code is not "1", which collectors take for a ratio.
     pub const NONE: Self = Self::new("", "", 1.0);
     pub const BYTES: Self = Self::new("By", "bytes", 1.0);
+    /// A ratio, counted in parts per million.
+    pub const PPM: Self = Self::new("[ppm]", "ratio", 1e6);
     pub const SECONDS: Self = Self::new("s", "seconds", 1.0);
     pub const MS: Self = Self::new("ms", "seconds", 1e3);
     pub const US: Self = Self::new("us", "seconds", 1e6);

@@ -32,6 +32,7 @@ macro_rules! named_enum {
 }
 
 pub mod cluster;
+pub mod commands;
 pub mod counters;
 pub mod histogram;
 pub mod latency;
@@ -44,4 +45,5 @@ pub mod slow_log;
 pub mod snapshot;
 pub mod table;
 pub mod trace;
+pub mod usage;
 pub mod work;

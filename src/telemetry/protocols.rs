@@ -1,5 +1,6 @@
-//! Counters that only Redis's `INFO` and memcached's `stats` report, for those servers' monitors.
+//! Counters by command, and those that only Redis's `INFO` and memcached's `stats` report.
 
+use super::commands::{COMMANDS_MAX, CommandIndex};
 use super::counters::LocalCounter;
 
 /// The most commands that the Redis table may have.
@@ -64,6 +65,10 @@ impl Event {
 #[derive(Debug, Default)]
 pub struct Events {
     counts: [u32; EVENTS],
+    /// The command whose reply is being written.
+    pub running: CommandIndex,
+    failed: Vec<CommandIndex>,
+    refused: Vec<CommandIndex>,
     has_any: bool,
 }
 
@@ -73,13 +78,35 @@ impl Events {
         self.counts[event.0] += 1;
         self.has_any = true;
     }
+
+    /// Counts an error of the running command, unless it has one already.
+    #[cold]
+    pub fn fail(&mut self) {
+        let command = std::mem::take(&mut self.running);
+        if command != CommandIndex::NONE {
+            self.failed.push(command);
+            self.has_any = true;
+        }
+    }
+
+    /// Counts a request that does not run. Call it before the error is written.
+    #[cold]
+    pub fn refuse(&mut self, command: CommandIndex) {
+        self.running = CommandIndex::NONE;
+        self.refused.push(command);
+        self.has_any = true;
+    }
 }
 
-/// The calls of one Redis command.
+/// The requests of one command.
 #[derive(Debug, Default)]
 pub struct CommandCounters {
+    /// Those that ran.
     pub calls: LocalCounter,
-    /// An estimate of their time on the connection's core.
+    /// Those that ran and were answered with an error.
+    pub failed: LocalCounter,
+    pub refused: LocalCounter,
+    /// For Redis, an estimate of the calls' time on the connection's core.
     pub nanos: LocalCounter,
 }
 
@@ -98,8 +125,8 @@ impl CommandCounters {
 /// The counters of one core.
 #[derive(Debug)]
 pub struct ProtocolCounters {
-    /// By position in the table of Redis commands.
-    pub commands: [CommandCounters; REDIS_COMMANDS_MAX],
+    /// By [`CommandIndex`], which for a Redis command is its position in the table.
+    pub commands: [CommandCounters; COMMANDS_MAX],
     events: [LocalCounter; EVENTS],
 }
 
@@ -113,14 +140,32 @@ impl Default for ProtocolCounters {
 }
 
 impl ProtocolCounters {
+    /// Counts a request that runs now.
+    #[inline]
+    pub fn begin(&self, command: CommandIndex, events: &mut Events) {
+        self.commands[command.get()].calls.add(1);
+        events.running = command;
+    }
+
     /// Moves pending events into the counters.
     #[inline]
     pub fn take(&self, events: &mut Events) {
         if events.has_any {
-            let counts = std::mem::take(events).counts;
-            for (counter, count) in self.events.iter().zip(counts) {
-                counter.add(count.into());
-            }
+            self.take_all(events);
+        }
+    }
+
+    fn take_all(&self, events: &mut Events) {
+        let taken = std::mem::take(events);
+        events.running = taken.running;
+        for (counter, count) in self.events.iter().zip(taken.counts) {
+            counter.add(count.into());
+        }
+        for command in taken.failed {
+            self.commands[command.get()].failed.add(1);
+        }
+        for command in taken.refused {
+            self.commands[command.get()].refused.add(1);
         }
     }
 

@@ -8,11 +8,13 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cluster::{ClusterCounts, SharedCounts};
+use super::commands::CommandNames;
 use super::counters::{
     CoreCounters, ExportCounters, SecurityCounters, SharedCounter, SnapshotCounters,
 };
 use super::histogram::{Counts, Histogram};
 use super::latency::{Operation, Via};
+use super::usage::StoreUsage;
 use crate::budget::Budget;
 use crate::cluster::View;
 use crate::cluster::membership::{Counters, State};
@@ -81,6 +83,7 @@ pub struct Sources {
     pub plan: Mutex<Arc<CorePlan>>,
     pub cores: Vec<Arc<CoreCounters>>,
     pub cluster: Vec<SharedCounts>,
+    pub command_names: &'static CommandNames,
     /// How many messages wait in each core's mailbox.
     pub mailbox_depths: Box<dyn Fn() -> Vec<usize> + Send + Sync>,
     /// What threads that are no cores count.
@@ -134,6 +137,7 @@ impl Sources {
             plan: self.plan(),
             process: OnceCell::new(),
             throttling: OnceCell::new(),
+            usage: OnceCell::new(),
             sources: Arc::clone(self),
         }
     }
@@ -153,6 +157,7 @@ pub struct Snapshot {
     pub plan: Arc<CorePlan>,
     process: OnceCell<ProcessUsage>,
     throttling: OnceCell<Throttling>,
+    usage: OnceCell<StoreUsage>,
     pub(super) sources: Arc<Sources>,
 }
 
@@ -177,6 +182,12 @@ impl Snapshot {
     /// How often the container was throttled, read when it is first asked for.
     pub fn throttling(&self) -> &Throttling {
         self.throttling.get_or_init(throttling)
+    }
+
+    /// The namespaces and the hit ratio curve, read when they are first asked for.
+    pub fn usage(&self) -> &StoreUsage {
+        self.usage
+            .get_or_init(|| StoreUsage::of(&self.sources.cores))
     }
 
     /// A counter's total over all cores.

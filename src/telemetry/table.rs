@@ -28,9 +28,10 @@ const fn info(name: &'static str, help: &'static str, read: Read) -> Metric {
 
 const NS_PER_MS: u64 = 1_000_000;
 
-const GROUPS: [&[Metric]; 5] = [
+const GROUPS: [&[Metric]; 6] = [
     OTHERS,
     CoreCounters::METRICS,
+    super::usage::METRICS,
     SecurityCounters::METRICS,
     ExportCounters::METRICS,
     SnapshotCounters::METRICS,

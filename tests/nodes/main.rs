@@ -45,3 +45,4 @@ mod snapshot;
 mod tls;
 mod transfer;
 mod twins;
+mod usage;

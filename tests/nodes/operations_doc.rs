@@ -9,7 +9,7 @@ use hypercache::admin::routes::ENDPOINTS;
 use hypercache::telemetry::metric::Kind;
 use hypercache::telemetry::table::METRICS;
 
-use crate::support::cluster::{Cluster, MANAGEMENT};
+use crate::support::cluster::{Cluster, MANAGEMENT, until};
 use crate::support::node::{Client, command};
 
 const OPERATIONS: &str = include_str!("../../docs/operations.md");
@@ -66,7 +66,11 @@ fn every_field_that_a_page_names_exists() {
 
 #[test]
 fn every_series_that_a_page_names_exists() {
-    let cluster = Cluster::start(1, &[]);
+    // Some series exist only with a quota, or after a request.
+    let cluster = Cluster::start(1, &[("HYPERCACHE_NAMESPACE_QUOTA", "shop=1MiB")]);
+    cluster.connect(0).get("/v1/cache/key");
+    let reads = || cluster.node(0).metric("namespace_misses_total");
+    until("the read is counted", || reads() > 0);
     let address = cluster.address(0, MANAGEMENT);
     let metrics = Client::connect(&address).get("/metrics").text();
     let mut named = words();

@@ -40,7 +40,7 @@ pub mod table;
 use super::requests::{Handled, KeyProtocol};
 use super::service::{self, Answer, KeyService, Step};
 use super::update::Update;
-use super::{execute, write_level};
+use super::{ClientProtocol, counted, execute, write_level};
 use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
 use crate::cluster::Coordinator;
@@ -50,6 +50,7 @@ use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Context, Pipeline};
 use crate::store::{NewAttributes, PREFETCHED_MAX};
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols::{Event, MemcachedResult};
 use crate::telemetry::trace;
@@ -97,6 +98,7 @@ impl service::Job<MemcachedFormat> for Job {
             Some(Answer::Cleared(Ok(_))) => style.push_success("OK", b"", out),
             Some(Answer::Cleared(Err(why))) => {
                 style.push_error(&ApiError::unavailable(why.to_string()), out);
+                pipeline.responses.events.fail();
             }
             _ => return Step::Clear(Some(Namespace::DEFAULT)),
         }
@@ -120,6 +122,8 @@ pub struct Connection {
 }
 
 impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Connection {
+    const PROTOCOL: ClientProtocol = ClientProtocol::Memcached;
+
     #[inline]
     fn handle(
         &mut self,
@@ -194,11 +198,13 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         }
         let job = match &parsed.request {
             Request::Key(request) => {
+                count(&parsed.request, service, pipeline);
                 service.with_cluster(state, pipeline, |cluster, pipeline, context| {
                     run(request, value, cluster, pipeline, context)
                 })
             }
             Request::Other { other, style } => {
+                count(&parsed.request, service, pipeline);
                 service.with_cluster(state, pipeline, |_, pipeline, context| {
                     respond(*other, *style, service, pipeline, context);
                     (*other == Other::FlushAll).then_some(Job::Flush(*style))
@@ -206,7 +212,14 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             }
             Request::LogIn { mechanism, message } => {
                 let out = &mut pipeline.responses.bytes;
-                return self.log_in_by_sasl((mechanism, message), whole, service, state, out);
+                let handled = self.log_in_by_sasl((mechanism, message), whole, service, state, out);
+                if matches!(handled, Handled::Done(_)) {
+                    count(&parsed.request, service, pipeline);
+                    if self.authorization.is_none() {
+                        pipeline.responses.events.fail();
+                    }
+                }
+                return handled;
             }
         };
         self.has_used_noreply |= parsed.request.wants_no_reply();
@@ -290,6 +303,10 @@ impl Connection {
                 Ok(Some(next)) => return Handled::Not(next),
                 Err(error) => {
                     pipeline.closes = true;
+                    pipeline
+                        .responses
+                        .events
+                        .refuse(CommandIndex::OTHER_MEMCACHED);
                     push_line(&mut pipeline.responses.bytes, &error_line(&error));
                     return Handled::Done(received_bytes);
                 }
@@ -306,6 +323,10 @@ impl Connection {
                 (error, received_bytes)
             }
         };
+        pipeline
+            .responses
+            .events
+            .refuse(CommandIndex::OTHER_MEMCACHED);
         if !error.is_empty() {
             push_line(&mut pipeline.responses.bytes, error);
         }
@@ -337,6 +358,10 @@ impl Connection {
                 Err(error) => error_line(&error),
             };
         }
+        if reply != "STORED" {
+            let command = counted::of_memcached(&parsed.request);
+            pipeline.responses.events.refuse(command);
+        }
         if !parsed.request.wants_no_reply() {
             push_line(&mut pipeline.responses.bytes, &reply);
         }
@@ -348,6 +373,19 @@ impl Connection {
         // Close on a long line, as `unparsed` does when the line arrives in pieces.
         pipeline.closes |= rest.is_some() && whole > LINE_BYTES_MAX;
         Handled::Done(whole)
+    }
+}
+
+/// Counts a request that runs.
+#[inline]
+fn count(
+    request: &Request<'_>,
+    service: &impl KeyService,
+    pipeline: &mut Pipeline<MemcachedFormat>,
+) {
+    if let Some(core) = service.counters().get(service.core_index()) {
+        let events = &mut pipeline.responses.events;
+        core.protocols.begin(counted::of_memcached(request), events);
     }
 }
 
@@ -373,6 +411,7 @@ pub fn run(
     let value = value.filter(|value| value.len() as u64 <= settings.value_limit.0);
     let Some(key) = request.decoded_key() else {
         let error = "CLIENT_ERROR error decoding key";
+        pipeline.responses.events.fail();
         push_line(&mut pipeline.responses.bytes, error);
         return None;
     };

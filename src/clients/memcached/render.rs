@@ -350,6 +350,7 @@ impl MemcachedFormat {
     #[cold]
     pub fn error(self, error: &ApiError, responses: &mut Responses) {
         responses.status = error.status as u16;
+        responses.events.fail();
         match self.style {
             // As in a multi-key text get, report the key as a miss.
             Style::Binary(binary) if binary.is_quiet && self.verb == Verb::Get => {}
@@ -360,6 +361,7 @@ impl MemcachedFormat {
 
     /// Writes one of memcached's own errors, which is a `status` or a `line`.
     fn refuse(self, status: Status, line: &str, responses: &mut Responses) {
+        responses.events.fail();
         match self.style {
             Style::Binary(binary) => {
                 responses.status = 400;

@@ -22,9 +22,10 @@ use super::execution::transaction::Turn;
 use super::execution::{Call, Command, Session};
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::Error;
-use super::{Job, RedisFormat, login, table};
+use super::{Job, RedisFormat, login, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::clients::ClientProtocol;
 use crate::clients::connected::Profile;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::{Job as _, KeyService};
@@ -32,6 +33,7 @@ use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::trace;
 
 /// The size limit for commands that need no scope, and for buffering before authorization.
@@ -137,7 +139,7 @@ impl Connection {
             run(service, state, request, session, budget, pipeline)
         });
         handled.unwrap_or_else(|error| {
-            session.refuse(&error, pipeline);
+            refuse(args.get(0), &error, session, pipeline);
             Handled::Done(length)
         })
     }
@@ -183,9 +185,17 @@ impl Connection {
             }
             (Err(error), _) => error,
         };
-        self.session.refuse(&error, pipeline);
+        refuse(args.get(0), &error, &mut self.session, pipeline);
         Handled::Done(self.parser.pass_over())
     }
+}
+
+/// Answers and counts a request that does not run.
+#[cold]
+fn refuse(name: &[u8], error: &Error, session: &mut Session, pipeline: &mut Pipeline<RedisFormat>) {
+    let command = unsupported::index_of(name);
+    pipeline.responses.events.refuse(command);
+    session.refuse(error, pipeline);
 }
 
 /// Looks up a command, and checks the request's argument count and size.
@@ -241,7 +251,7 @@ fn traced(session: &Session, name: &'static str) -> trace::Request {
     trace::Request::new(trace::Protocol::Redis { database }, name)
 }
 
-/// Authorizes a request, then runs or queues it.
+/// Authorizes a request, then runs or queues it. An error means that it did neither.
 #[inline]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
@@ -290,7 +300,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     }
     session.commands += 1;
     let counters = service.counters().get(service.core_index());
-    let counters = counters.map(|core| &core.protocols.commands[table::position(command)]);
+    let position = table::position(command);
+    pipeline.responses.events.running = CommandIndex::redis(position);
+    let counters = counters.map(|core| &core.protocols.commands[position]);
     let timed = counters.and_then(|counters| Some((counters, counters.count()?, service.uptime())));
     let job = service.with_cluster(state, pipeline, |cluster, pipeline, context| {
         // A WATCH has to fail by itself, so that its EXEC aborts.
@@ -317,12 +329,15 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         let took = service.uptime().saturating_sub(began);
         counters.nanos.add(took.as_nanos() as u64 * weight);
     }
-    Ok(match job? {
-        None => Handled::Done(length),
+    let error = match job {
+        Ok(None) => return Ok(Handled::Done(length)),
+        Ok(Some(job)) if budget.may_grow(job.weight()) => return Ok(Handled::Job(length, job)),
         // Refused here, the connection stays open, and a transaction goes on to its end.
-        Some(job) if !budget.may_grow(job.weight()) => return Err(ApiError::over_budget().into()),
-        Some(job) => Handled::Job(length, job),
-    })
+        Ok(Some(_)) => ApiError::over_budget().into(),
+        Err(error) => error,
+    };
+    session.refuse(&error, pipeline);
+    Ok(Handled::Done(length))
 }
 
 /// Takes the next step of a long array reply, once the replies before it are written.
@@ -382,7 +397,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
             match handled {
                 Ok(handled) => return handled,
-                Err(error) => session.refuse(&error, pipeline),
+                Err(error) => refuse(args.get(0), &error, session, pipeline),
             }
         }
         Turn::Run(commit) => {
@@ -426,6 +441,8 @@ fn group<S: KeyService<Format = RedisFormat, Job = Job>>(
 }
 
 impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connection {
+    const PROTOCOL: ClientProtocol = ClientProtocol::Redis;
+
     #[inline]
     fn handle(
         &mut self,

@@ -5,6 +5,7 @@
 //! | part | |
 //! |---|---|
 //! | [`connection`], [`login`] | the requests of one connection, and their authorization |
+//! | [`unsupported`] | the names under which refused requests are counted |
 //! | [`table`] | one row for each command |
 //! | [`commands`] | one function for each command, by family |
 //! | [`execution`] | runs a command: alone, on many keys, in a transaction or in a script |
@@ -30,10 +31,12 @@ mod render;
 mod reply;
 mod table;
 mod time;
+mod unsupported;
 
 pub use connection::Connection;
 pub use execution::Job;
 pub use render::RedisFormat;
+pub use unsupported::command_names;
 
 /// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"-ERR max number of clients reached\r\n";

@@ -136,6 +136,7 @@ impl Error {
     /// Writes and counts the reply to a request, as [`Error::write_with_code`] does.
     pub fn answer_with_code(&self, responses: &mut Responses) {
         responses.events.add(Event::redis_error(self.code));
+        responses.events.fail();
         self.write_with_code(&mut responses.bytes);
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Core;
+use super::sampling::Source;
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
@@ -216,6 +217,7 @@ impl Core {
     ) -> impl Future<Output = ()> {
         let mut state = self.connection(session);
         state.is_over_limit = is_over_limit;
+        state.source = Some(Source::new(ClientProtocol::Http, watch.socket()));
         let shared = Rc::clone(&self.clients);
         let protocol = Http::new(&shared.limits);
         connection::serve(self, state, protocol, shared, stream, watch)

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Core;
+use super::sampling::Samples;
 use crate::hash::PartitionId;
 use crate::runtime::{self, oneshot};
 use crate::store::{HotKey, Shard};
@@ -27,6 +28,8 @@ pub enum AdminRequest {
     Expire(oneshot::Sender<()>),
     /// Tell how many uses were sampled, and list the hottest keys, the hottest first.
     HotKeys(oneshot::Sender<(u64, Vec<HotKey>)>),
+    /// Tell who uses this core most.
+    Samples(oneshot::Sender<Samples>),
     /// List the keys of whole partitions, from this one on, until there are so many.
     Keys(PartitionId, usize, oneshot::Sender<KeysFrom>),
     /// List the digests of so many partitions, from this one on.
@@ -67,6 +70,9 @@ impl Core {
                 let hot = cluster.local().hot_keys();
                 let _ = told.send((hot.looked_at(), hot.hottest()));
             }
+            AdminRequest::Samples(told) => runtime::spawn(async move {
+                let _ = told.send(core.samples().await);
+            }),
             AdminRequest::Keys(from, wanted, told) => runtime::spawn(async move {
                 let _ = told.send(core.keys_from(from, wanted).await);
             }),
@@ -97,7 +103,7 @@ impl Core {
             .await;
     }
 
-    fn own_partitions(&self, from: PartitionId) -> impl Iterator<Item = PartitionId> {
+    pub(super) fn own_partitions(&self, from: PartitionId) -> impl Iterator<Item = PartitionId> {
         let (core, cores) = (self.id, self.cores);
         PartitionId::all()
             .skip(from.index())

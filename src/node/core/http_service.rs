@@ -17,6 +17,7 @@ use super::other_cores::ConnectionState;
 use super::peer_links::{address_of, keys_of};
 use super::{Core, spans};
 use crate::auth::Scope;
+use crate::clients::counted;
 use crate::clients::http::{
     self, HttpFormat, Job, Request, Route, batch, leases, list, prefetch, router,
 };
@@ -34,6 +35,7 @@ use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::{Name, SHARED_VALUE_BYTES};
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::work::Work;
 
@@ -62,7 +64,8 @@ impl Service for Core {
     }
 
     #[inline]
-    fn handled(&self, pipeline: &mut Pipeline<HttpFormat>) {
+    fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
+        self.sample_client(state);
         self.meter.answered_alone(pipeline);
     }
 
@@ -143,6 +146,11 @@ impl HttpService for Core {
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<Self::Job> {
+        let events = &mut pipeline.responses.events;
+        match counted::of_route(request.route) {
+            CommandIndex::OTHER_HTTP => events.refuse(CommandIndex::OTHER_HTTP),
+            command => self.counters.protocols.begin(command, events),
+        }
         match self.tracer.begin_request(request.head.traceparent) {
             None => self.respond(state, request, pipeline),
             Some(begun) => self.respond_recorded(begun, state, request, pipeline),
@@ -151,6 +159,8 @@ impl HttpService for Core {
 
     fn deny(&self, request: &Request<'_>, error: &ApiError, pipeline: &mut Pipeline<HttpFormat>) {
         self.counters.requests.add(1);
+        let command = counted::of_route(request.route);
+        pipeline.responses.events.refuse(command);
         self.respond_error(error, request.form, pipeline);
         // Without its `traceparent`: callers that are refused do not decide what is traced.
         if let Some(begun) = self.tracer.begin_request(None) {
@@ -164,6 +174,7 @@ impl HttpService for Core {
         // `deny` has counted refused callers.
         let is_malformed = !error.is_about_the_caller();
         self.counters.requests_refused.add(u64::from(is_malformed));
+        pipeline.responses.events.refuse(CommandIndex::OTHER_HTTP);
         self.respond_error(error, form, pipeline);
         self.end_recording(pipeline, Via::Local);
     }

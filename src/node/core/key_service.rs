@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::other_cores::ConnectionState;
+use super::sampling::Source;
 use super::{Core, spans};
 use crate::auth::{Identity, Scope};
 use crate::budget::ConnectionBudget;
@@ -66,7 +67,8 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
     }
 
     #[inline]
-    fn handled(&self, pipeline: &mut Pipeline<F>) {
+    fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        self.core.sample_client(state);
         self.core.meter.answered_alone(pipeline);
     }
 
@@ -210,15 +212,16 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
 
 impl Core {
     /// Serves one connection.
-    pub(super) fn serve_keys<F: Format, J: Job<F>>(
+    pub(super) fn serve_keys<F: Format, J: Job<F>, P: KeyProtocol<KeyClients<F, J>>>(
         self: Rc<Self>,
-        protocol: impl KeyProtocol<KeyClients<F, J>>,
+        protocol: P,
         shared: Rc<Shared<F>>,
         session: Rc<Session>,
         stream: impl Transport,
         watch: Watch,
     ) -> impl Future<Output = ()> {
-        let state = self.connection(session);
+        let mut state = self.connection(session);
+        state.source = Some(Source::new(P::PROTOCOL, watch.socket()));
         watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
         let service = KeyClients {

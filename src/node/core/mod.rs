@@ -14,7 +14,7 @@
 //! | [`clearing`] | clears everything, or a namespace |
 //! | [`ticks`], [`idle`] | periodic work, and when there is none |
 //! | [`prefetch`], [`balance`], [`slices`] | for speed only: skip them at first |
-//! | [`meter`], [`stalls`], [`spans`] | for measuring only: skip them, too |
+//! | [`meter`], [`stalls`], [`spans`], [`sampling`] | for measuring only: skip them, too |
 //!
 //! All tasks of a core run on its one thread, so the shard needs no lock; no borrow of it is held across
 //! an await.
@@ -41,6 +41,7 @@ pub mod peer_links;
 pub mod peer_service;
 mod prefetch;
 pub mod register;
+pub mod sampling;
 mod slices;
 mod spans;
 mod stalls;
@@ -88,6 +89,7 @@ use peer_links::PeerLinks;
 use peer_service::PeerService;
 use prefetch::Prefetcher;
 use register::Register;
+use sampling::Sampler;
 
 /// Hints, repair and listings may take so many times as long as requests of clients.
 const BULK_TIMEOUTS: u32 = 5;
@@ -165,6 +167,7 @@ pub struct Core {
     peers_alarm: Alarm,
     counters: Arc<CoreCounters>,
     meter: Meter,
+    sampler: Sampler,
     tracer: Tracer,
 }
 
@@ -235,6 +238,7 @@ impl Core {
             peers_alarm: Alarm::default(),
             meter: Meter::new(id, Arc::clone(&counters), settings, node.clock.clone()),
             counters,
+            sampler: Sampler::new(),
             tracer: node.tracing.tracer(),
             access: AccessControl::new(security, node.verifiers.clone(), wall),
             node,

@@ -23,6 +23,7 @@ use super::admin::ADMIN_REQUESTS_MAX;
 use super::balance::MOVING_MAX;
 use super::peer_service::PeerFrame;
 use super::register::Visit;
+use super::sampling::Source;
 use crate::clients::connected::{Query, Selected};
 use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::UnixMs;
@@ -186,6 +187,8 @@ pub struct ConnectionState {
     pub(super) session: Rc<Session>,
     /// Where a peer speaks from.
     pub(super) ip: Option<IpAddr>,
+    /// Where a client speaks from.
+    pub(super) source: Option<Source>,
     /// Whether it was accepted above the limit, for liveness probes only.
     pub(super) is_over_limit: bool,
 }
@@ -223,6 +226,7 @@ impl Core {
             answers,
             session: session.into(),
             ip: None,
+            source: None,
             is_over_limit: false,
         }
     }

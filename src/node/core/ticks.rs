@@ -28,8 +28,6 @@ const REAP_MAX: Duration = Duration::from_millis(50);
 /// How often a core looks after its peers: retries, hints, overdue answers.
 const CLUSTER_TICK: Duration = Duration::from_millis(20);
 
-const HOT_KEYS_AGE: Duration = Duration::from_secs(30);
-
 impl Core {
     pub(super) async fn cluster_tick(self: Rc<Self>) {
         let mut expected = Instant::now() + CLUSTER_TICK;
@@ -136,7 +134,6 @@ impl Core {
         let mut clients_ms = 0;
         let mut last = Instant::now();
         let mut expected = last + TICK;
-        let mut aged = last;
         // How long this core is idle, if it is.
         let mut idle = None;
         loop {
@@ -162,10 +159,7 @@ impl Core {
             for deadlines in [&self.deadlines, &self.over_limit, &self.peer_connections] {
                 deadlines.sweep(clients_ms);
             }
-            if now.saturating_duration_since(aged) >= HOT_KEYS_AGE {
-                aged = now;
-                self.cluster.borrow_mut().local_mut().hot_keys_mut().age();
-            }
+            self.age_samples(now);
             self.collect_lent();
             self.cluster.borrow_mut().tick_copies(time);
             self.publish();
@@ -199,6 +193,7 @@ impl Core {
         let cluster = self.cluster.borrow();
         let counts = ClusterCounts::of(&cluster);
         self.node.cluster_counts[self.id.index()].publish(&counts);
+        self.publish_usage(&cluster);
         let shard = cluster.local().shard();
         let stats = shard.stats();
         let counters = &self.counters;

@@ -52,8 +52,36 @@ fn info_counts_values_with_a_ttl_but_no_tombstones() {
         client.ask(line);
     }
     until("the cores have counted", || {
-        field(&mut client, "db0").unwrap() == "keys=3,expires=1,avg_ttl=0"
+        let line = field(&mut client, "db0").unwrap();
+        line.starts_with("keys=3,expires=1,avg_ttl=")
     });
+}
+
+#[test]
+fn info_has_a_line_for_each_database_with_items() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for line in [
+        "SELECT 3",
+        "SET a 1 EX 1000",
+        "SET b 1 EX 3000",
+        "SET c 1",
+        "SELECT 4",
+        "GET a",
+    ] {
+        client.ask(line);
+    }
+    node.connect().put("/v1/ns/03/cache/a", b"1");
+    until("the cores have counted", || node.metric("items") == 4);
+    let line = field(&mut client, "db3").unwrap();
+    let ttl_ms = line.strip_prefix("keys=3,expires=2,avg_ttl=").expect(&line);
+    assert!(
+        (1_900_000..=2_000_000).contains(&ttl_ms.parse().unwrap()),
+        "{line}"
+    );
+    let default = field(&mut client, "db0").unwrap();
+    assert_eq!(default, "keys=0,expires=0,avg_ttl=0");
+    assert_eq!(field(&mut client, "db4"), None);
 }
 
 #[test]

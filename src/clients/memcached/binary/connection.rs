@@ -3,6 +3,7 @@
 
 use super::parse::Unparsed;
 use super::{Binary, Status, sasl};
+use crate::clients::counted;
 use crate::clients::memcached::request::Parsed;
 use crate::clients::memcached::style::Style;
 use crate::clients::memcached::{Connection, Job, MemcachedFormat};
@@ -10,6 +11,7 @@ use crate::clients::requests::Handled;
 use crate::clients::service::KeyService;
 use crate::http;
 use crate::server::{ApiError, Pipeline};
+use crate::telemetry::commands::CommandIndex;
 
 /// Reports a parse error, or waits for the rest of an incomplete request.
 #[cold]
@@ -20,7 +22,7 @@ pub fn unparsed(
     pipeline: &mut Pipeline<MemcachedFormat>,
 ) -> Handled<Job> {
     let out = &mut pipeline.responses.bytes;
-    Handled::Done(match why {
+    let len = match why {
         Unparsed::Incomplete(needed) => return Handled::Part(needed),
         Unparsed::Unknown(len) => {
             reply.fail(Status::UnknownCommand, out);
@@ -35,7 +37,12 @@ pub fn unparsed(
             pipeline.closes = true;
             received_bytes
         }
-    })
+    };
+    pipeline
+        .responses
+        .events
+        .refuse(CommandIndex::OTHER_MEMCACHED);
+    Handled::Done(len)
 }
 
 /// Rejects a request that the client may not make.
@@ -46,6 +53,8 @@ pub fn denied(
     parsed: &Parsed<'_>,
     pipeline: &mut Pipeline<MemcachedFormat>,
 ) -> Handled<Job> {
+    let command = counted::of_memcached(&parsed.request);
+    pipeline.responses.events.refuse(command);
     Style::Binary(reply).push_error(error, &mut pipeline.responses.bytes);
     // Clients log in only when they connect. And some take any error for the end of a run of quiet
     // requests, and would match the remaining responses to later requests.

@@ -1,12 +1,16 @@
 //! Commands that monitors send: INFO and SLOWLOG.
 
+use std::collections::BTreeMap;
+
 use super::server::REDIS_VERSION;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
+use crate::store::NamespaceUsage;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 use crate::telemetry::protocols::{Event, REDIS_ERROR_CODES};
 use crate::telemetry::slow_log::{SlowLog, SlowRequest};
+use crate::telemetry::usage::StoreUsage;
 
 /// How many entries SLOWLOG GET returns without a count.
 const SLOW_ENTRIES_DEFAULT: i64 = 10;
@@ -22,7 +26,6 @@ pub fn info(call: Call<'_, '_>) -> Called {
     let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
     let accepted = sum(|core| &core.connections_accepted);
     let refused = sum(|core| &core.connections_refused);
-    let (keys, expiring) = (sum(|core| &core.items), sum(|core| &core.expiring));
     let errors = errors(&call);
     let error_replies: u64 = errors.iter().map(|(_, count)| count).sum();
     let lines: &[&str] = &[
@@ -67,8 +70,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         "# Cluster",
         "cluster_enabled:0",
         "# Keyspace",
-        // `db0` counts this node's items in all databases. An `avg_ttl` of 0 means unknown.
-        &format!("db0:keys={keys},expires={expiring},avg_ttl=0"),
+        &keyspace_lines(&call),
     ];
     let is_named = |group: &str| {
         let mut names = call.args.from(1);
@@ -93,6 +95,19 @@ pub fn info(call: Call<'_, '_>) -> Called {
     }
     push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
     Ok(None)
+}
+
+/// A line for database 0 and for each other one with items on this node.
+fn keyspace_lines(call: &Call<'_, '_>) -> String {
+    let line = |usage: NamespaceUsage| {
+        let (number, keys) = (usage.namespace?.database()?, usage.items);
+        let ttl_ms = usage.average_ttl_ms(call.context.now).unwrap_or(0);
+        let fields = format!("keys={keys},expires={},avg_ttl={ttl_ms}", usage.expiring);
+        (number == 0 || keys > 0).then(|| (number, format!("db{number}:{fields}")))
+    };
+    let namespaces = StoreUsage::of(call.counters).namespaces;
+    let lines = BTreeMap::from_iter(namespaces.into_iter().filter_map(line));
+    Vec::from_iter(lines.into_values()).join("\r\n")
 }
 
 /// The error codes that were sent, and how often.

@@ -1,0 +1,250 @@
+//! What a core samples of its use: the busiest clients, the hottest keys and the sizes of items.
+//! Also keeps the period that the hit ratio curve covers.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use super::Core;
+use super::other_cores::ConnectionState;
+use crate::clients::ClientProtocol;
+use crate::cluster::Coordinator;
+use crate::hash::{KeyHash, PartitionId, splitmix64};
+use crate::runtime::{self, Aborter};
+use crate::store::{CurveCounts, HotKey, HotKeys};
+use crate::telemetry::latency::RECORDS;
+use crate::telemetry::work::Work;
+
+/// The client of one request in N is sampled, on average.
+pub const CLIENTS_SAMPLE: u64 = 128;
+
+/// How often the counts of keys and clients are halved.
+const AGE_EVERY: Duration = Duration::from_secs(30);
+
+/// How much of its reads the curve forgets then. That halves them in under three minutes.
+const CURVE_FADE: f64 = 1.0 / 8.0;
+
+/// How many items all cores together sample, and each at least.
+const ITEMS_SAMPLED: usize = 8_192;
+const ITEMS_SAMPLED_MIN: usize = 512;
+
+/// How many items are read before other tasks may run.
+const ITEMS_PER_TURN: usize = 256;
+
+/// How much of a sampled key is kept, with its namespace.
+const KEY_BYTES_KEPT: usize = 128;
+
+/// What a core has sampled.
+#[derive(Debug)]
+pub struct Samples {
+    /// The period that the counts of keys and clients stand for.
+    pub period: Duration,
+    pub keys: Vec<HotKey>,
+    pub key_samples: u64,
+    /// Each with its number of samples.
+    pub clients: Vec<(Client, u64)>,
+    pub client_samples: u64,
+    /// The beginnings of stored keys, each with its item's memory.
+    pub items: Vec<(Box<[u8]>, usize)>,
+    /// How many items each of those stands for.
+    pub item_weight: f64,
+}
+
+/// Where a client connects from.
+pub(super) struct Source {
+    protocol: ClientProtocol,
+    socket: Aborter,
+    /// Looked up only if the client is sampled.
+    ip: OnceCell<Option<IpAddr>>,
+}
+
+impl Source {
+    pub(super) fn new(protocol: ClientProtocol, socket: Aborter) -> Self {
+        Self {
+            protocol,
+            socket,
+            ip: OnceCell::new(),
+        }
+    }
+
+    fn ip(&self) -> Option<IpAddr> {
+        let look_up = || self.socket.addresses().ok().map(|(peer, _)| peer.ip());
+        *self.ip.get_or_init(look_up)
+    }
+}
+
+/// A client, as far as the sample tells clients apart.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Client {
+    pub protocol: &'static str,
+    pub ip: Option<IpAddr>,
+    pub identity: Option<String>,
+}
+
+impl Client {
+    /// Writes a client as a key for [`HotKeys`]: its protocol, 16 bytes of address, its identity.
+    fn encode(source: &Source, identity: &str, key: &mut Vec<u8>) {
+        let ip = match source.ip() {
+            Some(IpAddr::V4(ip)) => ip.to_ipv6_mapped(),
+            Some(IpAddr::V6(ip)) => ip,
+            None => Ipv6Addr::UNSPECIFIED,
+        };
+        key.clear();
+        key.push(source.protocol as u8);
+        key.extend_from_slice(&ip.octets());
+        key.extend_from_slice(identity.as_bytes());
+    }
+
+    fn decode(key: &[u8]) -> Option<Self> {
+        let (&number, rest) = key.split_first()?;
+        let (&ip, identity) = rest.split_first_chunk::<16>()?;
+        let protocol = ClientProtocol::ALL
+            .into_iter()
+            .find(|it| *it as u8 == number)?;
+        Some(Self {
+            protocol: protocol.name(),
+            ip: Some(IpAddr::from(ip).to_canonical()).filter(|ip| !ip.is_unspecified()),
+            identity: (!identity.is_empty()).then(|| String::from_utf8_lossy(identity).into()),
+        })
+    }
+}
+
+/// A core's state of sampling.
+pub(super) struct Sampler {
+    /// The number of the next request to sample.
+    next: Cell<u64>,
+    random: Cell<u64>,
+    clients: RefCell<HotKeys>,
+    key: RefCell<Vec<u8>>,
+    aged_at: Cell<Instant>,
+    /// The period that the counts stood for then.
+    aged_period: Cell<Duration>,
+    /// The part of the curve's counts that no longer matters.
+    faded: Cell<CurveCounts>,
+}
+
+impl Sampler {
+    pub(super) fn new() -> Self {
+        Self {
+            next: Cell::new(1),
+            random: Cell::new(runtime::random()),
+            clients: RefCell::new(HotKeys::new(0)),
+            key: RefCell::default(),
+            aged_at: Cell::new(Instant::now()),
+            aged_period: Cell::default(),
+            faded: Cell::default(),
+        }
+    }
+
+    #[cold]
+    fn sample_client(&self, requests: u64, state: &ConnectionState) {
+        let mut samples = 0;
+        while self.next.get() <= requests {
+            // A random gap avoids aliasing with clients that take turns.
+            self.random.set(splitmix64(self.random.get()));
+            let gap = 1 + self.random.get() % (2 * CLIENTS_SAMPLE - 1);
+            self.next.set(self.next.get() + gap);
+            samples += 1;
+        }
+        if let Some(source) = &state.source {
+            let identity = state.session.caller().identity();
+            let key = &mut *self.key.borrow_mut();
+            Client::encode(source, identity.as_ref().map_or("", |it| &it.id), key);
+            let mut clients = self.clients.borrow_mut();
+            clients.add(KeyHash::of(key), key, samples);
+        }
+    }
+
+    fn period(&self) -> Duration {
+        self.aged_period.get() + self.aged_at.get().elapsed()
+    }
+
+    fn recent_curve(&self, cluster: &Coordinator) -> CurveCounts {
+        let copy_hits = cluster.copies().counts().hits;
+        let mut counts = cluster.local().shard().curve_counts(copy_hits);
+        counts.add(&self.faded.get(), -1.0);
+        counts
+    }
+}
+
+impl Core {
+    /// Samples the requests that were counted since the last call, which are all this client's.
+    #[inline]
+    pub(super) fn sample_client(&self, state: &ConnectionState) {
+        let requests = self.counters.requests.get();
+        if RECORDS && requests >= self.sampler.next.get() {
+            self.sampler.sample_client(requests, state);
+        }
+    }
+
+    /// Lets old samples fade, if it is time.
+    pub(super) fn age_samples(&self, now: Instant) {
+        let sampler = &self.sampler;
+        if now.saturating_duration_since(sampler.aged_at.get()) < AGE_EVERY {
+            return;
+        }
+        sampler.aged_period.set(sampler.period() / 2);
+        sampler.aged_at.set(now);
+        sampler.clients.borrow_mut().age();
+        let mut cluster = self.cluster.borrow_mut();
+        cluster.local_mut().hot_keys_mut().age();
+        let mut faded = sampler.faded.get();
+        faded.add(&sampler.recent_curve(&cluster), CURVE_FADE);
+        sampler.faded.set(faded);
+    }
+
+    /// Copies the figures of namespaces and of the curve to where other threads may read them.
+    pub(super) fn publish_usage(&self, cluster: &Coordinator) {
+        let (shard, copy_hits) = (cluster.local().shard(), cluster.copies().counts().hits);
+        self.counters.usage.publish(|usage| {
+            usage.namespaces.clear();
+            usage.namespaces.extend(shard.namespaces(copy_hits));
+            usage.curve = self.sampler.recent_curve(cluster);
+            usage.sampled_keys = shard.sampled_keys() as u64;
+        });
+    }
+
+    pub(super) async fn samples(&self) -> Samples {
+        let (items, item_weight) = self.sample_items().await;
+        let (cluster, clients) = (self.cluster.borrow(), self.sampler.clients.borrow());
+        let keys = cluster.local().hot_keys();
+        // A count includes what its counter had before; only the rest is certain.
+        let client = |hot: HotKey| Some((Client::decode(&hot.key)?, hot.count - hot.error));
+        Samples {
+            period: self.sampler.period(),
+            keys: keys.hottest(),
+            key_samples: keys.looked_at(),
+            clients: clients.hottest().into_iter().filter_map(client).collect(),
+            client_samples: clients.looked_at(),
+            items,
+            item_weight,
+        }
+    }
+
+    /// Reads the first items of partitions. Keys are spread by their hash, so any are a fair sample.
+    async fn sample_items(&self) -> (Vec<(Box<[u8]>, usize)>, f64) {
+        let wanted = (ITEMS_SAMPLED / self.cores.get()).max(ITEMS_SAMPLED_MIN);
+        let (mut items, mut stored, mut read) = (Vec::new(), 0, 0);
+        let mut partitions = self.own_partitions(PartitionId::FIRST).peekable();
+        while partitions.peek().is_some() {
+            let piece = self.meter.begin(Work::Scan);
+            let turn_ends = read + ITEMS_PER_TURN;
+            while read < turn_ends
+                && let Some(partition) = partitions.next()
+            {
+                let cluster = self.cluster.borrow();
+                let shard = cluster.local().shard();
+                stored += shard.stored_len(partition);
+                let most = if read < wanted { ITEMS_PER_TURN } else { 0 };
+                for item in shard.sizes(partition).take(most) {
+                    read += 1;
+                    let cut = |key: &[u8]| key[..key.len().min(KEY_BYTES_KEPT)].into();
+                    items.extend(item.map(|(key, bytes)| (cut(key), bytes)));
+                }
+            }
+            self.meter.end(piece);
+            runtime::yield_to_io().await;
+        }
+        (items, stored as f64 / read.max(1) as f64)
+    }
+}

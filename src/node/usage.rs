@@ -1,0 +1,80 @@
+//! Who uses this node, without key names or addresses: the body of `/stats/usage`.
+
+use serde::Serialize;
+
+use super::LocalNode;
+use crate::clients::counted::command_names;
+use crate::store::CURVE_FACTORS;
+use crate::telemetry::commands::{self, CommandUsage};
+use crate::telemetry::usage::{StoreUsage, name_of};
+
+#[derive(Debug, Serialize)]
+pub struct Report {
+    node: String,
+    namespaces: Vec<NamespaceRow>,
+    commands: Vec<CommandUsage>,
+    hit_ratio_curve: Curve,
+}
+
+#[derive(Debug, Serialize)]
+struct NamespaceRow {
+    name: String,
+    items: u64,
+    expiring_items: u64,
+    bytes: u64,
+    quota_bytes: Option<u64>,
+    hits: u64,
+    misses: u64,
+    evictions: u64,
+    quota_evictions: u64,
+    average_ttl_ms: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct Curve {
+    reads: u64,
+    sampled_keys: u64,
+    points: Vec<CurvePoint>,
+}
+
+#[derive(Debug, Serialize)]
+struct CurvePoint {
+    factor: f64,
+    memory_bytes: u64,
+    hit_ratio: Option<f64>,
+}
+
+impl Report {
+    /// Never waits, so a data core may call it.
+    pub fn of(node: &LocalNode) -> Self {
+        let (usage, now) = (StoreUsage::of(&node.counters), node.clock.now());
+        let namespaces = usage.namespaces.iter().map(|it| NamespaceRow {
+            name: name_of(it).to_owned(),
+            items: it.items,
+            expiring_items: it.expiring,
+            bytes: it.bytes,
+            quota_bytes: it.quota_bytes,
+            hits: it.hits,
+            misses: it.misses,
+            evictions: it.evictions,
+            quota_evictions: it.quota_evictions,
+            average_ttl_ms: it.average_ttl_ms(now),
+        });
+        let ratios = CURVE_FACTORS.into_iter().zip(usage.curve.hit_ratios());
+        let points = ratios.map(|(factor, hit_ratio)| CurvePoint {
+            factor,
+            memory_bytes: (node.memory.items.get() as f64 * factor) as u64,
+            hit_ratio,
+        });
+        Self {
+            node: node.settings.node_id.clone(),
+            namespaces: namespaces.collect(),
+            commands: commands::requested(&node.counters, command_names()),
+            hit_ratio_curve: Curve {
+                reads: usage.curve.reads as u64,
+                sampled_keys: usage.sampled_keys,
+                points: points.collect(),
+            },
+        }
+    }
+}
