@@ -5,6 +5,7 @@ mod at_rest;
 mod cases;
 mod chart;
 mod cluster;
+mod collections;
 mod compare;
 mod conditional;
 mod copy;
@@ -73,6 +74,7 @@ enum Command {
     Quorum(Timing),
     /// Measures conditional writes, linearizable reads and a contended counter
     Conditional(Timing),
+    Collections(collections::Options),
     Members(members::Options),
     Tls(tls::Options),
     Stalls(stalls::Options),
@@ -129,6 +131,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Cores(options) => cores::run(&options, targets),
         Command::Quorum(timing) => quorum::run(timing, targets),
         Command::Conditional(timing) => conditional::run(timing, targets),
+        Command::Collections(options) => collections::run(&options, targets),
         Command::Members(options) => members::run(&options, targets),
         Command::Tls(options) => tls::run(&options, targets),
         Command::Stalls(options) => stalls::run(&options, targets),

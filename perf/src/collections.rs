@@ -1,0 +1,322 @@
+//! What hashes, lists, sets and sorted sets cost beside Valkey: CPU time by size, the time to fill a
+//! tag set, and the memory of small ones.
+//!
+//! The servers share CPU 0, and the load has CPU 1.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use hypercache_perf::chance::Random;
+use hypercache_perf::fail;
+use hypercache_perf::servers::{ALL_THREADS, Cluster, pin, resident_bytes, this_build, usage};
+
+use crate::cases::Timing;
+use crate::files::Folder;
+use crate::load::Load;
+use crate::peer::Peer;
+use crate::report::{Table, Targets};
+use crate::resp;
+
+const ONE_NODE: &str = "one node";
+const THREE_NODES: &str = "three nodes";
+const VALKEY: &str = "Valkey";
+
+/// How many keys the load uses. A pipeline has one request for each.
+const KEYS: usize = 8;
+
+/// The most members that one request adds.
+const MEMBERS_AT_ONCE: usize = 10_000;
+
+/// Up to this size, one node may take as much CPU time and memory as Valkey.
+const SMALL: usize = 100;
+
+/// The allocators take a moment to return what a burst of requests needed.
+const SETTLED: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// CPU time per write and per read, by size
+    Cpu,
+    /// The time to fill a set with one SADD after another
+    Fill,
+    /// Bytes per small collection
+    Memory,
+}
+
+/// Measures hashes, lists, sets and sorted sets beside Valkey
+#[derive(clap::Args)]
+pub struct Options {
+    #[arg(value_enum, default_values_t = Part::value_variants().iter().copied())]
+    parts: Vec<Part>,
+    /// The sizes for which CPU time is measured
+    #[arg(long, value_delimiter = ',', default_value = "100,1000,10000,100000")]
+    sizes: Vec<usize>,
+    /// The sizes to which a set is filled
+    #[arg(long, value_delimiter = ',', default_value = "1000,10000,30000")]
+    fills: Vec<usize>,
+    /// How many members the small collections of one measurement have in all
+    #[arg(long, default_value_t = 1_000_000)]
+    members: usize,
+    #[command(flatten)]
+    timing: Timing,
+}
+
+/// Commands on one type. In their words `M` is a member, `N` its number, and `X` a member that the
+/// collection does not have.
+struct Family {
+    name: &'static str,
+    /// The command that fills a key, and its words for each member.
+    fill: (&'static str, &'static str),
+    /// Writes that together leave the size as it is. `R` is a random number.
+    writes: &'static [&'static str],
+    read: &'static str,
+}
+
+const FAMILIES: [Family; 4] = [
+    Family {
+        name: "hash",
+        fill: ("HSET", "M value:N"),
+        writes: &["HSET M value:R"],
+        read: "HGET M",
+    },
+    Family {
+        name: "list",
+        fill: ("RPUSH", "M"),
+        writes: &["RPUSH M", "LPOP"],
+        read: "LINDEX N",
+    },
+    Family {
+        name: "set",
+        fill: ("SADD", "M"),
+        writes: &["SADD X", "SREM X"],
+        read: "SISMEMBER M",
+    },
+    Family {
+        name: "zset",
+        fill: ("ZADD", "N M"),
+        writes: &["ZADD R M"],
+        read: "ZSCORE M",
+    },
+];
+
+/// Valkey stores these in two to eight bytes each.
+const INTEGER_SET: (&str, &str) = ("SADD", "N");
+
+/// Replaces the placeholder in a word. Members have 24 bytes.
+fn word(template: &str, number: usize, random: usize) -> String {
+    match template.split_at(template.len() - 1) {
+        ("", "M") => format!("cache:entry:{number:012}"),
+        ("", "X") => format!("cache:other:{number:012}"),
+        (prefix, "N") => format!("{prefix}{number}"),
+        (prefix, _) => format!("{prefix}{random}"),
+    }
+}
+
+fn push_request(out: &mut Vec<u8>, command: &str, key: &str, arguments: Vec<String>) {
+    let words = [command, key]
+        .into_iter()
+        .chain(arguments.iter().map(String::as_str));
+    out.extend(resp::request(&Vec::from_iter(words)));
+}
+
+/// Appends the requests that give a key `size` members, and returns their number.
+fn push_fill(out: &mut Vec<u8>, (command, words): (&str, &str), key: &str, size: usize) -> usize {
+    for first in (0..size).step_by(MEMBERS_AT_ONCE) {
+        let numbers = first..size.min(first + MEMBERS_AT_ONCE);
+        let member = |number| words.split(' ').map(move |one| word(one, number, 0));
+        push_request(out, command, key, numbers.flat_map(member).collect());
+    }
+    size.div_ceil(MEMBERS_AT_ONCE)
+}
+
+struct Server {
+    name: &'static str,
+    processes: Cluster,
+    connection: BufReader<TcpStream>,
+}
+
+impl Server {
+    /// `None` if Valkey is not installed.
+    fn start(name: &'static str) -> io::Result<Option<Self>> {
+        let (processes, address) = if name == VALKEY {
+            let Some((valkey, _)) = Peer::Valkey.start(&Load::default(), &[], &Folder::new())?
+            else {
+                return Ok(None);
+            };
+            let address = valkey.addresses[0].api.clone();
+            (valkey, address)
+        } else {
+            let count = if name == ONE_NODE { 1 } else { 3 };
+            let mut nodes = Cluster::new(count, &[0], &[("MEMORY_LIMIT", "1GiB")])?;
+            nodes.all_protocols = true;
+            let address = nodes.addresses[0].redis.clone();
+            (nodes.launch_all(&this_build()?)?, address)
+        };
+        let connection = TcpStream::connect(address)?;
+        connection.set_nodelay(true)?;
+        Ok(Some(Self {
+            name,
+            processes,
+            connection: BufReader::new(connection),
+        }))
+    }
+
+    fn start_all() -> io::Result<Vec<Self>> {
+        let servers = [ONE_NODE, THREE_NODES, VALKEY].map(Self::start);
+        servers.into_iter().filter_map(Result::transpose).collect()
+    }
+
+    /// Sends requests whose replies are numbers or strings. An error or a miss fails.
+    fn ask(&mut self, requests: &[u8], count: usize) -> io::Result<()> {
+        self.connection.get_mut().write_all(requests)?;
+        let mut line = String::new();
+        for _ in 0..count {
+            line.clear();
+            self.connection.read_line(&mut line)?;
+            match line.as_bytes() {
+                [b':', ..] => {}
+                [b'$', b'0'..=b'9', ..] => drop(self.connection.read_line(&mut line)?),
+                _ => return fail(format!("{} replied {line:?}", self.name)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends what `push` makes for each key; it returns how many requests that is.
+    fn for_each_key(
+        &mut self,
+        mut push: impl FnMut(&mut Vec<u8>, &str) -> usize,
+    ) -> io::Result<()> {
+        let mut requests = Vec::new();
+        let count = (0..KEYS)
+            .map(|key| push(&mut requests, &key.to_string()))
+            .sum();
+        self.ask(&requests, count)
+    }
+
+    fn cpu_s(&self) -> io::Result<f64> {
+        Ok(usage(&self.processes.pids())?[ALL_THREADS].ran_s)
+    }
+
+    /// The CPU time in microseconds that each of these requests takes, on keys of `size` members.
+    fn cpu_us(&mut self, templates: &[&str], size: usize, lasts: Duration) -> io::Result<f64> {
+        // Another seed each time, or ZADD would find its scores unchanged.
+        let mut random = Random::new(self.cpu_s()?.to_bits());
+        let (before, began, mut count) = (self.cpu_s()?, Instant::now(), 0);
+        while began.elapsed() < lasts {
+            let (number, other) = (random.below(size), random.below(size));
+            for template in templates {
+                let mut words = template.split(' ');
+                let command = words.next().unwrap_or_default();
+                let arguments = Vec::from_iter(words.map(|one| word(one, number, other)));
+                self.for_each_key(|out, key| {
+                    push_request(out, command, key, arguments.clone());
+                    1
+                })?;
+                count += KEYS;
+            }
+        }
+        Ok((self.cpu_s()? - before) * 1e6 / count as f64)
+    }
+}
+
+pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    pin(&[1])?;
+    options.parts.iter().try_for_each(|part| match part {
+        Part::Cpu => cpu(&options.sizes, options.timing, targets),
+        Part::Fill => fill(&options.fills),
+        Part::Memory => memory(options.members, targets),
+    })
+}
+
+/// Bounds one node's figure by Valkey's, if that was measured.
+fn at_most_valkeys(targets: &mut Targets, table: &Table, row: &str, unit: &str) {
+    let ratio = table.get(row, ONE_NODE).median() / table.get(row, VALKEY).median();
+    if !ratio.is_nan() {
+        targets.at_most(&format!("{row}: {unit}, to Valkey"), ratio, 1.0);
+    }
+}
+
+fn cpu(sizes: &[usize], timing: Timing, targets: &mut Targets) -> io::Result<()> {
+    let (mut servers, mut table) = (Server::start_all()?, Table::default());
+    for (family, &size) in FAMILIES
+        .iter()
+        .flat_map(|one| std::iter::repeat(one).zip(sizes))
+    {
+        for server in &mut servers {
+            server.for_each_key(|out, key| {
+                push_request(out, "DEL", key, Vec::new());
+                1 + push_fill(out, family.fill, key, size)
+            })?;
+        }
+        for (what, templates) in [("write", family.writes), ("read", &[family.read][..])] {
+            let row = format!("{} of {size}, {what}", family.name);
+            for _ in 0..timing.rounds {
+                for server in &mut servers {
+                    let cpu_us = server.cpu_us(templates, size, timing.seconds)?;
+                    table.push(&row, server.name, cpu_us);
+                }
+            }
+            if size <= SMALL {
+                at_most_valkeys(targets, &table, &row, "CPU");
+            }
+        }
+    }
+    print!("\n**CPU us/request**\n{table}");
+    Ok(())
+}
+
+fn fill(sizes: &[usize]) -> io::Result<()> {
+    let mut table = Table::default();
+    for mut server in Server::start_all()? {
+        for &size in sizes {
+            let (began, key) = (Instant::now(), format!("tag:{size}"));
+            for number in 0..size {
+                let mut request = Vec::new();
+                push_request(&mut request, "SADD", &key, vec![word("M", number, 0)]);
+                server.ask(&request, 1)?;
+            }
+            let seconds = began.elapsed().as_secs_f64();
+            table.push(&format!("{size} members"), server.name, seconds);
+        }
+    }
+    print!("\n**Seconds to fill a set**\n{table}");
+    Ok(())
+}
+
+fn memory(members: usize, targets: &mut Targets) -> io::Result<()> {
+    let mut table = Table::default();
+    let fills = FAMILIES.iter().map(|family| (family.name, family.fill));
+    for (name, fill) in fills.chain([("set of integers", INTEGER_SET)]) {
+        for size in [5, SMALL] {
+            let row = format!("{name}, {size} members");
+            for server in [ONE_NODE, VALKEY] {
+                if let Some(mut server) = Server::start(server)? {
+                    let bytes = bytes_per_key(&mut server, fill, size, members / size / KEYS)?;
+                    table.push(&row, server.name, bytes);
+                }
+            }
+            at_most_valkeys(targets, &table, &row, "memory");
+        }
+    }
+    print!("\n**Resident bytes per key**\n{table}");
+    Ok(())
+}
+
+fn bytes_per_key(
+    server: &mut Server,
+    fill: (&str, &str),
+    size: usize,
+    pipelines: usize,
+) -> io::Result<f64> {
+    let pid = server.processes.pids()[0];
+    let before = resident_bytes(pid)?;
+    for pipeline in 0..pipelines {
+        server
+            .for_each_key(|out, key| push_fill(out, fill, &format!("{pipeline:09}:{key}"), size))?;
+    }
+    std::thread::sleep(SETTLED);
+    Ok(resident_bytes(pid)?.saturating_sub(before) as f64 / (pipelines * KEYS) as f64)
+}
