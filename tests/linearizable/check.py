@@ -3,7 +3,7 @@
     NODE=… PLANTED=… KEPT=… LASTS=… python3 -m unittest check
 
 PLANTED is a node like NODE, but built with the feature `mutations`. KEPT is the directory of the built clients,
-`linearizable` and `locks`; histories of which something is wrong are written there. Clients work for LASTS seconds.
+`linearizable`, `collections` and `locks`; wrong histories are written there. Clients work for LASTS seconds.
 It needs a network namespace of its own, in which it sets packet filters.
 """
 
@@ -94,18 +94,28 @@ def one_by_one(cluster, faults):
 
 
 class LinearizableTest(unittest.TestCase):
-    def use(self, node, clients, faults=(), **settings):
+    def use(self, node, clients, faults=(), port=API, **settings):
         settings |= {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
         with (
             tempfile.TemporaryDirectory() as directory,
             Cluster(node, directory, [1] * NODES, groups=GROUPS, **settings) as cluster,
         ):
-            nodes = [cluster.address(number, API) for number in cluster.processes]
+            nodes = [cluster.address(number, port) for number in cluster.processes]
             return run_clients(self.id(), [*clients, *nodes], one_by_one(cluster, faults))
 
     def test_there_is_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
         self.assertEqual(status, 0, said)
+
+    def test_collections_have_an_order_while_nodes_fail(self):
+        status, said = self.use(NODE, [KEPT / "collections", LASTS, KEPT], FAULTS, REDIS)
+        self.assertEqual(status, 0, said)
+
+    def test_a_planted_fault_is_found_in_collections(self):
+        clients = [KEPT / "collections", str(GUARD_S), KEPT]
+        status, said = self.use(os.environ["PLANTED"], clients, port=REDIS, PLANTED_FAULT="ForgetPromises")
+        self.assertEqual(status, 1, said)
+        self.assertIn("ended as Illegal", said)
 
     def test_a_lock_has_one_holder_and_growing_tokens(self):
         status, said = self.use(NODE, [KEPT / "locks", "http", LASTS], FAULTS)
