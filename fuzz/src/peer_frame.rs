@@ -8,8 +8,8 @@
 
 use hypercache::cluster::membership::Terms;
 use hypercache::cluster::message::{
-    Answer, FORMAT, Frames, PeerOp, Place, Split, Verdicts, answers, begin_answers, join,
-    pack_verdicts, split,
+    Answer, FORMAT, Frames, PeerOp, Place, ProposeOp, Split, Verdicts, answers, begin_answers,
+    join, pack_verdicts, split,
 };
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::peers::keys;
@@ -66,11 +66,12 @@ fn operation(body: &[u8]) {
     assert_eq!(PeerOp::decode(&again), Ok(op));
     match op {
         PeerOp::Prepare(op) => assert!(!op.key.is_empty()),
-        PeerOp::Withdraw { key, .. } => assert!(!key.is_empty()),
+        PeerOp::Withdraw { key, .. } | PeerOp::Get { key } => assert!(!key.is_empty()),
         PeerOp::Lease(op) => assert!(!op.key.is_empty()),
         PeerOp::Write(write)
         | PeerOp::Apply(write)
         | PeerOp::Offer(write)
+        | PeerOp::Propose(ProposeOp { write, .. })
         | PeerOp::Accept { write, .. } => {
             assert!(!write.key.is_empty());
             assert!(write.value.is_some() || write.expires_at.is_some());
@@ -88,7 +89,7 @@ fn operation(body: &[u8]) {
         PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {
             assert!(hashes.iter().count() * 8 <= body.len())
         }
-        PeerOp::Read { .. } | PeerOp::Compare { .. } => {}
+        PeerOp::Read { .. } | PeerOp::Compare { .. } | PeerOp::Behind => {}
     }
 }
 

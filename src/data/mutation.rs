@@ -110,6 +110,26 @@ pub enum Mutation {
     NoDoubt,
     /// A node that copies a disputed kept value sides with the value.
     TrustDoubted,
+    /// A write is acknowledged before all prompt owners have it.
+    ReplyAtQuorum,
+    /// An owner that refused a committed write does not get it again.
+    RefusalIsStored,
+    /// A conditional write leaves a hint before it is committed.
+    HintUncommitted,
+    /// An owner that was left behind still serves reads alone.
+    IgnoreNotice,
+    /// An owner accepts a proposal although it has a newer item than the base.
+    SkipBaseCheck,
+    /// A proposer stores its write before another owner has checked the base.
+    AcceptOwnProposal,
+    /// An owner that is still copying a partition accepts proposals.
+    AcceptWhileCopying,
+    /// An owner accepts a delayed copy of a proposal that it has refused.
+    ForgetRefusals,
+    /// A proposer withdraws a ballot although an owner's answer was lost.
+    WithdrawLostProposal,
+    /// A queued change is answered from a round that began before it did.
+    AnswerLateFollowers,
 }
 
 impl Mutation {

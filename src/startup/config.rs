@@ -12,7 +12,7 @@ use crate::cluster::coordinator::ACK_WINDOW_MS;
 use crate::cluster::coordinator::Config;
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{self, Identity, Membership, ProcessId};
-use crate::cluster::promises::PROMISES_KEPT;
+use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::node::limits;
@@ -155,6 +155,7 @@ fn cluster_config(
         patience_ms: ms(settings.peer_timeout),
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
+        turn_ms: TURN_MS,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         drop_grace_ms: ms(settings.drop_grace),
         bootstrap_timeout_ms: ms(settings.bootstrap_timeout),

@@ -43,6 +43,8 @@ pub struct ClusterCounts {
     pub touches_dropped: u64,
     /// Peers that answer much more slowly than the others.
     pub peers_slow: u64,
+    /// 1 while a peer has left this core behind.
+    pub behind: u64,
     /// What membership has to know for marks.
     pub known: CoresKnow,
     pub frames_sent: u64,
@@ -72,6 +74,7 @@ impl ClusterCounts {
             denied: stats.denied,
             touches_dropped: stats.hits_unshared,
             peers_slow: cluster.slow_peers() as u64,
+            behind: u64::from(cluster.is_behind()),
             known: CoresKnow {
                 removing_since: cluster.local().shard().removing_since(),
                 newest: cluster.local().newest(),

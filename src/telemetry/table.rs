@@ -157,6 +157,8 @@ const OTHERS: &[Metric] = &[
     gauge("dist.tombstones.overdue", "Tombstones kept beyond their limits until all owners are in sync or memory is needed", Sum(|c| c.cluster.tombstones_overdue)).field("TombstonesOverdue"),
     gauge("dist.peers.slow", "Peers that reads avoid because they answer late", Max(|c| c.cluster.peers_slow)).field("PeersSlow"),
     counter("dist.hedges", "Reads that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
+    counter("dist.owners.left_behind", "Times that writes stopped waiting for an owner that was slow or unreachable", Sum(|c| c.cluster.coordinator.left_behind)).field("OwnersLeftBehind"),
+    gauge("dist.behind", "1 while other nodes have left this one behind, so that it forwards its reads", Max(|c| c.cluster.behind)).field("Behind"),
     counter("dist.denied", "Values dropped because another owner has evicted them or a newer write", Sum(|c| c.cluster.denied)).field("Denied"),
     counter("dist.touches.sent", "Hits reported to the other owners of their keys", Sum(|c| c.cluster.coordinator.touches)).field("TouchesSent"),
     counter("dist.touches.dropped", "Hits not reported because too many were waiting", Sum(|c| c.cluster.touches_dropped)).field("TouchesDropped"),

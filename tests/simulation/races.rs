@@ -6,6 +6,8 @@
 //! those that write.
 //! Coordinators and stores are real; there is no membership protocol. Each history must be linearizable.
 
+mod scripted;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
 use hypercache_data::cluster::membership::{PROTOCOL, ProcessId, State};
 use hypercache_data::cluster::message::{FORMAT, Frames, PeerOp, WriteOp};
-use hypercache_data::cluster::promises::PROMISES_KEPT;
+use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::cluster::view::Node;
 use hypercache_data::cluster::zone::Zone;
@@ -59,6 +61,7 @@ struct Race {
     /// How often each node has restarted.
     lives: [u8; NODES],
     promises_kept: usize,
+    turn_ms: u64,
     now: UnixMs,
     /// The clock of the history: it counts steps.
     step: u64,
@@ -79,12 +82,13 @@ fn ix(node: usize) -> NodeIx {
 }
 
 impl Race {
-    fn new(seed: u64, promises_kept: usize) -> Self {
+    fn new(seed: u64, promises_kept: usize, turn_ms: u64) -> Self {
         let mut race = Self {
             rng: Rng::new(seed),
             nodes: Vec::new(),
             lives: [0; NODES],
             promises_kept,
+            turn_ms,
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
             flights: BTreeMap::new(),
@@ -121,6 +125,7 @@ impl Race {
         let config = Config {
             patience_ms: 8_000,
             promises_kept: self.promises_kept,
+            turn_ms: self.turn_ms,
             ..core_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)
         };
         let origin = Origin::of(&format!("n{node}"), self.lives[node]);
@@ -132,12 +137,17 @@ impl Race {
     fn bootstrap(&mut self) {
         while self.nodes.iter().any(|node| node.sync().missing() > 0) {
             self.pass(10);
-            for (from, to) in links() {
-                while let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Bulk) {
-                    let frame = frame.to_vec();
-                    let answer = self.handle_frame(to, &frame);
-                    self.nodes[from].answered(ix(to), Lane::Bulk, sequence, &answer, self.now);
-                }
+            self.carry_bulk();
+        }
+    }
+
+    /// Delivers hints and comparisons.
+    fn carry_bulk(&mut self) {
+        for (from, to) in links() {
+            while let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Bulk) {
+                let frame = frame.to_vec();
+                let answer = self.handle_frame(to, &frame);
+                self.nodes[from].answered(ix(to), Lane::Bulk, sequence, &answer, self.now);
             }
         }
     }
@@ -197,7 +207,12 @@ impl Race {
     }
 
     fn begin(&mut self, ask: Ask) {
-        let (number, node) = (self.attempts.len(), self.rng.below(NODES));
+        let node = self.rng.below(NODES);
+        self.begin_at(node, ask);
+    }
+
+    fn begin_at(&mut self, node: usize, ask: Ask) {
+        let number = self.attempts.len();
         let (action, consistency) = action(&ask);
         let command = Command {
             hash: KeyHash::of(&self.key),
@@ -249,8 +264,7 @@ impl Race {
                     .unwrap()
                     .flatten()
                     .flat_map(PeerOp::decode);
-                let writes =
-                    operations.any(|op| matches!(op, PeerOp::Accept { .. } | PeerOp::Write(_)));
+                let writes = operations.any(|op| op.write().is_some());
                 let is_slow = self.rng.below(if writes { 2 } else { 20 }) == 0;
                 let flight = Flight {
                     slowness: if is_slow { 100 } else { 1 },
@@ -272,6 +286,10 @@ impl Race {
         if self.rng.below(flight.slowness) > 0 {
             return;
         }
+        self.move_on(from, to, delivery);
+    }
+
+    fn move_on(&mut self, from: usize, to: usize, delivery: Delivery) {
         let mut flight = self.flights.remove(&(from, to)).unwrap();
         if delivery == Delivery::Lost {
             self.nodes[from].failed(ix(to), Lane::Data, flight.sequence, self.now);
@@ -329,6 +347,12 @@ impl Race {
         {
             return false;
         }
+        self.restart(node);
+        self.bootstrap();
+        true
+    }
+
+    fn restart(&mut self, node: usize) {
         self.lives[node] += 1;
         self.nodes[node] = self.empty_node(node);
         self.open
@@ -338,13 +362,13 @@ impl Race {
             let view = self.view(other);
             self.nodes[other].set_view(view, self.now);
         }
-        self.bootstrap();
-        true
     }
 }
 
 fn race(seed: u64) -> Result<(), Broken> {
-    let mut race = Race::new(seed, [0, PROMISES_KEPT][seed as usize % 2]);
+    // Without turns, nodes outbid each other far more often. Safety must not depend on them.
+    let turn_ms = [0, TURN_MS][seed as usize / 2 % 2];
+    let mut race = Race::new(seed, [0, PROMISES_KEPT][seed as usize % 2], turn_ms);
     (0..HISTORIES).try_for_each(|number| race.history(number))
 }
 
@@ -368,6 +392,8 @@ fn faults_that_need_a_rare_order_are_found() {
         Mutation::CountFormerProcess,
         Mutation::ForgetUnsettled,
         Mutation::WithdrawEarlier,
+        Mutation::SkipBaseCheck,
+        Mutation::AcceptOwnProposal,
     ];
     missed.retain(|&mutation| {
         plant(Some(mutation));
@@ -383,7 +409,7 @@ fn faults_that_need_a_rare_order_are_found() {
 #[test]
 fn promises_do_not_pile_up_however_many_keys_are_changed() {
     let kept = 50;
-    let mut race = Race::new(0, kept);
+    let mut race = Race::new(0, kept, TURN_MS);
     for number in 0..40 * kept {
         race.key = format!("key-{number}").into_bytes();
         race.begin(match number % 2 {

@@ -21,7 +21,7 @@ use hypercache_data::cluster::membership::{
     self, Action as MemberAction, CoresKnow, Identity, Member, Membership, ProcessId, State,
 };
 use hypercache_data::cluster::message;
-use hypercache_data::cluster::promises::PROMISES_KEPT;
+use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::cluster::snapshot::Saved;
 use hypercache_data::cluster::view::{Placements, Views};
@@ -472,6 +472,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         patience_ms: PEER_TIMEOUT_MS,
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
+        turn_ms: TURN_MS,
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,
         copies_bytes_max: 1 << 20,

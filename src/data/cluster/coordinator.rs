@@ -1,43 +1,38 @@
 //! One core's part of the cluster. It coordinates operations on the core's partitions, serves the
 //! matching core of each peer, and keeps replicas in sync.
 //!
-//! **A write** is stamped with a version, applied locally if this node is an owner, and sent to the
-//! other owners in parallel.
+//! # How it is driven
 //!
-//! ```text
-//!            enough owners stored it ────────────► Stored / Deleted
-//!  started ─┤ an owner has a newer version ──────► restamped and resent (once)
-//!            a quorum is no longer possible ─────► TooFewOwners: may or may not survive
-//! ```
+//! A [`Coordinator`] does no I/O and reads no clock. Its owner passes in events, in any order:
 //!
-//! An acknowledgement counts only if the owner applied the write and holds the partition. An owner
-//! that restarted empty stores the write, but cannot tell whether it is newer than earlier
-//! acknowledged writes. If an owner is down or slow, or its outbox is full, the write is queued as
-//! a hint.
+//! | event | call |
+//! |---|---|
+//! | a client's command | [`get_here`](Coordinator::get_here) or [`write_here`](Coordinator::write_here); if they decline, [`run`](Coordinator::run) with a batch |
+//! | a peer's frame | [`handle_frame`](Coordinator::handle_frame), which writes the response at once |
+//! | the response to a frame, or its failure | [`answered`](Coordinator::answered), [`failed`](Coordinator::failed) |
+//! | a change of members | [`set_view`](Coordinator::set_view) |
+//! | time | [`tick`](Coordinator::tick) every 20 ms, or after [`quiet_ms`](Coordinator::quiet_ms) |
 //!
-//! An owner may have a newer version from a clock that runs ahead. The write is then restamped once
-//! enough owners have responded, which puts it above everything acknowledged before it started. An
-//! owner that has an even newer version after that still counts: the two writes were concurrent,
-//! and ours is ordered first. An owner that has the same version from a lower origin stores
-//! nothing, so the write is restamped again, up to [`RESTAMPS_MAX`] times.
+//! After each event it collects the work that is due:
 //!
-//! An owner may store a write, restart empty, and copy from the others before the write reaches
-//! them. Its acknowledgement must not form a quorum with theirs. They know its new process by then,
-//! so each acknowledgement names its owner's [`Configuration`], and counts only if this core knew
-//! that one before it sent the write. If too few count, the write is restamped and resent.
+//! 1. [`take_finished`](Coordinator::take_finished) returns the batches that have all their outcomes.
+//! 2. [`take_dirty`](Coordinator::take_dirty) names the connections with something to send, and
+//!    [`poll`](Coordinator::poll) returns the next frame of each. Every frame must be answered or failed.
 //!
-//! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
-//! [`Config::ack_window_ms`] ago. Either is restamped, and never counts as overwritten.
+//! # Where things are
 //!
-//! **A read** at ONE is served locally if this node owns and holds the partition. Otherwise the
-//! owners are tried in turn. At QUORUM and ALL, the coordinator compares that many responses,
-//! returns the newest and repairs outdated owners. Responses from owners that are still catching up
-//! do not count.
+//! | module | job |
+//! |---|---|
+//! | `operations` | starts commands, and keeps those that wait |
+//! | `alone`, `forward`, `reads` | reads served here, by one other owner, and by a quorum |
+//! | `writes`, `changes` | plain writes; conditional writes and LINEARIZABLE reads |
+//! | `spread` | holds a write's reply until all prompt owners have it |
+//! | `leases` | reads that request a lease |
+//! | `hedging`, `lagging` | avoids slow owners; leaves them behind |
+//! | `links`, `answers` | sends frames; routes their answers |
+//! | `replay`, `touches`, `disputes` | hints, shared recency, and locks that a floor denies |
 //!
-//! See `changes` for **conditional writes** and LINEARIZABLE reads, `leases` for reads that
-//! request a lease, `hedging` for slow owners, `touches` for shared recency, and `disputes` for locks that a floor denies.
-//!
-//! Invariants:
+//! # Invariants
 //!
 //! - Every operation gets exactly one outcome, and a batch is returned when all its operations have
 //!   one.
@@ -59,11 +54,13 @@ mod counters;
 pub(super) mod disputes;
 mod forward;
 mod hedging;
+mod lagging;
 mod leases;
 mod links;
 mod operations;
 mod reads;
 mod replay;
+mod spread;
 mod targets;
 mod touches;
 mod writes;
@@ -341,8 +338,9 @@ impl Coordinator {
         self.forget_promises(FORGET_STEPS, now);
         self.local.leases_mut().tick(now);
         self.hedge();
+        self.judge_peers(now);
         self.retry_refused(now);
-        self.changes.turns.end_rest();
+        self.changes.turns.tick(now);
         self.go_on_with_changes(now);
     }
 
@@ -360,7 +358,9 @@ impl Coordinator {
             && self.hints.is_empty()
             && self.activities.is_empty()
             && !shard.is_clearing(now)
-            && links.all(|(_, link)| is_still(&link.data) && is_still(&link.bulk));
+            && links.all(|(_, link)| {
+                is_still(&link.data) && is_still(&link.bulk) && link.lag.is_prompt()
+            });
         is_quiet.then(|| self.sync_quiet_ms(now)).flatten()
     }
 }

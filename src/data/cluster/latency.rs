@@ -44,9 +44,13 @@ impl Latency {
     pub(super) fn check(&mut self, now: SteadyMs, late_ms: u64) -> bool {
         let is_late = self.sent.is_some_and(|sent| now.since(sent) > late_ms);
         if is_late {
-            self.slow_until = now.later(SLOW_MS);
+            self.note_late(now);
         }
         is_late
+    }
+
+    pub(super) fn note_late(&mut self, now: SteadyMs) {
+        self.slow_until = now.later(SLOW_MS);
     }
 
     #[inline]

@@ -4,7 +4,8 @@
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
-//! [`PeerOp::CompareMany`] and [`PeerOp::Touch`], which name many partitions and are themselves split.
+//! [`PeerOp::CompareMany`] and [`PeerOp::Touch`], which name many partitions and are themselves split, and
+//! [`PeerOp::Behind`], which goes to every core.
 //!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
 //! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines
@@ -30,7 +31,7 @@ pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-pub use operation::{ExchangeOp, LeaseOp, PeerOp, PrepareOp, Takes, WriteOp};
+pub use operation::{ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, Takes, WriteOp};
 pub use split::{Place, Split, join, split};
 
 /// The first byte of every frame.

@@ -18,6 +18,7 @@
 pub mod activity;
 pub mod coordinator;
 pub mod hints;
+mod lag;
 mod latency;
 pub mod leases;
 pub mod local;

@@ -9,7 +9,8 @@
 //! An owner's rules:
 //!
 //! 1. *Prepare*: refuse a ballot unless its version exceeds those of the item (or floor) and all promises,
-//!    since no two conditional writes may share a version. Otherwise record it and report the item.
+//!    since no two conditional writes may share a version. Also refuse for a while if another node's
+//!    write is in progress. Otherwise record it and report the item.
 //! 2. *Accept*: store a write if its ballot is the last one promised, and the promise is recent.
 //! 3. Refuse a plain *write* older than a promise. Respond with the ballot, which is odd
 //!    ([`Version::is_conditional`]), or with an odd version above the item if that is newer. A
@@ -61,7 +62,7 @@ pub const PROMISES_KEPT: usize = 16_384;
 /// How many promises a core keeps at most.
 pub const PROMISES_MAX: usize = 65_536;
 /// How long other proposers wait for a promised write to arrive or be withdrawn.
-pub(super) const TURN_MS: u64 = 100;
+pub const TURN_MS: u64 = 100;
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
@@ -316,21 +317,21 @@ impl Coordinator {
         let promised = self.changes.promises.get(hash).copied();
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
-        if let Some(newer) = known.or((floor >= ballot).then_some(floor)) {
-            return self.stale(hash, newer);
-        }
-        let is_own = ballot.1 == self.local.origin();
+        let newer = known.or((floor >= ballot).then_some(floor));
+        // Outbidding a write in progress could leave its outcome unknown.
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
-            is_open && other.ballot.1 != ballot.1 && age_ms < TURN_MS
+            is_open && other.ballot.1 != ballot.1 && age_ms < self.config.turn_ms
         });
-        if op.queues && (is_taken || !is_own && self.changes.turns.is_taken(hash, now)) {
-            if !is_own {
-                self.changes.turns.owe(hash);
-            }
-            return Answer::Refused(Refusal::Busy);
+        let turns = &mut self.changes.turns;
+        if newer.is_some() || is_taken || op.queues && !turns.is_next(hash, ballot.1, now) {
+            turns.note_refusal(hash, op.queues.then_some(ballot.1), now);
+            return newer.map_or(Answer::Refused(Refusal::Busy), |newer| {
+                self.stale(hash, newer)
+            });
         }
+        turns.leave_line(hash, ballot.1);
         if !planted(Mutation::ForgetPromises)
             && !self.changes.promises.give(hash, ballot, item, now)
         {
@@ -341,8 +342,19 @@ impl Coordinator {
         told
     }
 
+    /// Handles [`PeerOp::Withdraw`](super::message::PeerOp::Withdraw).
+    pub(super) fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
+        match ballot.0 {
+            Version::ZERO => self.changes.turns.leave_line(hash, ballot.1),
+            _ => self.changes.promises.withdraw(hash, ballot),
+        }
+    }
+
     /// Runs [`Coordinator::promise`] for a peer and encodes the response.
     pub(super) fn handle_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
+        if op.queues && self.is_behind() {
+            return Answer::Refused(Refusal::Behind).encode(reply);
+        }
         let hash = KeyHash::of(op.key);
         let mut answer = self.promise(hash, op, now);
         if let Answer::Promised { held, .. } = &mut answer {
@@ -360,7 +372,7 @@ impl Coordinator {
 
     /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
     /// that does not know of the clear yet. Nodes that do know ignore it.
-    fn cleared(&self, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
+    pub(super) fn cleared(&self, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
         let kept_from = self.local.shard().kept_from(key);
         (kept_from > Version::ZERO).then(|| Held {
             version: kept_from.previous(),

@@ -117,16 +117,14 @@ impl Coordinator {
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
         let admits_scan = |partition| budget.admits_keys(self.local.shard().stored_len(partition));
         match op {
-            PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_) | PeerOp::CompareMany { .. } => {
-                true
-            }
-            PeerOp::Accept { .. } | PeerOp::Withdraw { .. } | PeerOp::Touch { .. } => true,
-            PeerOp::Read { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
+            PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 reply.len() < budget.reply_end
             }
             PeerOp::Compare { partition, .. } => admits_scan(*partition),
             PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.partition),
             PeerOp::Fetch { .. } => budget.admits_item(),
+            // The answers to all others are small and quick.
+            _ => true,
         }
     }
 
@@ -139,7 +137,7 @@ impl Coordinator {
     ) {
         let refusal = match op {
             // These name many partitions, which are checked one by one.
-            PeerOp::CompareMany { .. } | PeerOp::Touch { .. } => None,
+            PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
             _ => self.refusal(op.partition()),
         };
         if let Some(refusal) = refusal {
@@ -162,6 +160,12 @@ impl Coordinator {
                 self.take_offered(hash, &write, now).encode(reply);
             }
             PeerOp::Read { key, value } => self.handle_read(key, value, now, reply),
+            PeerOp::Get { key } => self.handle_get(key, now, reply),
+            PeerOp::Behind => {
+                self.handle_notice();
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::Propose(op) => self.handle_proposal(&op, now).encode(reply),
             PeerOp::Prepare(op) => self.handle_prepare(&op, now, reply),
             PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
             PeerOp::Accept {
@@ -175,7 +179,7 @@ impl Coordinator {
             }
             PeerOp::Withdraw { key, ballot } => {
                 let hash = KeyHash::of(key);
-                self.changes.promises.withdraw(hash, ballot);
+                self.take_withdrawal(hash, ballot);
                 let holding = self.sync.holds(hash.partition());
                 Answer::Stored { holding }.encode(reply);
                 self.changes.turns.wake(hash);
@@ -271,6 +275,18 @@ impl Coordinator {
                 _ => Answer::Stored { holding },
             },
             Err(_) => Answer::Refused(Refusal::TooLarge),
+        }
+    }
+
+    /// Serves a read at ONE, unless another owner may have a newer value.
+    fn handle_get(&mut self, key: &[u8], now: UnixMs, reply: &mut Vec<u8>) {
+        let hash = KeyHash::of(key);
+        let is_unsure = !self.sync.holds(hash.partition())
+            && self.view.has_floors()
+            && self.local.resident(hash, key).is_some();
+        match self.is_behind() || is_unsure {
+            true => Answer::Refused(Refusal::Behind).encode(reply),
+            false => self.handle_read(key, true, now, reply),
         }
     }
 

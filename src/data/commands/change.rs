@@ -61,6 +61,12 @@ pub enum Change<V> {
 pub trait Decide: fmt::Debug + Send + Sync {
     /// Returns the key's new state given `present`, or the reason it stays unchanged.
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged>;
+
+    /// Whether the decision may depend on [`Present::version`]. If not, it can share a write with
+    /// the changes queued before it.
+    fn needs_version(&self) -> bool {
+        true
+    }
 }
 
 /// An increment or decrement of a decimal value.
@@ -128,6 +134,17 @@ pub struct Made<'a> {
 }
 
 impl Made<'_> {
+    /// The key's value once this is written under `version`.
+    pub fn present(&self, version: Version, now: UnixMs) -> Option<Present<'_>> {
+        let is_current = self.expires_at.is_none_or(|at| at > now);
+        Some(Present {
+            version,
+            value: self.value.as_deref().filter(|_| is_current)?,
+            attributes: Attributes::of(&self.attributes),
+            expires_at: self.expires_at,
+        })
+    }
+
     pub fn into_owned(self) -> Made<'static> {
         Made {
             value: self.value.map(|value| Cow::Owned(value.into_owned())),
@@ -174,6 +191,15 @@ impl<V> Change<V> {
     /// Whether the change depends on the current value, not just its existence.
     pub fn needs_value(&self) -> bool {
         !matches!(self, Self::Put { .. } | Self::Delete)
+    }
+
+    /// Whether the change, under this condition, depends on the current value's version.
+    pub fn needs_version(&self, condition: Condition) -> bool {
+        match (self, condition) {
+            (_, Condition::Version(_) | Condition::Lease(_)) => true,
+            (Self::Decided(decides), _) => decides.needs_version(),
+            _ => false,
+        }
     }
 
     /// Converts the values to another representation.
@@ -308,7 +334,7 @@ fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
 }
 
 impl Addition {
-    pub(crate) fn make(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn make(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let (number, expires_at) = match present {
             _ if is_collection(present) => return Err(Unchanged::WrongType),
             Some(known) => {

@@ -6,30 +6,22 @@
 //!                            └─► job (a batch, a listing) ─► run
 //! ```
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
 use serde_json::json;
 
 use super::other_cores::ConnectionState;
-use super::peer_links::{address_of, keys_of};
 use super::{Core, spans};
 use crate::auth::Scope;
 use crate::clients::counted;
 use crate::clients::http::{
     self, HttpFormat, Job, Request, Route, batch, leases, list, prefetch, router,
 };
-use crate::clients::keyspace::scan;
 use crate::clock::UnixMs;
-use crate::cluster::membership::State;
 use crate::commands::{Fanout, Outcome, Via};
-use crate::hash::{CoreCount, RoughCores};
+use crate::hash::RoughCores;
 use crate::http::{Head, Method, Status};
-use crate::node::messages::Task;
-use crate::peers::keys;
-use crate::runtime;
 use crate::server::connection::Service;
 use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::pipeline::Format;
@@ -349,53 +341,5 @@ impl Core {
         });
         self.meter.end(piece);
         (Operation::List, self.listing_via(), started)
-    }
-
-    /// How far a listing goes.
-    pub(super) fn listing_via(&self) -> Via {
-        match (self.view().solo(), self.cores) {
-            (false, _) => Via::Forwarded,
-            (true, CoreCount::ONE) => Via::Local,
-            (true, _) => Via::Remote,
-        }
-    }
-
-    /// The keys of all nodes, and the ids of those that did not answer.
-    pub(super) async fn list_everywhere(
-        &self,
-        state: &ConnectionState,
-        request: &scan::Request,
-    ) -> (Vec<scan::KeyScan>, Vec<String>) {
-        self.listings.acquire().await;
-        let view = self.view();
-        let silent: Rc<RefCell<Vec<String>>> = Rc::default();
-        let others = view.nodes().filter(|(ix, _)| *ix != view.me());
-        for (_, node) in others.filter(|(_, node)| node.placed) {
-            let (id, address) = (node.id.to_string(), address_of(node));
-            let silent = Rc::clone(&silent);
-            if node.state == State::Dead {
-                silent.borrow_mut().push(id);
-                continue;
-            }
-            state.answers.expect_one();
-            let answers = Rc::clone(&state.answers);
-            let (dialing, mut request) = (self.bulk_dialing.clone(), request.clone());
-            request.format = keys::Format::of_protocol(view.protocol());
-            let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
-            runtime::spawn(async move {
-                let scan = keys_of(dialing, address, receiver, &request).await;
-                if scan.is_none() {
-                    silent.borrow_mut().push(id);
-                }
-                answers.arrived(scan.map(|scan| Task::Scan(Box::new(scan))));
-            });
-        }
-        // Also waits for the other nodes: their scans arrive in the same place.
-        let mut scans = self.list_here(state, request).await;
-        self.listings.release();
-        for scan in &mut scans {
-            scan.drop_cleared(self.cluster.borrow().local().shard());
-        }
-        (scans, silent.take())
     }
 }

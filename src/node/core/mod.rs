@@ -34,6 +34,7 @@ mod clearing;
 mod http_service;
 mod idle;
 mod key_service;
+mod listing;
 pub mod memory_limit;
 mod meter;
 mod other_cores;

@@ -347,7 +347,7 @@ impl Core {
         served
     }
 
-    /// The keys of this node, and whatever else the connection waits for.
+    /// The keys of this node.
     pub(super) async fn list_here(
         &self,
         state: &ConnectionState,

@@ -43,6 +43,10 @@ pub struct Plan {
 }
 
 impl Decide for Plan {
+    fn needs_version(&self) -> bool {
+        matches!(self.work, Work::Watch(_))
+    }
+
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let version = present.map(|known| known.version);
         let mut draft = Draft::new(present, self.moment, self.resp);

@@ -91,7 +91,10 @@ impl Coordinator {
         if self.view.solo() {
             return self.view.joined();
         }
-        consistency == Consistency::One && self.view.owns(partition) && self.sync.holds(partition)
+        consistency == Consistency::One
+            && self.view.owns(partition)
+            && self.sync.holds(partition)
+            && !self.is_behind()
     }
 
     /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.

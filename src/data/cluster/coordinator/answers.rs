@@ -1,6 +1,6 @@
 //! Routes a peer's answer, or its failure, to the work that waits for it.
 
-use super::{Coordinator, Lane};
+use super::{Coordinator, Lane, Work};
 use crate::clock::UnixMs;
 use crate::cluster::message::{Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, Refusal};
 use crate::cluster::view::{Configuration, NodeIx};
@@ -43,6 +43,9 @@ impl Coordinator {
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
             // A denial of a kept value, which is now in dispute.
             (_, Answer::Refused(Refusal::Busy)) => {}
+            (PeerOp::Prepare(_) | PeerOp::Lease(_), Answer::Refused(Refusal::Behind)) => {
+                self.peers.links[node.index()].lag.defer(self.steady.now());
+            }
             (PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_), Answer::Refused(_)) => {
                 self.counters.write_apply_refused += 1;
             }
@@ -53,24 +56,29 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.operations.pending[slot].generation == generation;
+                let pending = &self.operations.pending[slot];
+                let waits = pending.generation == generation;
+                let spreads = waits && matches!(pending.work, Work::Spread(_));
                 match op {
-                    PeerOp::Write(write) => {
-                        self.keep_hint_of_untaken(node, write, answer);
-                        if waits {
-                            self.write_answered(slot, node, write.version, answer, peer, now);
-                        }
-                    }
+                    PeerOp::Write(write) => self.keep_hint_of_untaken(node, write, answer),
+                    _ => self.hint_if_committed(node, op, Some(answer)),
+                }
+                match op {
                     _ if !waits => {}
+                    _ if spreads => self.spread_answered(slot, node, op, Some(answer)),
+                    PeerOp::Write(write) => {
+                        self.write_answered(slot, node, write, answer, peer, now)
+                    }
                     _ if *answer == Answer::Refused(Refusal::Later)
                         && self.push(node, Lane::Data, call, op) => {}
-                    PeerOp::Prepare(_) | PeerOp::Accept { .. } => {
-                        self.change_answered(slot, node, answer, peer.agrees, now);
+                    PeerOp::Prepare(_) | PeerOp::Accept { .. } | PeerOp::Propose(_) => {
+                        self.change_answered(slot, node, op, answer, peer.agrees, now);
                     }
                     PeerOp::Lease(_) => self.lease_answered(slot, answer, now),
                     _ => self.read_answered(slot, node, answer, peer.agrees, now),
                 }
             }
+            Call::Repair if matches!(op, PeerOp::Behind) => self.notice_answered(node),
             Call::Repair => {}
             Call::Hint { number } => {
                 let taken = matches!(answer, Answer::Stored { .. } | Answer::Stale { .. });
@@ -98,6 +106,7 @@ impl Coordinator {
         made_stale: &'a mut Option<NewAttributes>,
     ) -> Answer<'a> {
         let (PeerOp::Read { key, .. }
+        | PeerOp::Get { key }
         | PeerOp::Prepare(PrepareOp { key, .. })
         | PeerOp::Lease(LeaseOp { key, .. })) = op
         else {
@@ -132,26 +141,26 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let waits = self.operations.pending[slot].generation == generation;
+                let pending = &self.operations.pending[slot];
+                let waits = pending.generation == generation;
+                let spreads = waits && matches!(pending.work, Work::Spread(_));
                 match op {
-                    PeerOp::Write(write) => {
-                        self.keep_hint(node, write);
-                        if waits {
-                            self.write_failed(slot, node, write.version, now);
-                        }
+                    PeerOp::Write(write) => self.note_missed(node, write),
+                    _ => self.hint_if_committed(node, op, None),
+                }
+                if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
+                    // The peer may have missed a write that is never known to be committed.
+                    self.sync.hurry(node);
+                }
+                match op {
+                    _ if !waits => {}
+                    _ if spreads => self.spread_answered(slot, node, op, None),
+                    PeerOp::Write(write) => self.write_failed(slot, node, write.version, now),
+                    PeerOp::Prepare(_) | PeerOp::Accept { .. } | PeerOp::Propose(_) => {
+                        self.change_failed(slot, node, op, now);
                     }
-                    PeerOp::Prepare(_) | PeerOp::Accept { .. } => {
-                        if matches!(op, PeerOp::Accept { .. }) {
-                            // The peer may have missed the write, and Accepts leave no hints.
-                            self.sync.hurry(node);
-                        }
-                        if waits {
-                            self.change_failed(slot, node, now);
-                        }
-                    }
-                    PeerOp::Lease(_) if waits => self.lease_failed(slot, now),
-                    _ if waits => self.read_failed(slot, now),
-                    _ => {}
+                    PeerOp::Lease(_) => self.lease_failed(slot, now),
+                    _ => self.read_failed(slot, now),
                 }
             }
             Call::Repair => {}

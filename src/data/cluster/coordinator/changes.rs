@@ -26,25 +26,27 @@
 //!   write names its predecessor (`made_from`). If the newest item was made from ours, ours
 //!   succeeded. If it was made from an older one, ours never reached a quorum and had no effect.
 //!   Otherwise the outcome is unknown.
-//! - Each core queues changes per key. The first owner admits one node at a time and refuses the
-//!   others, which retry. This is only for speed: refusing is always safe.
+//! - An owner whose own item meets the condition first tries a single round trip (`propose`).
+//! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
+//!   node at a time and refuse the others, which retry (`turns`).
 //! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
-//! - Changes leave no hints, which could resurrect a refused write. An owner that did not respond
-//!   is synced at once if this node is also an owner, and otherwise on schedule.
+//! - Only a committed change leaves hints (`spread`): any other could be resurrected.
 
 mod accept;
 mod denials;
-mod increments;
+mod group;
 mod making;
 mod prepare;
+mod propose;
 mod protection;
 mod turns;
 
 use super::best::Best;
 use super::disputes::Disputes;
+use super::spread::{Committed, Missed};
 use super::{Call, Coordinator, Lane, Targets, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
-use crate::cluster::message::{Answer, PeerOp, Refusal};
+use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::promises::Promises;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
@@ -52,7 +54,8 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Tiers, ValueView};
 use denials::Denial;
-use increments::Increments;
+use group::{Group, Request};
+use propose::Refusals;
 use turns::Turns;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
@@ -64,6 +67,7 @@ pub(in crate::cluster) struct Changes {
     pub(in crate::cluster) promises: Promises,
     pub(in crate::cluster) turns: Turns,
     pub(super) disputes: Disputes,
+    refusals: Refusals,
     refuses_unkept_locks: bool,
 }
 
@@ -107,7 +111,7 @@ pub(super) struct ChangeWork {
     lost: u32,
     /// Owners that may have promised the ballot. Cleared when it is used or withdrawn.
     promised: u32,
-    /// Owners not asked yet.
+    /// Owners not asked yet. After a proposal that is this node, until another owner has stored it.
     unasked: u32,
     /// Whether a call to a peer completed in this round, so a retry need not pause.
     heard: bool,
@@ -127,7 +131,15 @@ pub(super) struct ChangeWork {
     /// Whether the newest item cannot be proven and must be rewritten.
     renews: bool,
     number: Option<i128>,
-    increments: Increments,
+    group: Group,
+    /// The owners that lack the new item.
+    missed: Missed,
+    /// Whether an owner has refused in this round.
+    refused: bool,
+    /// The first owner, if this node may be in its line.
+    line: Option<NodeIx>,
+    /// When the round began, by the [`WaitClock`](super::lagging::WaitClock).
+    since: SteadyMs,
     patience: SteadyMs,
 }
 
@@ -142,6 +154,10 @@ enum Step {
     Pause,
     /// Finish with the newest item.
     Found,
+    /// The write has reached a quorum. Finish once it has spread.
+    Committed(Outcome<ValueView<'static>>),
+    /// Finish with this outcome, and the followers with theirs.
+    Unchanged(Outcome<ValueView<'static>>),
     /// Finish with this outcome.
     Done(Outcome<ValueView<'static>>),
 }
@@ -159,10 +175,33 @@ impl ChangeWork {
 
     /// Whether `owners` reach a quorum if all remaining owners respond and hold the partition.
     fn may_suffice(&self, owners: u32) -> bool {
-        let more = self.open | self.unasked;
+        self.may_suffice_without(owners, 0)
+    }
+
+    fn may_suffice_without(&self, owners: u32, excluded: u32) -> bool {
+        let more = (self.open | self.unasked) & !excluded;
         let held = (owners & self.held) | more;
         self.targets
             .suffice(Consistency::Quorum, owners | more, held)
+    }
+
+    /// The first owner and the time when it was asked, if nothing else can happen until it answers.
+    pub(super) fn awaited_first_owner(&self) -> Option<(NodeIx, SteadyMs)> {
+        let is_waiting = self.round == Round::Prepare && self.unasked != 0;
+        let (_, owner) = self
+            .targets
+            .among(self.open)
+            .next()
+            .filter(|_| is_waiting)?;
+        Some((owner, self.since))
+    }
+
+    /// Records that an owner's result is unknown.
+    fn lose(&mut self, owner: u32, write: Option<&WriteOp<'_>>) {
+        self.lost |= owner;
+        if let Some(write) = write.filter(|_| self.round == Round::Accept) {
+            self.missed.note(owner, write);
+        }
     }
 
     /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
@@ -225,7 +264,6 @@ impl Coordinator {
         self.touch_before_write();
         let work = ChangeWork {
             queued: !reads,
-            increments: Increments::of(command),
             ..self.new_change(command.hash)
         };
         let slot = self.operations.next_slot();
@@ -278,7 +316,7 @@ impl Coordinator {
     fn with_change<R>(
         &mut self,
         slot: usize,
-        act: impl FnOnce(&mut Self, &Command<'_>, &mut ChangeWork) -> R,
+        act: impl FnOnce(&mut Self, &Request<'_>, &mut ChangeWork) -> R,
     ) -> Option<R> {
         let mut work = std::mem::take(&mut self.operations.pending[slot].work);
         let Work::Change(change) = &mut work else {
@@ -288,7 +326,8 @@ impl Coordinator {
         let (batch, index) = self.operations.pending[slot].place;
         let result = self.with_batch(batch, |this, batch| {
             this.operations.context = batch.context(index);
-            act(this, &batch.command(index), change)
+            let command = batch.command(index);
+            act(this, &Request { command, batch }, change)
         });
         self.operations.context = None;
         self.operations.pending[slot].work = work;
@@ -302,6 +341,12 @@ impl Coordinator {
                 if !matches!(step, Step::Wait) {
                     this.withdraw(command, work);
                 }
+                if !matches!(
+                    step,
+                    Step::Wait | Step::Pause | Step::Ask(Round::Start | Round::Prepare)
+                ) {
+                    this.leave_line(command, work);
+                }
                 step
             });
             match step {
@@ -309,7 +354,9 @@ impl Coordinator {
                 Some(Step::Pause) => {
                     self.with_change(slot, |this, _, work| {
                         work.round = Round::Start;
-                        this.changes.turns.set_asking(work.hash, None);
+                        if work.queued {
+                            this.changes.turns.pause(work.hash);
+                        }
                     });
                     return self.operations.wait_for_rosters(slot);
                 }
@@ -329,6 +376,11 @@ impl Coordinator {
                     }
                 }
                 Some(Step::Found) => return self.finish_with_newest(slot, now),
+                Some(Step::Committed(outcome)) => return self.commit(slot, outcome, now),
+                Some(Step::Unchanged(outcome)) => {
+                    self.complete_followers(slot, None);
+                    return self.finish_change(slot, outcome);
+                }
                 Some(Step::Done(outcome)) => return self.finish_change(slot, outcome),
             }
         }
@@ -337,19 +389,61 @@ impl Coordinator {
     /// Tells the owners that may have promised the ballot that nothing will be written under it.
     fn withdraw(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
         let promised = std::mem::take(&mut work.promised);
-        let (key, ballot) = (command.key, (work.ballot, self.local.origin()));
-        let op = PeerOp::Withdraw { key, ballot };
         for (_, owner) in work.targets.among(promised) {
-            if owner == self.view.me() {
-                self.changes.promises.withdraw(command.hash, ballot);
-            } else {
-                self.push(owner, Lane::Data, Call::Repair, &op);
-            }
+            self.send_withdrawal(command, owner, work.ballot);
+        }
+    }
+
+    /// Gives up this node's place in the first owner's line, so that nobody waits for it.
+    fn leave_line(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
+        if let Some(owner) = work.line.take() {
+            self.send_withdrawal(command, owner, Version::ZERO);
+        }
+    }
+
+    fn send_withdrawal(&mut self, command: &Command<'_>, owner: NodeIx, ballot: Version) {
+        let (key, ballot) = (command.key, (ballot, self.local.origin()));
+        if owner == self.view.me() {
+            self.take_withdrawal(command.hash, ballot);
+        } else {
+            self.push(
+                owner,
+                Lane::Data,
+                Call::Repair,
+                &PeerOp::Withdraw { key, ballot },
+            );
+        }
+    }
+
+    fn commit(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>, now: UnixMs) {
+        let followers = self.finish_followers(slot, None);
+        self.count_change(&outcome);
+        if let Work::Change(work) = &mut self.operations.pending[slot].work {
+            let committed = Committed {
+                targets: work.targets,
+                version: work.ballot,
+                open: work.open,
+                missed: std::mem::take(&mut work.missed),
+            };
+            self.spread(slot, committed, outcome, followers, now);
+        }
+    }
+
+    fn complete_followers(&mut self, slot: usize, instead: Option<Outcome<ValueView<'static>>>) {
+        for batch in self.finish_followers(slot, instead) {
+            self.operations.count_completed(batch);
         }
     }
 
     fn finish_change(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>) {
-        let outcome = self.finish_followers(slot, outcome);
+        if matches!(outcome, Outcome::Unknown) {
+            self.complete_followers(slot, Some(outcome));
+        }
+        self.count_change(&outcome);
+        self.finish(slot, outcome);
+    }
+
+    fn count_change(&mut self, outcome: &Outcome<ValueView<'static>>) {
         let counter = match outcome {
             Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
                 &mut self.counters.changes_unmet
@@ -361,7 +455,36 @@ impl Coordinator {
             _ => &mut self.counters.changes,
         };
         *counter += 1;
-        self.finish(slot, outcome);
+    }
+
+    /// Takes another look at a change that waits for an owner which has turned slow.
+    pub(super) fn review_change(&mut self, slot: usize) {
+        if let Work::Change(work) = &self.operations.pending[slot].work
+            && self.slow_among(&work.targets, work.open) != 0
+            && work.round != Round::Start
+        {
+            self.changes.turns.ready.push(slot);
+        }
+    }
+
+    /// Starts a change over if the first owner that it waits for has been left behind.
+    pub(super) fn pass_over_first_owner(&mut self, slot: usize) {
+        if let Work::Change(work) = &self.operations.pending[slot].work
+            && work.awaited_first_owner().is_some()
+            && self.first_owner(&work.targets) != work.open
+        {
+            self.restart_change(slot, false);
+        }
+    }
+
+    /// Whether to wait for `owners` to become a quorum. After a refusal, another try is quicker than
+    /// a slow owner.
+    fn is_worth_waiting(&self, work: &ChangeWork, owners: u32) -> bool {
+        let slow = match work.refused {
+            true => self.slow_among(&work.targets, work.open),
+            false => 0,
+        };
+        work.may_suffice_without(owners, slow)
     }
 
     /// Begins a round.
@@ -377,14 +500,27 @@ impl Coordinator {
         self.operations.renew_call(slot);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
-        work.heard = false;
+        (work.heard, work.refused) = (false, false);
         if matches!(round, Round::Start | Round::Accept) {
             return;
         }
         if round == Round::Confirm {
             return self.confirm(slot, command, work, now);
         }
-        let partition = command.hash.partition();
+        self.begin_asking(work);
+        let mut first = work.unasked;
+        if round == Round::Prepare {
+            self.stamp_ballot(work, now);
+            // Ask only the first owner for now: it admits competing nodes in order.
+            first = self.first_owner(&work.targets);
+            work.line = work.targets.among(first).next().map(|(_, owner)| owner);
+        }
+        self.ask_to_promise(slot, command, work, first, now);
+    }
+
+    /// Forgets what the owners have reported.
+    fn begin_asking(&mut self, work: &mut ChangeWork) {
+        let partition = work.hash.partition();
         work.targets = Targets::of(&self.view, partition);
         work.configuration = self.view.configuration(partition);
         (work.held, work.same, work.absent) = (0, 0, 0);
@@ -392,24 +528,14 @@ impl Coordinator {
         (work.newest, work.full) = (None, Tiers::NONE);
         work.denials.clear();
         work.unasked = work.targets.all();
-        let mut first = work.unasked;
-        if round == Round::Prepare {
-            if work.queued {
-                self.changes.turns.set_asking(work.hash, Some(now));
-            }
-            self.stamp_for_followers(work, now);
-            work.ballot = self.local.stamp_conditional(now);
-            let in_reach = self.in_reach(&work.targets);
-            // Ask only the first reachable owner for now: it serializes competing nodes.
-            first = in_reach & in_reach.wrapping_neg();
-        }
-        self.ask_to_promise(slot, command, work, first, now);
+        work.since = self.peers.wait_clock.now();
+        self.gather_followers(work);
     }
 
     fn step_of_change(
         &mut self,
         slot: usize,
-        command: &Command<'_>,
+        command: &Request<'_>,
         work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
@@ -418,7 +544,11 @@ impl Coordinator {
             Round::Start if work.queued && !self.changes.turns.is_first(work.hash, slot) => {
                 Step::Wait
             }
-            Round::Start => self.first_step(command, work, now),
+            Round::Start => {
+                // A restart may have interrupted a Prepare round.
+                self.withdraw(command, work);
+                self.first_step(slot, command, work, now)
+            }
             Round::Look => {
                 let is_told = work.suffices(work.done);
                 if is_told && !self.weigh_denials(work, now) {
@@ -431,8 +561,9 @@ impl Coordinator {
                 }
                 // Floors often differ, so waiting for an owner with the same one seldom helps.
                 let is_denied = work.newest.as_ref().is_some_and(Best::is_denial);
+                let slow = self.slow_among(&work.targets, work.open);
                 match work.open {
-                    _ if work.may_suffice(proofs) && !is_denied => Step::Wait,
+                    _ if work.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
                     _ if is_told => Step::Ask(Round::Confirm),
                     0 => work.again(),
                     _ => Step::Wait,
@@ -440,7 +571,7 @@ impl Coordinator {
             }
             Round::Confirm => {
                 let proofs = self.proofs(work, now);
-                match work.may_suffice(proofs) {
+                match self.is_worth_waiting(work, proofs) {
                     _ if work.suffices(proofs) => self.answer_by_newest(command, work, now),
                     true => Step::Wait,
                     false if self.is_abandoned(work) => {
@@ -453,8 +584,9 @@ impl Coordinator {
             Round::Prepare => self.after_promises(slot, command, work, now),
             Round::Accept => {
                 if work.suffices(work.done) {
+                    work.promised = 0;
                     if !work.renews {
-                        return Step::Done(succeeded(command, work));
+                        return committed(command, work);
                     }
                     if work.settles.is_some() {
                         return Step::Done(Outcome::Stored(work.ballot));
@@ -469,6 +601,9 @@ impl Coordinator {
                 if work.may_suffice(work.done) || work.open != 0 && nobody_has_it {
                     return Step::Wait;
                 }
+                if !nobody_has_it && !planted(Mutation::WithdrawLostProposal) {
+                    work.promised = 0;
+                }
                 work.written = !nobody_has_it && !work.renews && !planted(Mutation::RepeatUnknown);
                 work.again()
             }
@@ -481,7 +616,13 @@ impl Coordinator {
         !work.written && left_ms < self.config.patience_ms * 3 / 4
     }
 
-    fn first_step(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> Step {
+    fn first_step(
+        &mut self,
+        slot: usize,
+        command: &Request<'_>,
+        work: &mut ChangeWork,
+        now: UnixMs,
+    ) -> Step {
         let hash = command.hash;
         let Action::Change(condition, change) = &command.action else {
             return Step::Ask(if work.settles.is_some() {
@@ -491,10 +632,15 @@ impl Coordinator {
             });
         };
         let is_owner = self.view.owns(hash.partition()) && self.sync.holds(hash.partition());
-        let fails = || self.make_here(command, *condition, change, now).is_err();
-        match work.written || is_owner && fails() {
-            true => Step::Ask(Round::Look),
-            false => Step::Ask(Round::Prepare),
+        if work.written {
+            return Step::Ask(Round::Look);
+        }
+        match is_owner.then(|| self.make_here(command, *condition, change, now)) {
+            Some(Err(_)) => Step::Ask(Round::Look),
+            Some(Ok(made)) if self.may_propose(work, *condition) => {
+                self.propose(slot, command, work, made, now)
+            }
+            _ => Step::Ask(Round::Prepare),
         }
     }
 
@@ -503,43 +649,49 @@ impl Coordinator {
         &mut self,
         slot: usize,
         node: NodeIx,
+        op: &PeerOp<'_>,
         answer: &Answer<'_>,
         agrees: bool,
         now: UnixMs,
     ) {
-        self.with_change(slot, |this, _, work| {
-            let bit = work.targets.bit(node);
-            work.open &= !bit;
-            work.heard = true;
-            match (work.round, *answer) {
-                (_, Answer::Stored { .. } | Answer::Promised { .. }) if !agrees => {
-                    work.lost |= bit;
-                }
-                (Round::Look | Round::Prepare, Answer::Promised { held, .. }) => {
-                    if held.is_none_or(|held| held.version.is_credible(now)) {
-                        this.note_told(work, node, answer);
-                    }
-                }
-                // The owner knows of a clear that we do not. The others may still form a quorum.
-                (Round::Prepare, Answer::Refused(Refusal::Skewed)) => {
-                    work.lost |= bit;
-                    work.heard = false;
-                }
-                (Round::Prepare, Answer::Refused(Refusal::Busy)) => work.promised &= !bit,
-                (_, answer) => this.note_accepted(work, bit, &answer, now),
+        let pending = &mut self.operations.pending[slot];
+        let mut work = match std::mem::take(&mut pending.work) {
+            Work::Change(work) => work,
+            other => return pending.work = other,
+        };
+        let bit = work.targets.bit(node);
+        work.open &= !bit;
+        work.heard = true;
+        match (op.write(), answer) {
+            (write, Answer::Stored { .. } | Answer::Promised { .. }) if !agrees => {
+                work.lose(bit, write)
             }
-        });
+            (Some(write), _) => self.note_accepted(&mut work, bit, write, answer, now),
+            (None, _) => self.note_promised(&mut work, node, answer, now),
+        }
+        match op {
+            PeerOp::Propose(op) if work.done != 0 => self.accept_own_proposal(&mut work, op, now),
+            PeerOp::Propose(_) => self.changes.turns.note_refusal(work.hash, None, now),
+            _ => {}
+        }
+        self.operations.pending[slot].work = Work::Change(work);
         self.advance_change(slot, now);
     }
 
     /// Handles a failed call, which the owner may still have executed.
-    pub(super) fn change_failed(&mut self, slot: usize, node: NodeIx, now: UnixMs) {
-        self.with_change(slot, |_, _, work| {
+    pub(super) fn change_failed(
+        &mut self,
+        slot: usize,
+        node: NodeIx,
+        op: &PeerOp<'_>,
+        now: UnixMs,
+    ) {
+        if let Work::Change(work) = &mut self.operations.pending[slot].work {
             let bit = work.targets.bit(node);
             work.open &= !bit;
-            work.lost |= bit;
             work.heard = true;
-        });
+            work.lose(bit, op.write());
+        }
         self.advance_change(slot, now);
     }
 
@@ -555,9 +707,10 @@ impl Coordinator {
     }
 }
 
-fn succeeded(command: &Command<'_>, work: &ChangeWork) -> Outcome<ValueView<'static>> {
-    match &command.action {
-        Action::Change(_, change) => change.outcome(work.ballot, work.number),
+fn committed(command: &Command<'_>, work: &ChangeWork) -> Step {
+    Step::Committed(match (work.group.first_outcome(), &command.action) {
+        (Some(outcome), _) => outcome,
+        (None, Action::Change(_, change)) => change.outcome(work.ballot, work.number),
         _ => Outcome::Stored(work.ballot),
-    }
+    })
 }

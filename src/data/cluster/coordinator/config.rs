@@ -31,6 +31,9 @@ pub struct Config {
     /// Beyond this many promises, settled ones are forgotten early. Nodes use
     /// [`PROMISES_KEPT`](crate::cluster::promises::PROMISES_KEPT); the simulation tries less.
     pub promises_kept: usize,
+    /// How long an owner refuses other nodes while a conditional write is in progress. Nodes use
+    /// [`TURN_MS`](crate::cluster::promises::TURN_MS); the simulation also tries 0.
+    pub turn_ms: u64,
     /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,
     /// How long to retain a partition that has moved to other owners.

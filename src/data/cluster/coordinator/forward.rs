@@ -23,6 +23,8 @@ pub(super) struct ForwardWork {
     pub(super) last: NodeIx,
     /// Whether an owner that may have the key failed or was unreachable.
     pub(super) failed: bool,
+    /// Whether an owner declined because it may lack acknowledged writes.
+    pub(super) met_behind: bool,
 }
 
 impl Coordinator {
@@ -63,7 +65,7 @@ impl Coordinator {
                 // Preferring a nearby owner does not count as a failover.
                 let steps_in = work.tried != 0 || position > 0 && turn > 0;
                 work.tried |= 1 << position;
-                if self.push(owner, Lane::Data, call, &PeerOp::Read { key, value: true }) {
+                if self.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
                     self.counters.read_primary_promote += u64::from(steps_in);
                     (work.open, work.last) = (work.open + 1, owner);
                     return true;
@@ -77,7 +79,12 @@ impl Coordinator {
     /// An owner's place in the order of [`Coordinator::forward`].
     pub(super) fn turn_of(&self, owner: NodeIx) -> usize {
         match self.view.node(owner) {
-            Some(node) if node.state == State::Alive && !node.draining && !self.is_slow(owner) => {
+            Some(node)
+                if node.state == State::Alive
+                    && !node.draining
+                    && !self.is_slow(owner)
+                    && self.waits_for(owner) =>
+            {
                 usize::from(!self.view.is_near(owner))
             }
             _ => LAST_TURN,
@@ -105,10 +112,12 @@ impl Coordinator {
     }
 
     /// Whether the local store can answer once all owners were tried: either this node is an owner
-    /// and has the key, or no owner failed.
+    /// that has the key or holds its partition, or no owner failed.
     pub(super) fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
         let resident = self.local.resident(command.hash, command.key);
-        self.view.owns(command.hash.partition()) && resident.is_some() || !work.failed
+        let partition = command.hash.partition();
+        let is_informed = resident.is_some() || self.sync.holds(partition);
+        self.view.owns(partition) && is_informed || !work.failed
     }
 
     /// Tries the next owner after one could not answer.
@@ -132,7 +141,9 @@ impl Coordinator {
         if work.open > 0 {
             return;
         }
-        if knows {
+        if work.met_behind {
+            self.collect_instead(slot, now);
+        } else if knows {
             self.finish_from_local(slot, now);
         } else {
             self.unreached(slot, 0, 1);

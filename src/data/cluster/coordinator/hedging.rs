@@ -4,11 +4,10 @@
 //! turns slow meanwhile, the next tick *hedges*: it asks a prompt owner too, and the first answer
 //! counts. A read asks no owner twice, and hedges only to prompt ones. That bounds the extra load.
 //!
-//! Conditional writes and leases stay with their first owner, because all nodes must agree on it.
-//! Nodes that each pass over an owner by their own measurements outbid each other, which ends in
-//! unknown outcomes, or grant a lease twice.
+//! A conditional write that another owner has refused retries without waiting for a slow one. Its
+//! first owner is passed over only once it is behind (`lagging`), which all nodes agree on.
 
-use super::Coordinator;
+use super::{Coordinator, Targets};
 use crate::cluster::latency;
 use crate::cluster::view::NodeIx;
 
@@ -32,9 +31,24 @@ impl Default for Hedging {
 impl Coordinator {
     /// Whether a peer has recently answered much more slowly than the others.
     #[inline]
-    pub(super) fn is_slow(&self, node: NodeIx) -> bool {
+    pub fn is_slow(&self, node: NodeIx) -> bool {
         let link = self.peers.links.get(node.index());
         link.is_some_and(|link| link.latency.is_slow(self.steady.now()))
+    }
+
+    /// Bitmask of the slow owners among `whom`.
+    pub(super) fn slow_among(&self, targets: &Targets, whom: u32) -> u32 {
+        let slow = targets
+            .among(whom)
+            .filter(|&(_, owner)| self.is_slow(owner));
+        slow.fold(0, |bits, (bit, _)| bits | bit)
+    }
+
+    /// Records that a peer was late with a request that is no frame.
+    pub fn note_slow(&mut self, node: NodeIx) {
+        if let Some(link) = self.peers.links.get_mut(node.index()) {
+            link.latency.note_late(self.steady.now());
+        }
     }
 
     /// The number of reachable peers that are slow.
@@ -59,6 +73,7 @@ impl Coordinator {
         }
         for slot in 0..self.operations.pending.len() {
             self.counters.hedges += u64::from(self.hedge_read(slot));
+            self.review_change(slot);
         }
     }
 }

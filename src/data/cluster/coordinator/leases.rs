@@ -9,16 +9,17 @@
 //!                              └─ else ──────► ask the grantor for the lease; keep the value read
 //! ```
 //!
-//! A hit costs nothing extra, and a miss one message. If an owner does not respond, the next is
+//! A hit costs nothing extra, and a miss one message. If an owner fails or is behind, the next is
 //! tried. While any node lacks lease support, these reads are served as plain reads.
 
 use super::reads::{NOBODY, visible};
 use super::{Coordinator, Lane, Targets, Work, found};
-use crate::clock::UnixMs;
+use crate::clock::{SteadyMs, UnixMs};
 use crate::cluster::leases::{LeaseAnswer, Leases};
 use crate::cluster::membership::State;
-use crate::cluster::message::{Answer, LeaseOp, PeerOp};
+use crate::cluster::message::{Answer, LeaseOp, PeerOp, Refusal};
 use crate::cluster::replica::shown;
+use crate::cluster::view::NodeIx;
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::hash::KeyHash;
@@ -34,6 +35,13 @@ pub(super) struct LeaseWork {
     tried: u32,
     /// Whether the batch already has the result of the read.
     has_read: bool,
+    /// Whether an owner was given up because it is behind.
+    met_behind: bool,
+    /// Whether no other owner is left, so that one that is behind must do.
+    insists: bool,
+    /// The owner that was asked last, and when by the [`WaitClock`](super::lagging::WaitClock).
+    pub(super) grantor: NodeIx,
+    pub(super) since: SteadyMs,
 }
 
 /// Who grants a lease.
@@ -142,7 +150,7 @@ impl Coordinator {
         Outcome::Due { lease, found }
     }
 
-    /// Asks the next reachable owner, suspect or draining ones last. The response goes to `slot`,
+    /// Asks the next reachable owner, suspect, draining or lagging ones last. The response goes to `slot`,
     /// or by default to the next free slot.
     fn ask_grantor(
         &mut self,
@@ -155,30 +163,53 @@ impl Coordinator {
         let slot = slot.unwrap_or_else(|| self.operations.next_slot());
         let call = self.operations.call(slot);
         let owners = Targets::of(&self.view, partition);
-        let op = PeerOp::Lease(LeaseOp {
-            key: command.key,
-            value: !work.has_read,
-            ask,
-        });
-        for suspects in [false, true] {
-            for (position, &owner) in owners.readers().iter().enumerate() {
-                let node = self.view.node(owner);
-                let is_well = node.is_some_and(|node| node.state == State::Alive && !node.draining);
-                if work.tried & 1 << position != 0 || is_well == suspects {
+        for is_preferred in [true, false] {
+            for (bit, owner) in owners.among(owners.reading & !work.tried) {
+                if self.is_preferred_grantor(owner) != is_preferred {
                     continue;
                 }
-                work.tried |= 1 << position;
+                work.tried |= bit;
+                let op = PeerOp::Lease(LeaseOp {
+                    key: command.key,
+                    value: !work.has_read,
+                    ask,
+                    unless_behind: is_preferred && !work.insists,
+                });
                 if owner == self.view.me() {
                     // A node that came back empty does not know whether the key has a value.
                     if self.sync.holds(partition) {
                         return Grantor::Here;
                     }
                 } else if self.push(owner, Lane::Data, call, &op) {
+                    (work.grantor, work.since) = (owner, self.peers.wait_clock.now());
                     return Grantor::There;
                 }
             }
         }
+        if work.met_behind && !work.insists {
+            (work.tried, work.insists) = (0, true);
+            return self.ask_grantor(command, ask, work, Some(slot));
+        }
         Grantor::Nobody
+    }
+
+    fn is_preferred_grantor(&self, owner: NodeIx) -> bool {
+        let node = self.view.node(owner);
+        node.is_some_and(|node| node.state == State::Alive && !node.draining)
+            && self.may_lead(owner)
+    }
+
+    /// Asks the next owner if the one that a slot waits for has been left behind.
+    pub(super) fn pass_over_grantor(&mut self, slot: usize, now: UnixMs) {
+        let pending = &mut self.operations.pending[slot];
+        if let Work::Lease(work) = &mut pending.work
+            && !self.peers.links[work.grantor.index()].lag.is_awaited()
+            && !work.insists
+        {
+            work.met_behind = true;
+            self.operations.renew_call(slot);
+            self.lease_failed(slot, now);
+        }
     }
 
     /// Requests the lease after a read found the value missing or stale.
@@ -220,9 +251,10 @@ impl Coordinator {
     }
 
     pub(super) fn lease_answered(&mut self, slot: usize, answer: &Answer<'_>, now: UnixMs) {
-        let Work::Lease(work) = &self.operations.pending[slot].work else {
+        let Work::Lease(work) = &mut self.operations.pending[slot].work else {
             return;
         };
+        work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
         let held = match answer {
             Answer::Due { held, .. } | Answer::Read { held, .. } => *held,
             _ => None,
@@ -305,6 +337,9 @@ impl Coordinator {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
+        if op.unless_behind && self.is_behind() {
+            return Answer::Refused(Refusal::Behind).encode(reply);
+        }
         let hash = KeyHash::of(op.key);
         if !self.sync.holds(hash.partition()) {
             let (holding, held) = (false, None);

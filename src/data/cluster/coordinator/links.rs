@@ -1,8 +1,12 @@
 //! The frames to each peer: the transport's side of a coordinator.
 
+use std::collections::HashSet;
+
 use super::hedging::Hedging;
+use super::lagging::WaitClock;
 use super::{Call, Coordinator, PeerView};
-use crate::clock::{SteadyMs, UnixMs};
+use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
 use crate::cluster::message::{self, Answer, PeerOp};
 use crate::cluster::outbox::{Frame, Outbox};
@@ -29,6 +33,9 @@ pub(in crate::cluster) struct Link {
     pub(in crate::cluster) bulk: Outbox<Call>,
     /// The round trips of `data`.
     pub(super) latency: Latency,
+    pub(super) lag: Lag,
+    /// The ballots of committed writes whose answer no operation waits for.
+    pub(super) committed: HashSet<Version>,
     /// Hints in the current replay that still await a response.
     pub(super) replaying: usize,
     /// Hints sent in the current replay.
@@ -68,6 +75,7 @@ pub(in crate::cluster) struct Peers {
     /// Outboxes that had nothing in flight when something was pushed.
     pub(super) dirty: Vec<(NodeIx, Lane)>,
     pub(super) hedging: Hedging,
+    pub(super) wait_clock: WaitClock,
 }
 
 impl Coordinator {
@@ -188,7 +196,7 @@ impl Coordinator {
             // Refusing a resent Accept proves nothing: the first copy may have been stored.
             let may_be_done = |answer: &Answer<'_>| {
                 was_repeated
-                    && matches!(op, PeerOp::Accept { .. })
+                    && matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_))
                     && !matches!(answer, Answer::Stored { .. })
             };
             match answer {

@@ -5,6 +5,7 @@ use super::changes::ChangeWork;
 use super::forward::ForwardWork;
 use super::leases::LeaseWork;
 use super::reads::CollectWork;
+use super::spread::SpreadWork;
 use super::writes::WriteWork;
 use super::{Call, Coordinator, found};
 use crate::clock::{SteadyMs, UnixMs};
@@ -14,7 +15,7 @@ use crate::store::{PREFETCHED_MAX, ValueView};
 use crate::trace_context::Context;
 
 /// Retry interval for operations that wait for owners to agree on the roster.
-pub(super) const ROSTER_RETRY_MS: u64 = 50;
+const ROSTER_RETRY_MS: u64 = 50;
 
 #[derive(Debug)]
 pub(super) struct HeldBatch {
@@ -60,6 +61,7 @@ pub(super) enum Work {
     Forward(ForwardWork),
     Change(Box<ChangeWork>),
     Lease(LeaseWork),
+    Spread(SpreadWork),
 }
 
 /// The client operations that wait for other nodes, and their batches.
@@ -180,12 +182,12 @@ impl Coordinator {
     }
 
     /// `waits` is true if [`Operations::wait_for_rosters`] deferred the operation.
-    pub(super) fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
+    fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
         match self.operations.pending[slot].work {
             Work::Write(_) => self.send_write_again(slot, now),
             Work::Collect(_) => self.collect_again(slot, now),
             Work::Change(_) => self.restart_change(slot, waits),
-            Work::Forward(_) | Work::Lease(_) | Work::Vacant => return,
+            Work::Forward(_) | Work::Lease(_) | Work::Spread(_) | Work::Vacant => return,
         }
         self.counters.roster_retries += 1;
     }
@@ -258,7 +260,7 @@ impl Coordinator {
         into.append(&mut self.operations.finished);
     }
 
-    pub(super) fn start(
+    fn start(
         &mut self,
         command: Command<'_>,
         place: (usize, usize),
@@ -326,11 +328,11 @@ impl Coordinator {
     }
 
     /// Whether the operation may still request a lease.
-    pub(super) fn may_ask(&self, slot: usize) -> bool {
+    fn may_ask(&self, slot: usize) -> bool {
         !matches!(self.operations.pending[slot].work, Work::Lease(_)) && self.knows_leases()
     }
 
-    pub(super) fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
+    fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
         match ask {
             None => self.operations.count_completed(place.0),
             Some(ask) => self.ask_after_read(place, ask),
@@ -358,7 +360,7 @@ impl Coordinator {
             Work::Vacant => return None,
             Work::Collect(work) => self.reads.collected_bytes -= work.best_bytes(),
             Work::Change(work) => self.change_released(work),
-            Work::Write(_) | Work::Forward(_) | Work::Lease(_) => {}
+            Work::Write(_) | Work::Forward(_) | Work::Lease(_) | Work::Spread(_) => {}
         }
         self.operations.pending_free.push(slot);
         Some(self.operations.pending[slot].place)

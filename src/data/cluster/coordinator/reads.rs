@@ -1,6 +1,8 @@
-//! Reads that this core cannot answer alone: forwarded to the first owner that answers,
-//! or compared among as many owners as the consistency level asks for. See the parent
-//! module.
+//! Reads at QUORUM and ALL. The coordinator compares that many responses, returns the newest and
+//! repairs outdated owners. Responses from owners that are still catching up do not count.
+//!
+//! A read at ONE also comes here if every owner that it reached is behind. It then settles for fewer
+//! responses if it must.
 
 use super::best::{Best, BestBody};
 use super::{Call, Coordinator, Targets, Work, found};
@@ -9,7 +11,7 @@ use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::cluster::view::NodeIx;
-use crate::commands::{Command, Found, Outcome};
+use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Copies, Heat, ValueView};
 
@@ -29,6 +31,8 @@ pub(super) struct Reads {
     pub(super) copies: Copies,
     /// Bytes of values buffered while waiting for other owners.
     pub(super) collected_bytes: usize,
+    /// Set while a peer has left this core behind.
+    pub(super) behind_until: Option<SteadyMs>,
 }
 
 impl Reads {
@@ -36,6 +40,7 @@ impl Reads {
         Self {
             copies: Copies::new(copies_bytes_max),
             collected_bytes: 0,
+            behind_until: None,
         }
     }
 }
@@ -53,6 +58,8 @@ pub(super) struct CollectWork {
     seen: Vec<(NodeIx, Option<Stamp>)>,
     /// Whether an owner reported a kept value.
     has_kept: bool,
+    /// Whether the read is at ONE, so that any answer will do if there is no quorum.
+    is_lenient: bool,
     /// Whether enough have answered and only the value is missing.
     fetching: bool,
     /// Whether a responding owner uses a different roster.
@@ -109,8 +116,14 @@ impl Coordinator {
         let partition = command.hash.partition();
         let targets = Targets::of(&self.view, partition);
         let (owners, me) = (targets.readers(), self.view.me());
+        let is_lenient = command.consistency == Consistency::One;
+        let level = match is_lenient {
+            true => Consistency::Quorum,
+            false => command.consistency,
+        };
         let mut work = CollectWork {
-            needed: command.consistency.needed(owners.len()),
+            needed: level.needed(owners.len()),
+            is_lenient,
             patience,
             ..CollectWork::default()
         };
@@ -135,6 +148,16 @@ impl Coordinator {
             }
         }
         work
+    }
+
+    /// Turns a forwarded read into one that compares the owners.
+    pub(super) fn collect_instead(&mut self, slot: usize, now: UnixMs) {
+        let work = CollectWork {
+            patience: self.patience(),
+            ..CollectWork::default()
+        };
+        self.operations.pending[slot].work = Work::Collect(work);
+        self.collect_again(slot, now);
     }
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
@@ -171,6 +194,9 @@ impl Coordinator {
         if let Work::Collect(work) = &mut self.operations.pending[slot].work {
             work.refused |= is_refused || !agrees;
         }
+        if let Work::Forward(work) = &mut self.operations.pending[slot].work {
+            work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
+        }
         let Answer::Read { holding, held } = *answer else {
             self.read_failed(slot, now);
             return;
@@ -183,7 +209,7 @@ impl Coordinator {
             return;
         }
         match &mut self.operations.pending[slot].work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
+            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Spread(_) | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(slot, &held, now),
                 None if holding => {
@@ -232,7 +258,7 @@ impl Coordinator {
 
     pub(super) fn read_failed(&mut self, slot: usize, now: UnixMs) {
         match &mut self.operations.pending[slot].work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Vacant => {}
+            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Spread(_) | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(slot, true, now),
             // Other owners may have the value: a quorum has just answered.
             Work::Collect(work) if work.fetching && self.steady.now() < work.patience => {
@@ -253,9 +279,12 @@ impl Coordinator {
         let Work::Collect(work) = &self.operations.pending[slot].work else {
             return;
         };
-        if work.got >= work.needed {
+        let has_any = work.is_lenient && !work.seen.is_empty();
+        if work.got >= work.needed || has_any && work.open == 0 {
             self.conclude(slot, now);
-        } else if work.got + work.open < work.needed {
+        } else if work.is_lenient && work.open == 0 {
+            self.unreached(slot, 0, 1);
+        } else if !work.is_lenient && work.got + work.open < work.needed {
             if work.refused && self.steady.now() < work.patience {
                 self.operations.wait_for_rosters(slot);
                 return;
@@ -274,6 +303,9 @@ impl Coordinator {
             return;
         };
         self.reads.collected_bytes -= best.bytes();
+        if best.is_denial() && work.has_kept && work.is_lenient {
+            return self.finish_from_local(slot, now);
+        }
         if best.is_denial() && work.has_kept {
             // A lock must not look free because one owner denies it.
             return self.read_by_vote(slot);

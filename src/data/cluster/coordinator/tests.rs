@@ -7,7 +7,7 @@ use crate::cluster::membership::State;
 use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, WriteOp};
-use crate::cluster::promises::PROMISES_KEPT;
+use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::replica::REPLY_BYTES_MAX;
 use crate::cluster::view::Node;
 use crate::cluster::zone::Zone;
@@ -68,6 +68,7 @@ fn coordinator_with(
         patience_ms: PATIENCE_MS,
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
+        turn_ms: TURN_MS,
         transfer_rate: 0,
         drop_grace_ms: 1_000,
         bootstrap_timeout_ms: 30_000,

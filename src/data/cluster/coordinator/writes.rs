@@ -1,6 +1,34 @@
-//! Writes: stamped, applied here if this node is an owner, sent to all other owners at
-//! once, and answered when enough of them have it. See the parent module.
+//! Plain writes.
+//!
+//! A write is stamped with a version, applied locally if this node is an owner, and sent to the
+//! other owners in parallel.
+//!
+//! ```text
+//!            enough owners stored it ────────────► Stored / Deleted
+//!  started ─┤ an owner has a newer version ──────► restamped and resent (once)
+//!            a quorum is no longer possible ─────► TooFewOwners: may or may not survive
+//! ```
+//!
+//! An acknowledgement counts only if the owner applied the write and holds the partition. An owner
+//! that restarted empty stores the write, but cannot tell whether it is newer than earlier
+//! acknowledged writes. If an owner is down or slow, or its outbox is full, the write is queued as
+//! a hint.
+//!
+//! An owner may have a newer version from a clock that runs ahead. The write is then restamped once
+//! enough owners have responded, which puts it above everything acknowledged before it started. An
+//! owner that has an even newer version after that still counts: the two writes were concurrent,
+//! and ours is ordered first. An owner that has the same version from a lower origin stores
+//! nothing, so the write is restamped again, up to [`RESTAMPS_MAX`] times.
+//!
+//! An owner may store a write, restart empty, and copy from the others before the write reaches
+//! them. Its acknowledgement must not form a quorum with theirs. They know its new process by then,
+//! so each acknowledgement names its owner's [`Configuration`], and counts only if this core knew
+//! that one before it sent the write. If too few count, the write is restamped and resent.
+//!
+//! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
+//! [`Config::ack_window_ms`](super::Config::ack_window_ms) ago. Either is restamped, and never counts as overwritten.
 
+use super::spread::{Committed, Missed};
 use super::{Call, Coordinator, PeerView, Targets, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::coordinator::Lane;
@@ -21,6 +49,7 @@ pub(super) struct WriteWork {
     level: Consistency,
     targets: Targets,
     answers: Answers,
+    missed: Missed,
     restamps: u32,
     /// Deadline for retries after a roster mismatch.
     patience: SteadyMs,
@@ -164,6 +193,7 @@ impl Coordinator {
             level: command.consistency,
             targets,
             answers,
+            missed: Missed::default(),
             restamps: 0,
             patience: self.patience(),
             configuration: self.view.configuration(partition),
@@ -240,7 +270,7 @@ impl Coordinator {
             if self.push(owner, Lane::Data, call, &PeerOp::Write(write)) {
                 answers.open |= targets.bit(owner);
             } else {
-                self.keep_hint(owner, &write);
+                self.note_missed(owner, &write);
             }
         }
         let fanout = match write.value {
@@ -264,16 +294,12 @@ impl Coordinator {
         write: &WriteOp<'_>,
         answer: &Answer<'_>,
     ) {
-        let untaken = match *answer {
-            // Our write wins the version tie, or the promised conditional write may never arrive.
-            Answer::Stale {
-                version, origin, ..
-            } => (version, origin) < (write.version, write.origin) || version.is_conditional(),
-            Answer::Refused(Refusal::Skewed | Refusal::NotJoined | Refusal::NotOwner) => true,
-            _ => false,
-        };
-        if untaken {
-            self.keep_hint(node, write);
+        match answer {
+            Answer::Refused(Refusal::Skewed | Refusal::NotJoined | Refusal::NotOwner) => {
+                self.keep_hint(node, write);
+            }
+            _ if answer.outbids(write) => self.keep_hint(node, write),
+            _ => {}
         }
     }
 
@@ -281,12 +307,12 @@ impl Coordinator {
         &mut self,
         slot: usize,
         node: NodeIx,
-        version: Version,
+        write: &WriteOp<'_>,
         answer: &Answer<'_>,
         peer: PeerView,
         now: UnixMs,
     ) {
-        let own_origin = self.local.origin();
+        let (version, own_origin) = (write.version, write.origin);
         let Work::Write(work) = &mut self.operations.pending[slot].work else {
             return;
         };
@@ -294,6 +320,9 @@ impl Coordinator {
             return;
         }
         let bit = work.targets.bit(node);
+        if answer.outbids(write) {
+            work.missed.note(bit, write);
+        }
         let tells_of_restart = peer.configuration.is_some_and(|known| work.learn(known));
         let answers = &mut work.answers;
         answers.open &= !bit;
@@ -373,7 +402,16 @@ impl Coordinator {
                 .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
             let outcome = written(deletes, work.version);
             self.counters.write_acks += 1;
-            self.finish(slot, outcome);
+            if work.level == Consistency::One {
+                return self.finish(slot, outcome);
+            }
+            let committed = Committed {
+                targets: work.targets,
+                version: work.version,
+                open: work.answers.open,
+                missed: std::mem::take(&mut work.missed),
+            };
+            self.spread(slot, committed, outcome, Vec::new(), now);
         } else if work.is_answered() && !spent {
             self.counters.write_restamps += 1;
             work.restamps += 1;
@@ -397,7 +435,7 @@ impl Coordinator {
         let Work::Write(work) = &mut self.operations.pending[slot].work else {
             return;
         };
-        work.version = version;
+        (work.version, work.missed) = (version, Missed::default());
         let (batch_slot, index) = self.operations.pending[slot].place;
         // Take the batch out so it can be read while `self` is mutated.
         let Some(held) = self.operations.batches[batch_slot].take() else {

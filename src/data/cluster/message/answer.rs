@@ -1,5 +1,6 @@
 //! The answers to operations, and their encoding.
 
+use super::WriteOp;
 use super::codec::{
     ABSENT_HERE, DOUBTFUL, EXPIRES, HOLDING, MADE_FROM, STAMP_BYTES, TOMBSTONE, WITH_CONFIGURATION,
     WITH_FLOOR, WITH_FULL_TIERS, WITH_VALUE, flag, kind_len, put_body, put_kind, put_length,
@@ -34,6 +35,8 @@ pub enum Refusal {
     Reconfigured = 8,
     /// Another conditional write to the key is in progress, or the promise table is full.
     Busy = 9,
+    /// The receiver may lack acknowledged writes: ask another owner.
+    Behind = 10,
 }
 
 impl Refusal {
@@ -47,6 +50,7 @@ impl Refusal {
             7 => Self::Full,
             8 => Self::Reconfigured,
             9 => Self::Busy,
+            10 => Self::Behind,
             _ => Self::Unknown,
         }
     }
@@ -205,6 +209,13 @@ fn if_floor(floor: Version, bytes: &[u8]) -> &[u8] {
 }
 
 impl<'a> Answer<'a> {
+    /// Whether the owner refused a plain write although it may have nothing newer: the write wins
+    /// the version tie, or a promised conditional write may never arrive.
+    pub fn outbids(&self, write: &WriteOp<'_>) -> bool {
+        matches!(*self, Self::Stale { version, origin, .. }
+            if (version, origin) < (write.version, write.origin) || version.is_conditional())
+    }
+
     /// Appends the answer.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {

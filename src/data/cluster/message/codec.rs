@@ -18,6 +18,7 @@ pub(super) const PROMISED: u8 = 16;
 pub(super) const ABSENT_HERE: u8 = 32;
 pub(super) const MADE_FROM: u8 = 64;
 pub(super) const QUEUES: u8 = 32;
+pub(super) const UNLESS_BEHIND: u8 = 32;
 pub(super) const OF_MISSING: u8 = 16;
 pub(super) const WITH_CONFIGURATION: u8 = 16;
 pub(super) const WITH_FLOOR: u8 = 16;

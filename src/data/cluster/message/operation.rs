@@ -1,8 +1,8 @@
 //! The operations of a frame, and their encoding.
 
 use super::codec::{
-    EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, WITH_VALUE, flag,
-    kind_len, put_body, put_kind, put_length, put_stamp,
+    EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
+    WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
 use super::comparison::{Entries, Hashes, PartitionDigests};
 use crate::bytes::{Malformed, Reader};
@@ -100,9 +100,22 @@ pub struct PrepareOp<'a> {
     pub value: bool,
     /// The ballot to promise, if any. The receiver then refuses older writes.
     pub ballot: Option<(Version, Origin)>,
-    /// Whether to refuse while another node's write is in progress. Set for the first owner, which
-    /// keeps proposers from preempting each other.
+    /// Whether the receiver is asked as the first owner, which admits competing nodes in order.
     pub queues: bool,
+}
+
+/// A conditional write that the sender has computed from its own item, and promised itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProposeOp<'a> {
+    /// The sender's view of the owners.
+    pub configuration: Configuration,
+    /// The stamp of the sender's item. With [`Origin::DENIAL`] it has none, and the write assumes
+    /// that nothing exists up to this version.
+    pub base: (Version, Origin),
+    /// Whether the write was computed from the base's value.
+    pub has_value: bool,
+    /// The write. Its stamp is the ballot.
+    pub write: WriteOp<'a>,
 }
 
 /// A read and lease request to the owner that grants the key's lease.
@@ -114,6 +127,8 @@ pub struct LeaseOp<'a> {
     pub value: bool,
     /// When the value needs recomputing, and how long the lease lasts.
     pub ask: LeaseAsk,
+    /// Whether the receiver refuses if it is behind.
+    pub unless_behind: bool,
 }
 
 /// Which of the receiver's newer items the sender of an exchange accepts.
@@ -216,7 +231,8 @@ pub enum PeerOp<'a> {
     },
     /// Reads a key's item, and requests its lease if the value needs recomputing.
     Lease(LeaseOp<'a>),
-    /// Nothing was written under this ballot, and nothing will be. Answered [`Answer::Stored`].
+    /// Nothing was written under this ballot, and nothing will be. Version zero means that the sender
+    /// no longer waits for its turn. Answered [`Answer::Stored`].
     Withdraw {
         /// The key.
         key: &'a [u8],
@@ -228,6 +244,16 @@ pub enum PeerOp<'a> {
         /// The hashes of the keys, in any partitions.
         hashes: Hashes<'a>,
     },
+    /// Reads a key's value at ONE. A receiver that may lack an acknowledged write refuses. Older
+    /// releases take it for a `Read`.
+    Get {
+        /// The key.
+        key: &'a [u8],
+    },
+    /// `Prepare` and `Accept` in one.
+    Propose(ProposeOp<'a>),
+    /// The sender acknowledges writes without waiting for the receiver. Answered [`Answer::Stored`].
+    Behind,
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -243,6 +269,8 @@ const ACCEPT: u8 = 10;
 const LEASE: u8 = 11;
 const WITHDRAW: u8 = 12;
 const TOUCH: u8 = 13;
+const PROPOSE: u8 = 14;
+const BEHIND: u8 = 15;
 
 impl<'a> PeerOp<'a> {
     /// The operation's partition, or the first if it has several.
@@ -255,10 +283,16 @@ impl<'a> PeerOp<'a> {
             | Self::Prepare(PrepareOp { key, .. })
             | Self::Lease(LeaseOp { key, .. })
             | Self::Withdraw { key, .. }
+            | Self::Get { key }
+            | Self::Propose(ProposeOp {
+                write: WriteOp { key, .. },
+                ..
+            })
             | Self::Accept {
                 write: WriteOp { key, .. },
                 ..
             } => KeyHash::of(key).partition(),
+            Self::Behind => PartitionId::FIRST,
             Self::CompareMany { digests } => digests.first,
             Self::Touch { hashes } => {
                 let first = hashes.iter().next();
@@ -267,6 +301,18 @@ impl<'a> PeerOp<'a> {
             Self::Compare { partition, .. }
             | Self::Exchange(ExchangeOp { partition, .. })
             | Self::Fetch { partition, .. } => *partition,
+        }
+    }
+
+    /// The write that the operation carries.
+    pub fn write(&self) -> Option<&WriteOp<'a>> {
+        match self {
+            Self::Write(write)
+            | Self::Apply(write)
+            | Self::Offer(write)
+            | Self::Accept { write, .. }
+            | Self::Propose(ProposeOp { write, .. }) => Some(write),
+            _ => None,
         }
     }
 
@@ -282,6 +328,8 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(&[READ, flag(WITH_VALUE, *value)]);
                 out.extend_from_slice(key);
             }
+            Self::Get { key } => put_body(out, &[&[READ, WITH_VALUE | UNLESS_BEHIND], key]),
+            Self::Behind => put_body(out, &[&[BEHIND]]),
             Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
             Self::Compare { partition, digest } => {
                 let digest = digest.0.to_le_bytes();
@@ -318,11 +366,14 @@ impl<'a> PeerOp<'a> {
                 made_from,
                 write,
             } => {
-                put_length(out, 8 + STAMP_BYTES + write.encoded_len());
-                put_kind(out, ACCEPT, write.attributes);
-                out.extend_from_slice(&configuration.0.to_le_bytes());
-                put_stamp(out, made_from.unwrap_or((Version::ZERO, Origin(0))));
-                write.encode_body(flag(PROMISED, made_from.is_some()), out);
+                let flags = flag(PROMISED, made_from.is_some());
+                let made_from = made_from.unwrap_or((Version::ZERO, Origin(0)));
+                write.encode_conditional(ACCEPT, *configuration, made_from, flags, out);
+            }
+            Self::Propose(op) => {
+                let flags = flag(WITH_VALUE, op.has_value);
+                op.write
+                    .encode_conditional(PROPOSE, op.configuration, op.base, flags, out);
             }
             Self::Withdraw { key, ballot } => {
                 put_length(out, 1 + STAMP_BYTES + key.len());
@@ -330,9 +381,16 @@ impl<'a> PeerOp<'a> {
                 put_stamp(out, *ballot);
                 out.extend_from_slice(key);
             }
-            Self::Lease(LeaseOp { key, value, ask }) => {
+            Self::Lease(LeaseOp {
+                key,
+                value,
+                ask,
+                unless_behind,
+            }) => {
                 put_length(out, 11 + key.len());
-                let flags = flag(WITH_VALUE, *value) | flag(OF_MISSING, ask.of_missing);
+                let flags = flag(WITH_VALUE, *value)
+                    | flag(OF_MISSING, ask.of_missing)
+                    | flag(UNLESS_BEHIND, *unless_behind);
                 out.extend_from_slice(&[LEASE, flags]);
                 out.extend_from_slice(&ask.lease_ms.to_le_bytes());
                 let (kind, by) = match ask.refresh {
@@ -365,10 +423,14 @@ impl<'a> PeerOp<'a> {
                 })
             }
             READ => {
-                let value = reader.u8()? & WITH_VALUE != 0;
-                let key = reader.key(reader.0.len())?;
-                Ok(Self::Read { key, value })
+                let flags = reader.u8()?;
+                let (key, value) = (reader.key(reader.0.len())?, flags & WITH_VALUE != 0);
+                Ok(match flags & UNLESS_BEHIND {
+                    0 => Self::Read { key, value },
+                    _ => Self::Get { key },
+                })
             }
+            BEHIND => reader.end().map(|()| Self::Behind),
             COMPARE_MANY => {
                 let digests = PartitionDigests::parse(reader.0)?;
                 Ok(Self::CompareMany { digests })
@@ -415,6 +477,17 @@ impl<'a> PeerOp<'a> {
                     write,
                 })
             }
+            PROPOSE => {
+                let configuration = Configuration(reader.u64()?);
+                let base = reader.stamp()?;
+                let (flags, write) = reader.write(attributes)?;
+                Ok(Self::Propose(ProposeOp {
+                    configuration,
+                    base,
+                    has_value: flags & WITH_VALUE != 0,
+                    write,
+                }))
+            }
             TOUCH => Ok(Self::Touch {
                 hashes: Hashes::parse(reader.0)?,
             }),
@@ -434,6 +507,7 @@ impl<'a> PeerOp<'a> {
                 Ok(Self::Lease(LeaseOp {
                     key: reader.key(reader.0.len())?,
                     value: flags & WITH_VALUE != 0,
+                    unless_behind: flags & UNLESS_BEHIND != 0,
                     ask: LeaseAsk {
                         lease_ms,
                         of_missing: flags & OF_MISSING != 0,
@@ -468,6 +542,22 @@ impl WriteOp<'_> {
         put_length(out, self.encoded_len());
         put_kind(out, kind, self.attributes);
         self.encode_body(0, out);
+    }
+
+    /// Appends the write with its owners' configuration and the stamp of its predecessor.
+    fn encode_conditional(
+        &self,
+        kind: u8,
+        configuration: Configuration,
+        predecessor: (Version, Origin),
+        flags: u8,
+        out: &mut Vec<u8>,
+    ) {
+        put_length(out, 8 + STAMP_BYTES + self.encoded_len());
+        put_kind(out, kind, self.attributes);
+        out.extend_from_slice(&configuration.0.to_le_bytes());
+        put_stamp(out, predecessor);
+        self.encode_body(flags, out);
     }
 
     /// Bytes appended by [`put_kind`] and [`WriteOp::encode_body`].

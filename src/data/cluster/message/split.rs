@@ -101,6 +101,13 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 split.spread_touches(hashes, cores);
                 continue;
             }
+            Ok(PeerOp::Behind) => {
+                let all: Vec<_> = cores.cores().collect();
+                all.iter()
+                    .for_each(|&core| put_body(split.part(core), &[body]));
+                split.order.push(Place::Spread(all));
+                continue;
+            }
             Ok(op) => op.partition().core(cores),
             Err(Malformed) => CoreId::new(0),
         };

@@ -30,7 +30,15 @@ fn op<'a>(
         expires_at: (expires || value.is_none()).then_some(UnixMs(seed)),
         heat: Heat::from_bits(seed as u8),
     };
-    match seed % 14 {
+    match seed % 17 {
+        16 => PeerOp::Behind,
+        15 => PeerOp::Get { key },
+        14 => PeerOp::Propose(ProposeOp {
+            configuration: Configuration(seed),
+            base: (write.version, Origin(7)),
+            has_value: expires,
+            write,
+        }),
         13 => PeerOp::Touch {
             hashes: Hashes(&[7; 24]),
         },
@@ -39,6 +47,7 @@ fn op<'a>(
             ballot: (write.version, write.origin),
         },
         10 => PeerOp::Lease(LeaseOp {
+            unless_behind: value.is_some(),
             key,
             value: expires,
             ask: LeaseAsk {
@@ -119,7 +128,9 @@ fn answer_all(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).unwrap() {
         let body = body.unwrap();
         match PeerOp::decode(body).unwrap() {
-            PeerOp::Touch { .. } => Answer::Stored { holding: false }.encode(&mut out),
+            PeerOp::Touch { .. } | PeerOp::Behind => {
+                Answer::Stored { holding: false }.encode(&mut out)
+            }
             PeerOp::CompareMany { digests } => {
                 let packed = pack_verdicts(digests.iter().map(|(_, digest)| match digest.0 % 4 {
                     0 => Verdict::Refused,
@@ -183,6 +194,7 @@ proptest! {
                             prop_assert_eq!(partition.index() as u64, digest.0);
                         }
                     }
+                    PeerOp::Behind => {}
                     op => prop_assert_eq!(op.partition().core(cores), *core),
                 }
             }
@@ -243,6 +255,7 @@ fn answers_come_back_as_they_were() {
         Answer::Refused(Refusal::Full),
         Answer::Refused(Refusal::Reconfigured),
         Answer::Refused(Refusal::Busy),
+        Answer::Refused(Refusal::Behind),
         Answer::Promised {
             holding: true,
             sure: false,

@@ -162,14 +162,8 @@ impl Coordinator {
                 }
             }
             PeerOp::Offer(_) => session.offers_open -= 1,
-            PeerOp::Write(_)
-            | PeerOp::Apply(_)
-            | PeerOp::Read { .. }
-            | PeerOp::Prepare(_)
-            | PeerOp::Lease(_)
-            | PeerOp::Withdraw { .. }
-            | PeerOp::Touch { .. }
-            | PeerOp::Accept { .. } => {}
+            // A session sends nothing else.
+            _ => {}
         }
         self.go_on(node, now);
         if self.sync.missing_count > 0 {

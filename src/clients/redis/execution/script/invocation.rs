@@ -150,6 +150,10 @@ impl Invocation {
 }
 
 impl Decide for Invocation {
+    fn needs_version(&self) -> bool {
+        false
+    }
+
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let mut draft = Draft::new(present, self.moment, self.request.resp);
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));

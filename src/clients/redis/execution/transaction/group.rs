@@ -232,6 +232,10 @@ impl Group {
 }
 
 impl Decide for Group {
+    fn needs_version(&self) -> bool {
+        matches!(self.access, Access::Watched(_))
+    }
+
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let progress = &mut *self.progress.get();
         progress.decided.clear();

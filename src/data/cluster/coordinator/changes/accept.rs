@@ -1,8 +1,10 @@
 //! The rounds in which owners store an item: Accept and Confirm.
 
+use super::group::Request;
 use super::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::best::Best;
+use crate::cluster::coordinator::spread::Missed;
 use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::promises::Stamp;
@@ -15,12 +17,12 @@ impl Coordinator {
     pub(super) fn have_accepted(
         &mut self,
         slot: usize,
-        command: &Command<'_>,
+        command: &Request<'_>,
         work: &mut ChangeWork,
         made: &Made<'_>,
         now: UnixMs,
     ) -> Step {
-        let Command { hash, key, .. } = *command;
+        let (hash, key) = (command.hash, command.key);
         let content = self.content(key, made, now);
         let write = self.local.own_write(hash, key, work.ballot, content);
         if let Err(too_large) = self.local.shard().accepts(&write) {
@@ -29,6 +31,7 @@ impl Coordinator {
         let write = WriteOp::of(&write);
         (work.number, work.expires_at) = (made.number, write.expires_at);
         self.ask(slot, command, work, Round::Accept, now);
+        work.missed = Missed::default();
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
@@ -90,7 +93,7 @@ impl Coordinator {
         let me = targets.bit(self.view.me()) & whom;
         if me != 0 {
             let answer = self.accept(configuration, made_from, write, now);
-            self.note_accepted(work, me, &answer, now);
+            self.note_accepted(work, me, write, &answer, now);
             if made_from.is_some() && work.done == 0 {
                 // This node has since promised a newer ballot, so skip the other owners.
                 return;
@@ -105,6 +108,8 @@ impl Coordinator {
         for (bit, owner) in targets.among(whom & !me) {
             if self.push(owner, Lane::Data, call, &op) {
                 work.open |= bit;
+            } else if made_from.is_some() {
+                work.missed.note(bit, write);
             }
         }
     }
@@ -113,9 +118,16 @@ impl Coordinator {
         &mut self,
         work: &mut ChangeWork,
         bit: u32,
+        write: &WriteOp<'_>,
         answer: &Answer<'_>,
         now: UnixMs,
     ) {
+        if !matches!(answer, Answer::Stored { .. }) {
+            work.refused = true;
+            if work.round == Round::Accept {
+                work.missed.note(bit, write);
+            }
+        }
         match *answer {
             Answer::Stored { holding } => {
                 work.done |= bit;

@@ -1,12 +1,15 @@
 //! The rounds in which owners report their items: Look and Prepare.
 
 use super::denials::Denial;
-use super::{ChangeWork, Round, Step, succeeded};
+use super::group::Request;
+use super::protection::NoRoom;
+use super::{ChangeWork, Round, Step, committed};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::best::{Best, BestBody};
 use crate::cluster::coordinator::{COLLECTED_BYTES_MAX, Coordinator, Lane};
-use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp};
+use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::view::NodeIx;
+use crate::commands::change::Made;
 use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
 
@@ -36,7 +39,7 @@ impl Coordinator {
             key,
             value: false,
             ballot,
-            queues: ballot.is_some() && work.done | work.lost == 0,
+            queues: work.line.is_some() && ballot.is_some() && work.done | work.lost == 0,
         };
         work.unasked &= !whom;
         if ballot.is_some() {
@@ -45,7 +48,7 @@ impl Coordinator {
         for (bit, owner) in targets.among(whom) {
             if bit == me {
                 let answer = self.promise(hash, &op, now);
-                self.note_told(work, owner, &answer);
+                self.note_promised(work, owner, &answer, now);
                 continue;
             }
             op.value = value || work.values;
@@ -58,8 +61,49 @@ impl Coordinator {
         }
     }
 
+    /// Records an owner's response in a Look or Prepare round.
+    pub(super) fn note_promised(
+        &mut self,
+        work: &mut ChangeWork,
+        node: NodeIx,
+        answer: &Answer<'_>,
+        now: UnixMs,
+    ) {
+        let bit = work.targets.bit(node);
+        match *answer {
+            Answer::Promised { held, .. } => {
+                if work.round == Round::Prepare && work.line == Some(node) {
+                    work.line = None;
+                }
+                if held.is_none_or(|held| held.version.is_credible(now)) {
+                    self.note_told(work, node, answer);
+                }
+            }
+            // The owner knows of a clear that we do not. The others may still form a quorum.
+            Answer::Refused(Refusal::Skewed) if node != self.view.me() => {
+                work.lost |= bit;
+                work.heard = false;
+            }
+            // It will not be the first owner, but may be needed for a quorum.
+            Answer::Refused(Refusal::Behind) => {
+                work.lost |= bit;
+                work.unasked |= bit;
+            }
+            Answer::Refused(Refusal::Busy) => {
+                work.promised &= !bit;
+                work.refused = true;
+                self.changes.turns.note_refusal(work.hash, None, now);
+            }
+            Answer::Stale { version, .. } if version.is_credible(now) => {
+                work.refused = true;
+                self.local.observe(version);
+            }
+            _ => {}
+        }
+    }
+
     /// Records the item that an owner reported.
-    pub(super) fn note_told(&mut self, work: &mut ChangeWork, node: NodeIx, answer: &Answer<'_>) {
+    fn note_told(&mut self, work: &mut ChangeWork, node: NodeIx, answer: &Answer<'_>) {
         let Answer::Promised {
             holding,
             sure,
@@ -132,7 +176,7 @@ impl Coordinator {
     /// Decides the next step once the newest item is proven.
     pub(super) fn answer_by_newest(
         &mut self,
-        command: &Command<'_>,
+        command: &Request<'_>,
         work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
@@ -151,8 +195,7 @@ impl Coordinator {
         }
         match self.make(command, newest, now) {
             Some(Err(unchanged)) => {
-                let present = newest.filter(|newest| newest.is_visible(now));
-                Step::Done(unchanged.outcome(present.map(|newest| newest.version)))
+                Step::Unchanged(self.add_unchanged_followers(command, work, unchanged, now))
             }
             Some(Ok(_)) => Step::Ask(Round::Prepare),
             None => work.again_with_values(),
@@ -172,7 +215,9 @@ impl Coordinator {
         let stamp = newest.map(Best::stamp);
         let made_from = newest.and_then(|newest| newest.made_from);
         if stamp == Some(own) || made_from == Some(own) {
-            return Step::Done(succeeded(command, work));
+            // The answers that are still to come are about another round.
+            (work.missed.owners, work.open) = (work.targets.all() & !work.same, 0);
+            return committed(command, work);
         }
         let has_expired = work.expires_at.is_some_and(|at| at <= now);
         match made_from {
@@ -186,10 +231,31 @@ impl Coordinator {
         }
     }
 
+    /// Turns a change's result into the item to write: decides whether it is kept, and runs the
+    /// followers.
+    pub(super) fn complete<'a>(
+        &mut self,
+        request: &Request<'_>,
+        work: &mut ChangeWork,
+        mut made: Made<'a>,
+        now: UnixMs,
+    ) -> Result<Made<'a>, NoRoom> {
+        let newest = work.newest.as_ref();
+        let kept = newest.filter(|newest| newest.is_kept_value(now));
+        self.protect(
+            request.key,
+            &mut made,
+            kept.map(Best::resident),
+            work.full,
+            now,
+        )?;
+        Ok(self.add_followers(request, work, made, now))
+    }
+
     pub(super) fn after_promises(
         &mut self,
         slot: usize,
-        command: &Command<'_>,
+        command: &Request<'_>,
         work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
@@ -199,7 +265,7 @@ impl Coordinator {
         }
         if !work.suffices(work.done) {
             let is_refused = work.unasked != 0 && work.open == 0;
-            return match work.may_suffice(work.done) && !is_refused {
+            return match self.is_worth_waiting(work, work.done) && !is_refused {
                 true => Step::Wait,
                 false => work.again(),
             };
@@ -210,17 +276,11 @@ impl Coordinator {
         let newest = work.newest.as_ref();
         let made = match self.make(command, newest, now) {
             Some(Ok(made)) => {
-                let kept = newest.filter(|newest| newest.is_kept_value(now));
-                let kept = kept.map(Best::resident);
                 work.renews = false;
-                let mut made = self.add_followers(work, made, now);
-                if self
-                    .protect(command.key, &mut made, kept, work.full, now)
-                    .is_err()
-                {
-                    return Step::Done(Outcome::NoRoomForLock);
+                match self.complete(command, work, made, now) {
+                    Ok(made) => Some(made),
+                    Err(NoRoom) => return Step::Done(Outcome::NoRoomForLock),
                 }
-                Some(made)
             }
             _ if let Some(disputed) = work.settles => {
                 if newest.is_some_and(|newest| newest.version > disputed && !newest.is_denial()) {

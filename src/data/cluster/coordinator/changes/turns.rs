@@ -1,100 +1,173 @@
 //! Whose turn it is to change a key.
+//!
+//! Each core queues its own changes per key, and only the head of a queue asks the owners. Among
+//! nodes, the key's first owner keeps a *line* of those that it has refused, and admits them in
+//! order. All this is only for speed and fairness: refusing is always safe.
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::clock::UnixMs;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+
+use crate::clock::{Origin, UnixMs};
 use crate::cluster::promises::TURN_MS;
 use crate::hash::KeyHash;
 
-/// Decides who changes a key next: the head of this core's queue, or another node.
+/// A node that has not asked again within this time loses its place in a line.
+const PLACE_MS: u64 = TURN_MS / 2;
+/// Maximum contended keys per core. Beyond it, nodes compete for a key in no order.
+const CONTENDED_MAX: usize = 4096;
+
+/// One core's queues and lines.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Turns {
-    pub(super) queues: HashMap<KeyHash, Queue>,
+    queues: HashTable<Queue>,
     /// Slots of changes that can advance.
     pub(super) ready: Vec<usize>,
-    /// Slots of changes that yielded to another node, until the next tick at most.
-    pub(super) resting: Vec<usize>,
+    contended: HashMap<KeyHash, Contention>,
 }
 
 /// This core's pending changes to one key.
-#[derive(Debug, Default)]
-pub(super) struct Queue {
-    pub(super) slots: VecDeque<usize>,
-    /// When the head of the queue started its Prepare; `None` while it waits.
-    pub(super) since: Option<UnixMs>,
-    /// Whether another node was refused meanwhile, and so goes next.
-    pub(super) owed: bool,
-    /// How many other nodes have had a turn since this one.
-    pub(super) given: u32,
+#[derive(Debug)]
+struct Queue {
+    hash: KeyHash,
+    head: usize,
+    rest: VecDeque<usize>,
+    /// Whether the head waits for another node's turn to end.
+    is_paused: bool,
 }
 
-/// Maximum turns given to other nodes before this node goes again.
-pub(super) const GIVEN_MAX: u32 = 2;
+/// A key that several nodes want to change.
+#[derive(Debug, Default)]
+struct Contention {
+    last_refusal: UnixMs,
+    /// Each node with the time when it last asked.
+    line: VecDeque<(Origin, UnixMs)>,
+}
 
 impl Turns {
-    /// Ends another node's turn on a key, after its Accept or Withdraw.
-    pub(in crate::cluster) fn wake(&mut self, hash: KeyHash) {
-        if !self.queues.is_empty()
-            && let Some(queue) = self.queues.get_mut(&hash)
-            && queue.since.is_none()
-            && let Some(first) = queue.slots.front()
-        {
-            queue.given += 1;
-            if !std::mem::take(&mut queue.owed) || queue.given >= GIVEN_MAX {
-                self.ready.push(*first);
-            }
-        }
+    fn queue(&self, hash: KeyHash) -> Option<&Queue> {
+        self.queues.find(hash.0, |queue| queue.hash == hash)
     }
 
-    /// Records that another node was refused because the key was busy.
-    pub(in crate::cluster) fn owe(&mut self, hash: KeyHash) {
-        if let Some(queue) = self.queues.get_mut(&hash) {
-            queue.owed = true;
-        }
-    }
-
-    /// Whether this core is changing the key and its turn has not timed out.
-    pub(in crate::cluster) fn is_taken(&self, hash: KeyHash, now: UnixMs) -> bool {
-        let queue = self.queues.get(&hash);
-        let since = queue.and_then(|queue| queue.since);
-        since.is_some_and(|since| since.0 + TURN_MS > now.0)
+    fn queue_mut(&mut self, hash: KeyHash) -> Option<&mut Queue> {
+        self.queues.find_mut(hash.0, |queue| queue.hash == hash)
     }
 
     pub(super) fn enter(&mut self, hash: KeyHash, slot: usize) {
-        let queue = self.queues.entry(hash).or_default();
-        queue.slots.push_back(slot);
-        if queue.slots.len() == 1 {
-            self.ready.push(slot);
+        let same = |queue: &Queue| queue.hash == hash;
+        match self.queues.entry(hash.0, same, |queue| queue.hash.0) {
+            Entry::Occupied(queue) => queue.into_mut().rest.push_back(slot),
+            Entry::Vacant(place) => {
+                place.insert(Queue {
+                    hash,
+                    head: slot,
+                    rest: VecDeque::new(),
+                    is_paused: false,
+                });
+                self.ready.push(slot);
+            }
         }
     }
 
     pub(super) fn is_first(&self, hash: KeyHash, slot: usize) -> bool {
-        let queue = self.queues.get(&hash);
-        queue.is_some_and(|queue| queue.slots.front() == Some(&slot))
+        self.queue(hash).is_some_and(|queue| queue.head == slot)
     }
 
-    /// Marks the head of a key's queue as in progress, or as waiting (`None`).
-    pub(super) fn set_asking(&mut self, hash: KeyHash, since: Option<UnixMs>) {
-        if let Some(queue) = self.queues.get_mut(&hash) {
-            queue.since = since;
+    /// How many changes wait behind the head.
+    pub(super) fn followers(&self, hash: KeyHash) -> usize {
+        self.queue(hash).map_or(0, |queue| queue.rest.len())
+    }
+
+    pub(super) fn follower(&self, hash: KeyHash, position: usize) -> Option<usize> {
+        self.queue(hash)?.rest.get(position).copied()
+    }
+
+    /// Removes the change directly behind the head.
+    pub(super) fn take_follower(&mut self, hash: KeyHash) -> Option<usize> {
+        self.queue_mut(hash)?.rest.pop_front()
+    }
+
+    /// Removes the head, and lets the next change begin.
+    pub(super) fn leave(&mut self, hash: KeyHash) {
+        let Ok(mut entry) = self.queues.find_entry(hash.0, |queue| queue.hash == hash) else {
+            return;
+        };
+        let queue = entry.get_mut();
+        match queue.rest.pop_front() {
+            Some(next) => {
+                (queue.head, queue.is_paused) = (next, false);
+                self.ready.push(next);
+            }
+            None => drop(entry.remove()),
         }
     }
 
-    pub(super) fn leave(&mut self, hash: KeyHash) {
-        if let Some(queue) = self.queues.get_mut(&hash) {
-            queue.slots.pop_front();
-            (queue.since, queue.given) = (None, 0);
-            let is_owed = std::mem::take(&mut queue.owed);
-            match queue.slots.front() {
-                Some(next) if is_owed => self.resting.push(*next),
-                Some(next) => self.ready.push(*next),
-                None => drop(self.queues.remove(&hash)),
+    pub(super) fn pause(&mut self, hash: KeyHash) {
+        if let Some(queue) = self.queue_mut(hash) {
+            queue.is_paused = true;
+        }
+    }
+
+    /// Resumes a paused change, because another node's turn on the key has ended.
+    pub(in crate::cluster) fn wake(&mut self, hash: KeyHash) {
+        if let Some(queue) = self.queue_mut(hash)
+            && std::mem::take(&mut queue.is_paused)
+        {
+            let head = queue.head;
+            self.ready.push(head);
+        }
+    }
+
+    /// Whether a change of the key was refused recently, by this core or to it.
+    pub(super) fn is_contended(&self, hash: KeyHash) -> bool {
+        !self.contended.is_empty() && self.contended.contains_key(&hash)
+    }
+
+    /// Records a refusal. A `waiting` node joins the line, or keeps its place there.
+    pub(in crate::cluster) fn note_refusal(
+        &mut self,
+        hash: KeyHash,
+        waiting: Option<Origin>,
+        now: UnixMs,
+    ) {
+        if self.contended.len() >= CONTENDED_MAX && !self.is_contended(hash) {
+            return;
+        }
+        let contention = self.contended.entry(hash).or_default();
+        contention.last_refusal = now;
+        if let Some(node) = waiting {
+            match contention.line.iter_mut().find(|place| place.0 == node) {
+                Some(place) => place.1 = now,
+                None => contention.line.push_back((node, now)),
             }
         }
     }
 
-    /// Resumes changes that yielded a turn which no other node took.
-    pub(in crate::cluster) fn end_rest(&mut self) {
-        self.ready.append(&mut self.resting);
+    /// Whether no other node is ahead of this one in the key's line.
+    pub(in crate::cluster) fn is_next(&self, hash: KeyHash, node: Origin, now: UnixMs) -> bool {
+        if !self.is_contended(hash) {
+            return true;
+        }
+        let mut line = self.contended[&hash].line.iter();
+        let next = line.find(|(other, asked)| *other == node || asked.0 + PLACE_MS > now.0);
+        next.is_none_or(|(other, _)| *other == node)
+    }
+
+    pub(in crate::cluster) fn leave_line(&mut self, hash: KeyHash, node: Origin) {
+        if !self.contended.is_empty()
+            && let Some(contention) = self.contended.get_mut(&hash)
+        {
+            contention.line.retain(|(other, _)| *other != node);
+        }
+    }
+
+    /// Forgets the contention that has ended.
+    pub(in crate::cluster) fn tick(&mut self, now: UnixMs) {
+        self.contended.retain(|_, contention| {
+            let is_recent = |time: UnixMs| time.0.abs_diff(now.0) < TURN_MS;
+            contention.line.retain(|(_, asked)| is_recent(*asked));
+            is_recent(contention.last_refusal)
+        });
     }
 }

@@ -396,6 +396,9 @@ fn what_an_owner_has_cleared_has_no_part_in_changes_by_nodes_that_have_yet_to_he
         let cleared = Version::at(trio.now).later(1_500);
         trio.nodes[first].local_mut().clear(cleared, trio.now);
         if runs_ahead {
+            // Two owners that have not heard of it would be a quorum, and may use the old value.
+            let third = 3 - first - asked;
+            trio.nodes[third].local_mut().clear(cleared, trio.now);
             trio.nodes[asked].local_mut().observe(cleared.later(1));
         }
         let _ = trio.ask(asked, add(1), Consistency::Quorum);
@@ -496,8 +499,8 @@ fn increments_that_wait_share_a_write_and_each_has_its_own_sum_and_version() {
     let mut trio = Nodes::new();
     let before = trio.nodes[0].sent().1;
     let mut outcomes = add_together(&mut trio, 0, &[1, 2, 3, -7, 4, 5], Nodes::carry);
-    // Two writes of two rounds and one read, each with two other owners.
-    assert_eq!(trio.nodes[0].sent().1 - before, 10);
+    // One proposal to each of the other owners.
+    assert_eq!(trio.nodes[0].sent().1 - before, 2);
     assert_eq!(outcomes.remove(3), Err("NotANumber".to_owned()));
     let (sums, versions): (Vec<_>, Vec<_>) = outcomes.into_iter().flatten().unzip();
     assert_eq!(sums, [1, 3, 6, 10, 15]);

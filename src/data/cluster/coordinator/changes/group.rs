@@ -1,0 +1,242 @@
+//! Group commit: the changes queued behind a key's first one, its *followers*, share its rounds.
+//!
+//! Without this a key advances once in three round trips, however many clients wait.
+//!
+//! - Followers run in queue order, each on the result of the one before. Only the last result is
+//!   written, under the ballot. Each earlier one gets a version between the old item's and the
+//!   ballot. No other write can succeed in that range.
+//! - Followers stay queued until the write has an outcome, and share it if it is success or unknown,
+//!   even those that changed nothing. Otherwise nothing was written, and each gets its own turn.
+//! - If the first change finds its condition unmet, so may its followers, on the same proven item.
+//!   They must have been queued before the owners were asked.
+//! - A change that depends on the item's version ends the group: that version is not known yet.
+
+use std::ops::Deref;
+
+use super::ChangeWork;
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::{Coordinator, Work};
+use crate::commands::change::{Made, Present, Unchanged};
+use crate::commands::{Action, Batch, Command, Outcome};
+use crate::mutation::{Mutation, planted};
+use crate::store::{Resident, ValueView};
+
+/// Maximum followers of one change.
+const FOLLOWERS_MAX: usize = 64;
+/// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
+const WORKED_BYTES_MAX: usize = 4 << 20;
+
+/// A change's command, with the batch that may also have those of its followers.
+pub(super) struct Request<'a> {
+    pub(super) command: Command<'a>,
+    pub(super) batch: &'a Batch,
+}
+
+impl<'a> Deref for Request<'a> {
+    type Target = Command<'a>;
+
+    fn deref(&self) -> &Command<'a> {
+        &self.command
+    }
+}
+
+/// A change's followers.
+#[derive(Debug, Default)]
+pub(super) struct Group {
+    /// How many were queued when the round began.
+    size: usize,
+    /// Stamped just before the ballot, one for each follower.
+    versions: Vec<Version>,
+    /// The outcome of every member, the first change included. Empty if it has no followers.
+    outcomes: Vec<Outcome<ValueView<'static>>>,
+}
+
+impl Group {
+    /// The lowest version that the group's write gives to a change.
+    pub(super) fn first_version(&self, ballot: Version) -> Version {
+        self.versions.first().copied().unwrap_or(ballot)
+    }
+
+    /// The first change's outcome, if it differs from that of the write.
+    pub(super) fn first_outcome(&self) -> Option<Outcome<ValueView<'static>>> {
+        self.outcomes.first().copied()
+    }
+}
+
+impl Coordinator {
+    /// Closes the group to changes that are queued from now on.
+    pub(super) fn gather_followers(&mut self, work: &mut ChangeWork) {
+        let followers = self.changes.turns.followers(work.hash);
+        work.group.size = if work.queued { followers } else { 0 }.min(FOLLOWERS_MAX);
+    }
+
+    /// Stamps the versions of the group's changes, and then the ballot.
+    pub(super) fn stamp_ballot(&mut self, work: &mut ChangeWork, now: UnixMs) {
+        let group = &mut work.group;
+        // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
+        let first = (group.size > 0).then(|| self.local.stamp_conditional(now));
+        let versions = std::iter::successors(first, |version| Some(version.next().conditional()));
+        group.versions = versions.take(group.size).collect();
+        if let Some(&last) = group.versions.last() {
+            self.local.observe(last);
+        }
+        group.outcomes.clear();
+        work.ballot = self.local.stamp_conditional(now);
+    }
+
+    /// The command of a follower, if it can join the group.
+    fn follower<'a>(&'a self, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
+        let slot = self.changes.turns.follower(first.hash, position)?;
+        let (batch, index) = self.operations.pending[slot].place;
+        // The only batch that is taken out is the first change's.
+        let held = self.operations.batches[batch].as_ref();
+        let command = held.map_or(first.batch, |held| &held.batch).command(index);
+        let joins = match &command.action {
+            Action::Change(condition, change) => !change.needs_version(*condition),
+            _ => false,
+        };
+        // Keys with the same hash share a queue.
+        (joins && command.key == first.key).then_some(command)
+    }
+
+    /// Runs the followers on the first change's result, and returns the item to write.
+    pub(super) fn add_followers<'a>(
+        &mut self,
+        first: &Request<'_>,
+        work: &mut ChangeWork,
+        mut made: Made<'a>,
+        now: UnixMs,
+    ) -> Made<'a> {
+        let old = work.newest.as_ref().map(|newest| newest.version);
+        let Group { versions, size, .. } = &work.group;
+        let versions = versions.iter().copied().filter(|&new| Some(new) > old);
+        let mut versions = versions.chain([work.ballot]).peekable();
+        let (Action::Change(_, change), Some(mut version), 1..) =
+            (&first.action, versions.next(), *size)
+        else {
+            return made;
+        };
+        let mut outcomes = vec![change.outcome(version, made.number)];
+        let mut worked_bytes = 0;
+        for position in 0..*size {
+            let Some(&next) = versions.peek() else { break };
+            made.expires_at = self.end_of(first.key, made.expires_at, now);
+            let present = made.present(version, now);
+            worked_bytes += present.map_or(0, |present| present.value.len());
+            let follower = self.follower(first, position);
+            let Some(Action::Change(condition, change)) = follower
+                .filter(|_| worked_bytes <= WORKED_BYTES_MAX)
+                .map(|command| command.action)
+            else {
+                break;
+            };
+            let (mut after, outcome) = match change.make(condition, present) {
+                Ok(after) => {
+                    let outcome = change.outcome(next, after.number);
+                    (after.into_owned(), outcome)
+                }
+                Err(unchanged) => {
+                    outcomes.push(unchanged.outcome(present.map(|_| version)));
+                    continue;
+                }
+            };
+            // A follower that cannot be stored fails alone, in its own turn.
+            let kept = present.and_then(as_kept);
+            let content = self.content(first.key, &after, now);
+            let write = self.local.own_write(first.hash, first.key, next, content);
+            if self.local.shard().accepts(&write).is_err()
+                || self
+                    .protect(first.key, &mut after, kept, work.full, now)
+                    .is_err()
+            {
+                break;
+            }
+            outcomes.push(outcome);
+            (made, version) = (after, next);
+            versions.next();
+        }
+        for outcome in &mut outcomes {
+            replace_version(outcome, version, work.ballot);
+        }
+        work.group.outcomes = outcomes;
+        made
+    }
+
+    /// Finds the followers that leave the proven item unchanged, as the first change does. Returns
+    /// the first change's outcome.
+    pub(super) fn add_unchanged_followers(
+        &self,
+        first: &Request<'_>,
+        work: &mut ChangeWork,
+        unchanged: Unchanged,
+        now: UnixMs,
+    ) -> Outcome<ValueView<'static>> {
+        let newest = work.newest.as_ref();
+        let present = newest.filter(|newest| newest.is_visible(now));
+        let present = present.map(|newest| newest.version);
+        let size = match planted(Mutation::AnswerLateFollowers) {
+            true => self.changes.turns.followers(work.hash) * usize::from(work.queued),
+            false => work.group.size,
+        };
+        let followers = (0..size).map_while(|position| {
+            let follower = self.follower(first, position)?;
+            self.make(&follower, newest, now)?.err()
+        });
+        let all = std::iter::once(unchanged).chain(followers);
+        work.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
+        unchanged.outcome(present)
+    }
+
+    /// Gives the followers of a slot's change their outcomes, or `instead`. Returns the batch of
+    /// each, where it must still be counted as completed.
+    pub(super) fn finish_followers(
+        &mut self,
+        slot: usize,
+        instead: Option<Outcome<ValueView<'static>>>,
+    ) -> Vec<usize> {
+        let Work::Change(work) = &mut self.operations.pending[slot].work else {
+            return Vec::new();
+        };
+        let (hash, outcomes) = (work.hash, std::mem::take(&mut work.group.outcomes));
+        let mut batches = Vec::new();
+        for outcome in outcomes.into_iter().skip(1) {
+            let Some(follower) = self.changes.turns.take_follower(hash) else {
+                break;
+            };
+            if let Work::Change(work) = &mut self.operations.pending[follower].work {
+                work.queued = false;
+            }
+            let outcome = instead.unwrap_or(outcome);
+            self.count_change(&outcome);
+            if let Some((batch, index)) = self.release(follower)
+                && let Some(held) = &mut self.operations.batches[batch]
+            {
+                held.batch.finish(index, outcome);
+                batches.push(batch);
+            }
+        }
+        batches
+    }
+}
+
+/// A value's metadata, if it is kept from eviction.
+fn as_kept(present: Present<'_>) -> Option<Resident> {
+    present.attributes.is_kept().then_some(Resident {
+        version: present.version,
+        origin: Origin(0),
+        tombstone: false,
+        expires_at: present.expires_at,
+    })
+}
+
+fn replace_version<V>(outcome: &mut Outcome<V>, old: Version, new: Version) {
+    match outcome {
+        Outcome::Stored(version)
+        | Outcome::Deleted(version)
+        | Outcome::Counted { version, .. }
+        | Outcome::Unmet {
+            present: Some(version),
+        } if *version == old => *version = new,
+        _ => {}
+    }
+}

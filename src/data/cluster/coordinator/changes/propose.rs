@@ -1,0 +1,204 @@
+//! A conditional write in one round trip.
+//!
+//! With two or three owners, this node and any other owner are a quorum. So that owner can finish
+//! the Prepare round itself:
+//!
+//! 1. This node promises its ballot, and computes the new item from its own, the *base*. It stores
+//!    nothing yet.
+//! 2. An owner that knows nothing newer than the base promises and accepts in one step. The two
+//!    rounds would have had the same result.
+//! 3. On the first success, this node accepts too, under the usual rules.
+//!
+//! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
+//! refuses a delayed copy of the proposal ([`Refusals`]).
+
+use super::group::Request;
+use super::{ChangeWork, Round, Step};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::spread::Missed;
+use crate::cluster::coordinator::{Coordinator, Lane};
+use crate::cluster::message::{
+    Answer, Held, HeldBody, PeerOp, PrepareOp, ProposeOp, Refusal, WriteOp,
+};
+use crate::cluster::promises::Stamp;
+use crate::commands::change::Made;
+use crate::commands::{Condition, Outcome};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::Tier;
+
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Propose`].
+const PROPOSALS: u8 = 8;
+
+/// The highest refused proposal of each origin. A core's ballots grow, so this refuses no later one.
+#[derive(Debug, Default)]
+pub(super) struct Refusals(Vec<Stamp>);
+
+impl Refusals {
+    fn covers(&self, (ballot, origin): Stamp) -> bool {
+        let mut refused = self.0.iter();
+        refused.any(|&(highest, of)| of == origin && highest >= ballot)
+    }
+
+    fn add(&mut self, ballot: Stamp) {
+        match self.0.iter_mut().find(|known| known.1 == ballot.1) {
+            Some(known) => *known = ballot.max(*known),
+            None => self.0.push(ballot),
+        }
+    }
+}
+
+impl Coordinator {
+    /// Whether a change that this node could make alone may try a single round trip.
+    pub(super) fn may_propose(&self, work: &ChangeWork, condition: Condition) -> bool {
+        let partition = work.hash.partition();
+        work.ballot == Version::ZERO
+            && self.view.protocol() >= PROPOSALS
+            && matches!(self.view.owners(partition).len(), 2 | 3)
+            && self.view.owners_also(partition).is_none()
+            // A lease also depends on the floors of the other owners.
+            && !matches!(condition, Condition::Lease(_))
+            // A proposal would overtake the nodes in the first owner's line.
+            && !self.changes.turns.is_contended(work.hash)
+    }
+
+    /// Proposes `made`, which was computed from the local item.
+    pub(super) fn propose(
+        &mut self,
+        slot: usize,
+        request: &Request<'_>,
+        work: &mut ChangeWork,
+        made: Made<'_>,
+        now: UnixMs,
+    ) -> Step {
+        let (hash, key) = (request.hash, request.key);
+        self.begin_asking(work);
+        self.stamp_ballot(work, now);
+        work.round = Round::Prepare;
+        let me = work.targets.bit(self.view.me());
+        self.ask_to_promise(slot, request, work, me, now);
+        if work.held != me {
+            return Step::Ask(Round::Prepare);
+        }
+        let Ok(made) = self.complete(request, work, made, now) else {
+            return Step::Done(Outcome::NoRoomForLock);
+        };
+        let content = self.content(key, &made, now);
+        let write = self.local.own_write(hash, key, work.ballot, content);
+        if let Err(too_large) = self.local.shard().accepts(&write) {
+            return Step::Done(Outcome::TooLarge(too_large));
+        }
+        let newest = work.newest.as_ref();
+        // Absence is not proven up to any particular floor, so claim it for all older versions.
+        let absent = work.group.first_version(work.ballot).previous();
+        let op = ProposeOp {
+            configuration: work.configuration,
+            base: newest.map_or((absent, Origin::DENIAL), |newest| newest.stamp()),
+            has_value: newest.is_some_and(|newest| newest.is_visible(now)),
+            write: WriteOp::of(&write),
+        };
+        (work.number, work.expires_at) = (made.number, op.write.expires_at);
+        self.ask(slot, request, work, Round::Accept, now);
+        (work.unasked, work.missed) = (me, Missed::default());
+        if planted(Mutation::AcceptOwnProposal) {
+            self.accept_own_proposal(work, &op, now);
+        }
+        self.send_proposal(slot, work, &op);
+        self.step_of_change(slot, request, work, now)
+    }
+
+    fn send_proposal(&mut self, slot: usize, work: &mut ChangeWork, op: &ProposeOp<'_>) {
+        let targets = work.targets;
+        let peers = targets.all() & !targets.bit(self.view.me());
+        // If the others refused, nothing could be done until a slow owner had answered too.
+        let prompt = peers & self.in_reach(&targets) & !self.slow_among(&targets, peers);
+        let whom = if prompt == 0 { peers } else { prompt };
+        let call = self.operations.call(slot);
+        for (bit, owner) in targets.among(whom) {
+            if self.push(owner, Lane::Data, call, &PeerOp::Propose(*op)) {
+                work.open |= bit;
+            }
+        }
+        if work.open != peers {
+            work.missed.note(peers & !work.open, &op.write);
+        }
+    }
+
+    /// Stores a proposal here once another owner has it.
+    pub(super) fn accept_own_proposal(
+        &mut self,
+        work: &mut ChangeWork,
+        op: &ProposeOp<'_>,
+        now: UnixMs,
+    ) {
+        let me = std::mem::take(&mut work.unasked);
+        if me != 0 {
+            let answer = self.accept(op.configuration, Some(op.base), &op.write, now);
+            self.note_accepted(work, me, &op.write, &answer, now);
+        }
+    }
+
+    /// Promises and accepts a peer's proposal, or refuses it for good.
+    pub(in crate::cluster) fn handle_proposal(
+        &mut self,
+        op: &ProposeOp<'_>,
+        now: UnixMs,
+    ) -> Answer<'static> {
+        let hash = KeyHash::of(op.write.key);
+        let ballot = (op.write.version, op.write.origin);
+        let (held, holding) = self.report(hash, op.write.key, now);
+        if held.is_some_and(|held| held.stamp() == ballot) {
+            // A duplicate frame.
+            return Answer::Stored { holding };
+        }
+        let is_final = self.changes.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
+        let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
+            && !is_final
+            && (self.fits_base(op, held, now) || planted(Mutation::SkipBaseCheck))
+            && self.has_room_for(&op.write, now)
+            && self.changes.turns.is_next(hash, ballot.1, now);
+        let prepare = PrepareOp {
+            configuration: op.configuration,
+            key: op.write.key,
+            value: false,
+            ballot: Some(ballot),
+            queues: false,
+        };
+        let answer = match may_accept.then(|| self.promise(hash, &prepare, now)) {
+            Some(Answer::Promised { .. }) => {
+                self.accept(op.configuration, Some(op.base), &op.write, now)
+            }
+            refusal => refusal.unwrap_or(Answer::Refused(Refusal::Busy)),
+        };
+        if !matches!(answer, Answer::Stored { .. }) {
+            self.changes.promises.withdraw(hash, ballot);
+            let mut refusals = std::mem::take(&mut self.changes.refusals);
+            // A late write is refused anyway.
+            refusals.0.retain(|known| !self.is_late(known.0, now));
+            refusals.add(ballot);
+            self.changes.refusals = refusals;
+        }
+        answer
+    }
+
+    /// Whether a proposer that also knew this owner's item would have used the same base.
+    fn fits_base(&self, op: &ProposeOp<'_>, held: Option<Held<'_>>, now: UnixMs) -> bool {
+        let Some(held) = held.or_else(|| self.cleared(op.write.key, now)) else {
+            return true;
+        };
+        let is_item = held.origin < Origin::DENIAL;
+        match op.base.1 {
+            Origin::DENIAL => !is_item && held.version <= op.base.0,
+            // A tag has invalidated the base, and the proposer does not know yet.
+            _ if held.stamp() == op.base => !op.has_value || held.body != HeldBody::Tombstone,
+            _ => held.stamp() < op.base,
+        }
+    }
+
+    /// False if the write is to be kept from eviction, and this owner would have objected.
+    fn has_room_for(&self, write: &WriteOp<'_>, now: UnixMs) -> bool {
+        let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
+        !write.attributes.is_kept()
+            || tier().is_none_or(|tier| !self.local.shard().full_tiers().contains(tier))
+    }
+}

@@ -1,0 +1,185 @@
+//! Holds the reply to a committed write until every prompt owner has it, so that reads can stay
+//! local and still see it.
+//!
+//! The outcome is final by then, and the key's next change goes ahead. An owner that refused the
+//! write, for a promise or a different base, gets it again as a repair. An owner that cannot be
+//! reached gets a hint, and one that takes too long is left behind (`lagging`).
+
+use super::{Coordinator, Lane, Targets, Work};
+use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
+use crate::cluster::view::NodeIx;
+use crate::commands::Outcome;
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::ValueView;
+
+/// The owners that lack a write in progress, and a copy of it for when it is committed.
+#[derive(Debug, Default)]
+pub(super) struct Missed {
+    pub(super) owners: u32,
+    write: Vec<u8>,
+}
+
+impl Missed {
+    pub(super) fn note(&mut self, owners: u32, write: &WriteOp<'_>) {
+        self.owners |= owners;
+        if self.write.is_empty() {
+            write.encode(&mut self.write);
+        }
+    }
+}
+
+/// A committed write whose reply waits.
+#[derive(Debug)]
+pub(super) struct SpreadWork {
+    targets: Targets,
+    version: Version,
+    /// Owners that have yet to respond.
+    open: u32,
+    /// When the write was committed, by the [`WaitClock`](super::lagging::WaitClock).
+    pub(super) since: SteadyMs,
+    /// The batch of each further operation that shares the write.
+    followers: Vec<usize>,
+}
+
+impl SpreadWork {
+    pub(super) fn open_owners(&self) -> impl Iterator<Item = NodeIx> {
+        self.targets.among(self.open).map(|(_, owner)| owner)
+    }
+}
+
+/// A write that has just reached its quorum.
+#[derive(Debug)]
+pub(super) struct Committed {
+    pub(super) targets: Targets,
+    pub(super) version: Version,
+    /// Owners that have yet to respond to the slot's current call.
+    pub(super) open: u32,
+    pub(super) missed: Missed,
+}
+
+impl Coordinator {
+    /// Sets the outcome of a slot's operation. Its batch and those in `followers` go on once the
+    /// write has spread.
+    pub(super) fn spread(
+        &mut self,
+        slot: usize,
+        committed: Committed,
+        outcome: Outcome<ValueView<'_>>,
+        followers: Vec<usize>,
+        now: UnixMs,
+    ) {
+        let mut work = SpreadWork {
+            targets: committed.targets,
+            version: committed.version,
+            open: committed.open,
+            since: self.peers.wait_clock.now(),
+            followers,
+        };
+        if let Some(write) = Items(&committed.missed.write).iter().next() {
+            for (bit, owner) in committed.targets.among(committed.missed.owners) {
+                if owner == self.view.me() {
+                    self.take_in(KeyHash::of(write.key), &write, now);
+                } else if self.resend(slot, owner, &write) {
+                    work.open |= bit;
+                }
+            }
+        }
+        let pending = &mut self.operations.pending[slot];
+        let (batch, index) = pending.place;
+        if let Work::Change(change) = &std::mem::replace(&mut pending.work, Work::Spread(work)) {
+            self.change_released(change);
+        }
+        if let Some(held) = &mut self.operations.batches[batch] {
+            held.batch.finish(index, outcome);
+        }
+        self.check_spread(slot);
+    }
+
+    /// Sends a committed write to an owner that lacks it. Returns whether an answer will come.
+    fn resend(&mut self, slot: usize, owner: NodeIx, write: &WriteOp<'_>) -> bool {
+        if planted(Mutation::RefusalIsStored) {
+            return false;
+        }
+        let call = self.operations.call(slot);
+        let is_sent = self.push(owner, Lane::Data, call, &PeerOp::Apply(*write));
+        if !is_sent {
+            self.note_missed(owner, write);
+        }
+        is_sent
+    }
+
+    /// Handles an owner's response to a committed write, or the failure of the call (`None`).
+    pub(super) fn spread_answered(
+        &mut self,
+        slot: usize,
+        node: NodeIx,
+        op: &PeerOp<'_>,
+        answer: Option<&Answer<'_>>,
+    ) {
+        let is_resent = match (op, answer) {
+            (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), _) => false,
+            (PeerOp::Write(write), answer) => {
+                let is_outbid = answer.is_some_and(|answer| answer.outbids(write));
+                is_outbid && self.resend(slot, node, write)
+            }
+            _ => op
+                .write()
+                .is_some_and(|write| self.resend(slot, node, write)),
+        };
+        if !is_resent && let Work::Spread(work) = &mut self.operations.pending[slot].work {
+            work.open &= !work.targets.bit(node);
+            self.check_spread(slot);
+        }
+    }
+
+    /// Releases the reply unless an awaited owner has yet to respond.
+    pub(super) fn check_spread(&mut self, slot: usize) {
+        let Work::Spread(work) = &self.operations.pending[slot].work else {
+            return;
+        };
+        if work.open_owners().any(|owner| self.waits_for(owner))
+            && !planted(Mutation::ReplyAtQuorum)
+        {
+            return;
+        }
+        if work.version.is_conditional() {
+            for owner in work.open_owners() {
+                self.peers.links[owner.index()]
+                    .committed
+                    .insert(work.version);
+            }
+        }
+        if let Work::Spread(work) = &mut self.operations.pending[slot].work {
+            for batch in std::mem::take(&mut work.followers) {
+                self.operations.count_completed(batch);
+            }
+        }
+        if let Some((batch, _)) = self.release(slot) {
+            self.operations.count_completed(batch);
+        }
+    }
+
+    /// Keeps a hint if an owner failed to store a conditional write or a repair that no operation
+    /// waits for any more. Only a committed write may be hinted: any other could be resurrected.
+    pub(super) fn hint_if_committed(
+        &mut self,
+        node: NodeIx,
+        op: &PeerOp<'_>,
+        answer: Option<&Answer<'_>>,
+    ) {
+        let Some(write) = op.write() else {
+            return;
+        };
+        let committed = &mut self.peers.links[node.index()].committed;
+        let is_committed = !committed.is_empty() && committed.remove(&write.version)
+            || matches!(op, PeerOp::Apply(_))
+            || planted(Mutation::HintUncommitted);
+        match (op, answer) {
+            _ if !is_committed => {}
+            (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), Some(Answer::Stale { .. })) => {}
+            _ => self.note_missed(node, write),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Gathers the keys of all nodes.
+//!
+//! Every acknowledged write is on a quorum of its owners, so a listing is complete without a
+//! minority of them. It uses that to go on without slow nodes.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::Core;
+use super::other_cores::ConnectionState;
+use super::peer_links::{address_of, keys_of};
+use crate::clients::keyspace::scan::{KeyScan, Request};
+use crate::cluster::membership::State;
+use crate::cluster::{NodeIx, View};
+use crate::commands::{Consistency, Via};
+use crate::hash::{CoreCount, PartitionId};
+use crate::peers::keys;
+use crate::runtime::{self, Alarm};
+
+/// The least time that the last nodes get after the others have answered.
+const GRACE_MIN: Duration = Duration::from_millis(20);
+
+/// How long a listing goes without any answer before it asks a slow node too.
+const STALL: Duration = Duration::from_millis(50);
+
+/// The answers of other nodes to one listing.
+#[derive(Default)]
+struct Gathered {
+    /// The nodes that have yet to answer.
+    open: RefCell<Vec<NodeIx>>,
+    scans: RefCell<Vec<KeyScan>>,
+    /// The ids of nodes that are dead or have failed.
+    silent: RefCell<Vec<String>>,
+    answered: Alarm,
+}
+
+impl Gathered {
+    /// Whether the listing is complete without the nodes that have not answered.
+    fn suffices(&self, unasked: usize, spare: usize) -> bool {
+        let missing = self.open.borrow().len() + unasked;
+        missing == 0 || missing + self.silent.borrow().len() <= spare
+    }
+}
+
+impl Core {
+    /// How far a listing goes.
+    pub(super) fn listing_via(&self) -> Via {
+        match (self.view().solo(), self.cores) {
+            (false, _) => Via::Forwarded,
+            (true, CoreCount::ONE) => Via::Local,
+            (true, _) => Via::Remote,
+        }
+    }
+
+    /// The keys of the cluster, and the ids of the nodes that are dead or have failed to answer.
+    pub(super) async fn list_everywhere(
+        &self,
+        state: &ConnectionState,
+        request: &Request,
+    ) -> (Vec<KeyScan>, Vec<String>) {
+        self.listings.acquire().await;
+        let (view, began) = (self.view(), Instant::now());
+        let spare = spare_nodes(&view);
+        let gathered = Rc::new(Gathered::default());
+        let others = view
+            .nodes()
+            .filter(|(ix, node)| *ix != view.me() && node.placed);
+        // Requests would pile up at a slow node, so it is asked only if it is needed.
+        let mut unasked = Vec::new();
+        for (ix, node) in others {
+            match node.state {
+                State::Dead => gathered.silent.borrow_mut().push(node.id.to_string()),
+                _ if self.cluster.borrow().is_slow(ix) => unasked.push(ix),
+                _ => self.ask_for_keys(&view, ix, request, &gathered),
+            }
+        }
+        let mut scans = self.list_here(state, request).await;
+        while !gathered.suffices(unasked.len(), spare) {
+            let is_needed = unasked.len() + gathered.silent.borrow().len() > spare;
+            match unasked.pop_if(|_| is_needed) {
+                Some(node) => self.ask_for_keys(&view, node, request, &gathered),
+                // One that was asked may be the slow one by now.
+                None if let Some(node) = unasked.last().copied() => {
+                    let answered = runtime::timeout(STALL, gathered.answered.rung());
+                    if answered.await.is_none() {
+                        self.ask_for_keys(&view, node, request, &gathered);
+                        unasked.pop();
+                    }
+                }
+                None => gathered.answered.rung().await,
+            }
+        }
+        // A write at ONE may be on the last node alone, so it gets as long again.
+        let deadline = Instant::now() + began.elapsed().max(GRACE_MIN);
+        while self.awaits_prompt_node(&gathered)
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            gathered.answered.pause(left).await;
+        }
+        for &node in gathered.open.borrow().iter() {
+            self.cluster.borrow_mut().note_slow(node);
+        }
+        self.listings.release();
+        scans.append(&mut gathered.scans.take());
+        for scan in &mut scans {
+            scan.drop_cleared(self.cluster.borrow().local().shard());
+        }
+        (scans, gathered.silent.take())
+    }
+
+    fn awaits_prompt_node(&self, gathered: &Gathered) -> bool {
+        let cluster = self.cluster.borrow();
+        gathered
+            .open
+            .borrow()
+            .iter()
+            .any(|&node| !cluster.is_slow(node))
+    }
+
+    fn ask_for_keys(&self, view: &View, ix: NodeIx, request: &Request, gathered: &Rc<Gathered>) {
+        let Some(node) = view.node(ix) else {
+            return;
+        };
+        gathered.open.borrow_mut().push(ix);
+        let (id, address, gathered) = (node.id.to_string(), address_of(node), Rc::clone(gathered));
+        let (dialing, mut request) = (self.bulk_dialing.clone(), request.clone());
+        request.format = keys::Format::of_protocol(view.protocol());
+        let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
+        runtime::spawn(async move {
+            match keys_of(dialing, address, receiver, &request).await {
+                Some(scan) => gathered.scans.borrow_mut().push(scan),
+                None => gathered.silent.borrow_mut().push(id),
+            }
+            gathered.open.borrow_mut().retain(|&open| open != ix);
+            gathered.answered.ring();
+        });
+    }
+}
+
+/// How many nodes a listing can do without: none while owners change or a node copies its data.
+fn spare_nodes(view: &View) -> usize {
+    let owners = view.owners(PartitionId::FIRST).len();
+    let all_hold = view.nodes().all(|(_, node)| node.holding || !node.placed);
+    match all_hold && view.owners_also(PartitionId::FIRST).is_none() {
+        true => owners.saturating_sub(Consistency::Quorum.needed(owners)),
+        false => 0,
+    }
+}

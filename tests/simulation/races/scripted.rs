@@ -1,0 +1,287 @@
+//! Orders of messages that random races do not reach. Each scenario fails with its planted fault.
+
+use hypercache_data::clock::{Origin, Version};
+use hypercache_data::cluster::message::{FORMAT, PeerOp, PrepareOp};
+use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
+use hypercache_data::commands::Consistency;
+use hypercache_data::hash::KeyHash;
+
+use super::{Delivery, NODES, Race};
+use crate::register::{Ask, Came};
+
+impl Race {
+    /// A key with the value "v", and its three owners.
+    fn with_value() -> (Self, [usize; 3]) {
+        let mut race = Self::new(0, PROMISES_KEPT, TURN_MS);
+        race.key = b"key".to_vec();
+        let owners = race.nodes[0].view().owners(race.hash().partition());
+        let owners = [0, 1, 2].map(|position| owners[position].index());
+        race.start(owners[0], put("v"));
+        race.drain();
+        race.pass(10);
+        (race, owners)
+    }
+
+    fn hash(&self) -> KeyHash {
+        KeyHash::of(&self.key)
+    }
+
+    fn start(&mut self, node: usize, ask: Ask) -> usize {
+        self.begin_at(node, ask);
+        self.collect();
+        self.attempts.len() - 1
+    }
+
+    /// Moves the frame between two nodes, or its answer, one step on.
+    fn hop(&mut self, from: usize, to: usize, delivery: Delivery) {
+        self.move_on(from, to, delivery);
+        self.collect();
+    }
+
+    fn round_trip(&mut self, from: usize, to: usize) {
+        self.hop(from, to, Delivery::Arrives);
+        self.hop(from, to, Delivery::Arrives);
+    }
+
+    fn drain(&mut self) {
+        self.collect();
+        while let Some((&(from, to), _)) = self.flights.first_key_value() {
+            self.hop(from, to, Delivery::Arrives);
+        }
+    }
+
+    /// Lets everything in progress end, and the replicas agree.
+    fn come_to_rest(&mut self) {
+        self.drain();
+        while !self.open.is_empty() {
+            self.pass(20);
+            self.drain();
+        }
+        (0..100).for_each(|_| self.repair());
+    }
+
+    fn value(&self, node: usize) -> String {
+        let shard = self.nodes[node].local().shard();
+        let item = shard.peek(self.hash(), &self.key, self.now);
+        item.map_or_else(String::new, |item| {
+            String::from_utf8_lossy(item.value.bytes()).into_owned()
+        })
+    }
+
+    /// Has an owner promise a ballot to a stranger, or hear that it is withdrawn.
+    fn set_taken(&mut self, owner: usize, is_taken: bool) {
+        let (key, ballot) = (self.key.clone(), Version::at(self.now).previous());
+        let ballot = (ballot, Origin(7));
+        let op = match is_taken {
+            true => PeerOp::Prepare(PrepareOp {
+                configuration: self.nodes[owner]
+                    .view()
+                    .configuration(self.hash().partition()),
+                key: &key,
+                value: false,
+                ballot: Some(ballot),
+                queues: false,
+            }),
+            false => PeerOp::Withdraw { key: &key, ballot },
+        };
+        let mut frame = vec![FORMAT];
+        op.encode(&mut frame);
+        self.handle_frame(owner, &frame);
+    }
+
+    /// Has both other owners refuse a proposal of `a`. Returns its frame.
+    fn refuse_proposal(&mut self, [a, b, c]: [usize; 3]) -> Vec<u8> {
+        [b, c]
+            .into_iter()
+            .for_each(|owner| self.set_taken(owner, true));
+        self.start(a, append("+1"));
+        let frame = self.flights[&(a, b)].bytes.clone();
+        for owner in [b, c] {
+            self.round_trip(a, owner);
+            self.set_taken(owner, false);
+        }
+        frame
+    }
+}
+
+fn put(value: &str) -> Ask {
+    Ask::Put(value.to_owned(), Consistency::Quorum)
+}
+
+fn append(more: &str) -> Ask {
+    Ask::Append(more.to_owned())
+}
+
+#[test]
+fn an_owner_changes_a_key_in_one_round_trip() {
+    let (mut race, [a, b, c]) = Race::with_value();
+    let change = race.start(b, append("+1"));
+    race.round_trip(b, a);
+    race.round_trip(b, c);
+    assert!(matches!(race.attempts[change].came, Came::Done(_)));
+    assert_eq!([a, b, c].map(|owner| race.value(owner)), ["v+1"; 3]);
+}
+
+fn a_refused_proposal_stays_refused() -> bool {
+    let (mut race, owners @ [a, b, c]) = Race::with_value();
+    let frame = race.refuse_proposal(owners);
+    race.handle_frame(b, &frame);
+    race.handle_frame(c, &frame);
+    race.come_to_rest();
+    race.value(a) == "v+1"
+}
+
+fn a_refused_proposal_leaves_no_hint() -> bool {
+    let (mut race, owners @ [a, ..]) = Race::with_value();
+    race.refuse_proposal(owners);
+    race.pass(110);
+    race.carry_bulk();
+    race.come_to_rest();
+    race.value(a) == "v+1"
+}
+
+/// Only `b` and `c` have the last write, and `b` restarts.
+fn an_empty_owner_accepts_no_proposal() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    race.start(c, put("w"));
+    race.hop(c, a, Delivery::Lost);
+    race.drain();
+    race.restart(b);
+    race.now.0 += 10;
+    race.start(a, append("+1"));
+    race.round_trip(a, b);
+    race.come_to_rest();
+    race.value(a) == "w+1"
+}
+
+/// A plain write with an older version must not slip below a proposal that one owner has.
+fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    let ahead = Version::at(race.now).later(50);
+    race.nodes[a].local_mut().observe(ahead);
+    race.start(a, append("+1"));
+    race.hop(a, b, Delivery::Arrives);
+    race.hop(a, b, Delivery::Lost);
+    race.hop(a, c, Delivery::Lost);
+    race.start(c, put("w"));
+    race.round_trip(c, a);
+    race.come_to_rest();
+    race.value(a).starts_with('w')
+}
+
+fn a_follower_gets_no_answer_from_before_it_began() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    race.start(a, Ask::Create("first".to_owned()));
+    race.hop(a, b, Delivery::Arrives);
+    let delete = race.start(b, Ask::Delete(Consistency::Quorum));
+    race.round_trip(b, a);
+    race.round_trip(b, c);
+    assert!(matches!(race.attempts[delete].came, Came::Done(_)));
+    let second = race.start(a, Ask::Create("second".to_owned()));
+    race.hop(a, b, Delivery::Arrives);
+    race.come_to_rest();
+    !matches!(race.attempts[second].came, Came::Unmet(_)) || race.value(a) == "first"
+}
+
+fn an_owner_that_refused_has_the_write_before_the_reply() -> bool {
+    [append("+1"), put("v+1")].into_iter().all(|ask| {
+        [0, 1].into_iter().all(|refuses_first| {
+            let (mut race, [a, b, c]) = Race::with_value();
+            // A stranger's promise above the write's version.
+            race.now.0 += 5;
+            race.set_taken(c, true);
+            race.now.0 -= 5;
+            let write = race.start(a, ask.clone());
+            race.round_trip(a, [b, c][refuses_first]);
+            race.round_trip(a, [c, b][refuses_first]);
+            while race.open.contains_key(&write) {
+                let (&(from, to), _) = race.flights.first_key_value().unwrap();
+                race.round_trip(from, to);
+            }
+            race.value(c) == "v+1"
+        })
+    })
+}
+
+#[test]
+fn queued_changes_share_a_write_and_keep_their_order() {
+    let (mut race, owners) = Race::with_value();
+    let node = (0..NODES).find(|node| !owners.contains(node)).unwrap();
+    let before = race.nodes[node].sent().1;
+    let asks = ["a", "b"].map(append).into_iter();
+    let asks = asks.chain([Ask::Create("unmet".to_owned()), append("c"), append("d")]);
+    let changes: Vec<_> = asks.map(|ask| race.start(node, ask)).collect();
+    race.drain();
+    assert_eq!(race.value(owners[0]), "vabcd");
+    // Two writes of two rounds, each with three owners.
+    assert_eq!(race.nodes[node].sent().1 - before, 12);
+    let came: Vec<_> = changes
+        .iter()
+        .map(|&change| race.attempts[change].came.clone())
+        .collect();
+    let [
+        Came::Done(a),
+        Came::Done(b),
+        Came::Unmet(Some(seen)),
+        Came::Done(c),
+        Came::Done(d),
+    ] = came[..]
+    else {
+        panic!("{came:?}");
+    };
+    assert!(a < b && b == seen && b < c && c < d, "{came:?}");
+    let stored = race.nodes[owners[0]]
+        .local()
+        .resident(race.hash(), &race.key);
+    assert_eq!(stored.unwrap().version, d);
+}
+
+type Scenario = fn() -> bool;
+
+const SCENARIOS: [(&str, Scenario); 6] = [
+    ("ForgetRefusals", a_refused_proposal_stays_refused),
+    ("HintUncommitted", a_refused_proposal_leaves_no_hint),
+    ("AcceptWhileCopying", an_empty_owner_accepts_no_proposal),
+    (
+        "WithdrawLostProposal",
+        a_proposal_without_an_answer_keeps_its_promise,
+    ),
+    (
+        "AnswerLateFollowers",
+        a_follower_gets_no_answer_from_before_it_began,
+    ),
+    (
+        "RefusalIsStored",
+        an_owner_that_refused_has_the_write_before_the_reply,
+    ),
+];
+
+#[test]
+fn every_scenario_holds() {
+    let broken = SCENARIOS.iter().filter(|(_, holds)| !holds());
+    assert_eq!(broken.map(|(name, _)| *name).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn every_scenario_finds_its_fault() {
+    use hypercache_data::mutation::{Mutation, plant};
+    let faults = [
+        Mutation::ForgetRefusals,
+        Mutation::HintUncommitted,
+        Mutation::AcceptWhileCopying,
+        Mutation::WithdrawLostProposal,
+        Mutation::AnswerLateFollowers,
+        Mutation::RefusalIsStored,
+    ];
+    let missed = faults
+        .into_iter()
+        .zip(SCENARIOS)
+        .filter(|(fault, (_, holds))| {
+            plant(Some(*fault));
+            let holds = holds();
+            plant(None);
+            holds
+        });
+    assert_eq!(missed.map(|(fault, _)| fault).collect::<Vec<_>>(), []);
+}
