@@ -1,7 +1,7 @@
 # A node as an image of one program: the binary, linked statically, and nothing beside it but
 # licenses. No shell, no package, no user database; nothing is written anywhere.
 #
-# The binary is linked with glibc, not musl, whose allocator makes a PUT a third more expensive
+# The binary is linked with glibc, not musl, whose allocator is slower
 # (docs/containers.md). Since version 2.34 glibc looks names up in /etc/hosts and DNS by itself,
 # without the shared libraries that static binaries needed for it before. Public authorities of
 # TLS are compiled in, and all times are UTC: there is neither a file of certificates nor one of
