@@ -132,6 +132,12 @@ fn free(block: FreeBlock) {
 
 /// Maps address space that reads as zeros and takes no memory until it is written.
 pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
+    // Miri has neither these flags nor `madvise`.
+    if cfg!(miri) {
+        let layout = Layout::from_size_align(bytes, PAGE_BYTES_MIN).ok()?;
+        // SAFETY: no caller maps zero bytes.
+        return NonNull::new(unsafe { System.alloc_zeroed(layout) });
+    }
     let access = ProtFlags::READ | ProtFlags::WRITE;
     let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
     // SAFETY: the kernel picks the address, so no existing mapping is affected.
@@ -246,7 +252,7 @@ impl FreeBlock {
         }
         let (start, bytes) = (self.start.as_ptr(), self.class.bytes());
         // SAFETY: these whole pages belong to this block alone.
-        if unsafe { madvise(start.cast(), bytes, Advice::LinuxDontNeed) }.is_err() {
+        if cfg!(miri) || unsafe { madvise(start.cast(), bytes, Advice::LinuxDontNeed) }.is_err() {
             // Locked memory cannot be given back.
             self.zero(bytes);
         }
@@ -323,12 +329,90 @@ mod tests {
 
     #[test]
     fn a_class_holds_its_sizes_and_adds_at_most_a_sixteenth() {
-        for pages in SMALL_PAGES_MAX + 1..=LARGE_PAGES_MAX {
+        let step = if cfg!(miri) { 61 } else { 1 };
+        for pages in (SMALL_PAGES_MAX + 1..=LARGE_PAGES_MAX).step_by(step) {
             let class = Class::of_pages(pages);
             assert!((pages..=pages + pages / 16).contains(&class.pages()));
             assert_eq!(Class::of_pages(class.pages()), class);
             assert!(class.0 < CLASSES && class.slot_pages() <= LARGE_PAGES_MAX);
         }
+    }
+
+    /// A block of the allocator, filled with one byte.
+    struct Filled {
+        start: *mut u8,
+        len: usize,
+        byte: u8,
+    }
+
+    // SAFETY: it owns its block, and any thread may free one.
+    unsafe impl Send for Filled {}
+
+    impl Filled {
+        fn zeroed(len: usize) -> Self {
+            // SAFETY: no test asks for zero bytes.
+            let start = unsafe { Allocator.alloc_zeroed(Layout::array::<u8>(len).unwrap()) };
+            assert!(!start.is_null());
+            Self {
+                start,
+                len,
+                byte: 0,
+            }
+        }
+
+        fn layout(&self) -> Layout {
+            Layout::array::<u8>(self.len).unwrap()
+        }
+
+        fn check(&self, len: usize) {
+            // SAFETY: the block is live, and initialized that far.
+            let bytes = unsafe { std::slice::from_raw_parts(self.start, len.min(self.len)) };
+            assert!(bytes == vec![self.byte; bytes.len()]);
+        }
+
+        fn resize_and_fill(&mut self, len: usize, byte: u8) {
+            // SAFETY: the block has this layout.
+            self.start = unsafe { Allocator.realloc(self.start, self.layout(), len) };
+            assert!(!self.start.is_null());
+            let kept = std::mem::replace(&mut self.len, len);
+            self.check(kept);
+            // SAFETY: the block now has `len` bytes.
+            unsafe { self.start.write_bytes(byte, len) };
+            self.byte = byte;
+        }
+    }
+
+    impl Drop for Filled {
+        fn drop(&mut self) {
+            // SAFETY: the block has this layout, and is not used again.
+            unsafe { Allocator.dealloc(self.start, self.layout()) };
+        }
+    }
+
+    #[test]
+    fn blocks_keep_their_bytes_across_threads_caches_and_malloc() {
+        const STEPS: u64 = if cfg!(miri) { 30 } else { 1_000 };
+        let blocks = Vec::from_iter((0..6).map(|_| Mutex::new(Filled::zeroed(1))));
+        let churn = |cache_bytes: usize| {
+            Allocator::cache_on_this_thread(cache_bytes);
+            for step in 0..STEPS {
+                let random = crate::hash::splitmix64(cache_bytes as u64 + step) as usize;
+                // Sizes on both sides of the limit of malloc.
+                let len = 1 + (random >> 16) % (8 * PAGE_BYTES_MIN);
+                let mut block = blocks[random % blocks.len()].lock().unwrap();
+                block.check(usize::MAX);
+                if step.is_multiple_of(3) {
+                    *block = Filled::zeroed(len);
+                }
+                block.resize_and_fill(len, step as u8 | 1);
+            }
+            Allocator::cache_on_this_thread(0);
+        };
+        std::thread::scope(|scope| {
+            for cache_bytes in [0, 40 << 10, 1 << 20] {
+                scope.spawn(move || churn(cache_bytes));
+            }
+        });
     }
 
     #[test]

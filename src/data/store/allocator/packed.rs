@@ -74,7 +74,7 @@ pub(super) fn give(block: FreeBlock) {
     let start = block.start.addr().get();
     let mut vacant = Vacant::of(block.class);
     let pages = vacant.add(start..start + block.class.bytes(), page_bytes());
-    if !pages.is_empty() {
+    if !pages.is_empty() && !cfg!(miri) {
         let first = ptr::with_exposed_provenance_mut(pages.start);
         // SAFETY: all slots on these pages are vacant, and the lock keeps other threads from taking one meanwhile.
         let _ = unsafe { madvise(first, pages.len(), Advice::LinuxDontNeed) };
