@@ -26,6 +26,7 @@ pub mod peer_serve;
 pub mod policy;
 pub mod redis;
 pub mod settings;
+pub mod snapshot;
 pub mod uri;
 pub mod wire;
 
@@ -50,5 +51,6 @@ pub const LAWS: &[(&str, Law)] = &[
     ("policy", policy::law),
     ("redis", redis::law),
     ("settings", settings::law),
+    ("snapshot", snapshot::law),
     ("uri", uri::law),
 ];
