@@ -374,8 +374,8 @@ fn clients_are_greeted_as_they_expect() {
         ("CLIENT SETNAME me", "+OK"),
         ("CLIENT GETNAME", "$2 me"),
         (
-            "CLIENT TRACKING on",
-            "-ERR unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST and KILL",
+            "CLIENT PAUSE 1",
+            "-ERR unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST, KILL, TRACKING, CACHING, TRACKINGINFO and GETREDIR",
         ),
         ("CONFIG GET save", "*2 $4 save $0 "),
         ("TIME", "*2 $10 1800000005 $1 0"),

@@ -10,6 +10,7 @@ use hypercache::auth::{Identity, Scope};
 use hypercache::clients::requests::{KeyProtocol, Requests};
 use hypercache::clients::service::{Answer, Job, KeyService, Keys, Step};
 use hypercache::clock::{Origin, UnixMs};
+use hypercache::cluster::pubsub::{Census, Counts};
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::{Fanout, NotCleared, ReplyTo};
 use hypercache::hash::{CoreCount, CoreId};
@@ -202,6 +203,11 @@ impl<F: Format, J: Job<F>> Service for Core<F, J> {
                 }
                 // The threads of a node do that.
                 Step::Clear(_) => answer = Some(Answer::Cleared(Err(NotCleared::Busy))),
+                Step::Publish(messages) => {
+                    answer = Some(Answer::Published(Counts::zeros(messages.len())));
+                }
+                Step::Track => {}
+                Step::Census(_) => answer = Some(Answer::Census(Census::default())),
                 Step::Connections(_) => answer = Some(Answer::Connections(Vec::new())),
                 Step::Done => {
                     pipeline.fanout.reset();

@@ -61,7 +61,7 @@ fn behind_reply(bytes: &[u8], depth: usize) -> &[u8] {
             let (_, rest) = rest.split_at(length);
             return rest.strip_prefix(b"\r\n").expect("an end");
         }
-        b'*' | b'~' => number(),
+        b'*' | b'~' | b'>' => number(),
         b'%' => 2 * number(),
         kind => panic!("no reply begins with {kind}"),
     };

@@ -24,6 +24,7 @@ mod peer;
 mod peers;
 mod profile;
 mod protocol;
+mod pubsub;
 mod quorum;
 mod redis_commands;
 mod report;
@@ -38,6 +39,7 @@ mod stalls;
 mod stampede;
 mod tail;
 mod tls;
+mod tracking;
 
 use std::io;
 use std::process::{self, ExitCode, Stdio};
@@ -75,6 +77,10 @@ enum Command {
     /// Measures conditional writes, linearizable reads and a contended counter
     Conditional(Timing),
     Collections(collections::Options),
+    /// Measures the CPU time to deliver a published message, beside Valkey
+    Pubsub(Timing),
+    /// Measures how soon a write reaches a client that caches its key
+    Tracking,
     Members(members::Options),
     Tls(tls::Options),
     Stalls(stalls::Options),
@@ -132,6 +138,8 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Quorum(timing) => quorum::run(timing, targets),
         Command::Conditional(timing) => conditional::run(timing, targets),
         Command::Collections(options) => collections::run(&options, targets),
+        Command::Pubsub(timing) => pubsub::run(timing, targets),
+        Command::Tracking => tracking::run(targets),
         Command::Members(options) => members::run(&options, targets),
         Command::Tls(options) => tls::run(&options, targets),
         Command::Stalls(options) => stalls::run(&options, targets),

@@ -18,6 +18,8 @@ pub struct Profile {
     /// As of the last requests that were handled. `None` before the first, and for protocols that
     /// have no session.
     pub activity: Cell<Option<Activity>>,
+    /// How many channels, patterns and sharded channels it is subscribed to.
+    pub subscriptions: Cell<[u32; 3]>,
 }
 
 impl Profile {
@@ -26,7 +28,12 @@ impl Profile {
             id,
             labels: RefCell::default(),
             activity: Cell::default(),
+            subscriptions: Cell::default(),
         }
+    }
+
+    pub fn is_subscriber(&self) -> bool {
+        self.subscriptions.get() != [0; 3]
     }
 }
 
@@ -86,6 +93,7 @@ pub struct Filter {
     pub local_address: Option<SocketAddr>,
     pub user: Option<Box<[u8]>>,
     pub age_min: Duration,
+    pub is_subscriber: Option<bool>,
     pub except_id: Option<u64>,
 }
 
@@ -101,6 +109,7 @@ impl Filter {
             && self.address.is_none_or(|it| it == client.address)
             && (self.local_address).is_none_or(|it| it == client.local_address)
             && (self.user.as_deref()).is_none_or(|it| it == client.user.as_bytes())
+            && (self.is_subscriber).is_none_or(|it| it == client.profile.is_subscriber())
             && client.age >= self.age_min
     }
 }

@@ -18,6 +18,7 @@ use super::{ClientProtocol, counted};
 use crate::budget::ConnectionBudget;
 use crate::server::connection::{Limits, Next, Protocol};
 use crate::server::input::Input;
+use crate::server::pushes::Pushes;
 use crate::server::{ApiError, Pipeline};
 
 /// Handles the requests of one connection.
@@ -40,6 +41,11 @@ pub trait KeyProtocol<S: KeyService> {
     /// queue is finished even if the client has gone.
     fn has_queued(&self) -> bool {
         false
+    }
+
+    /// See [`Protocol::pushes`]. Queued pushes count for [`KeyProtocol::has_queued`].
+    fn pushes(&self) -> Option<&Pushes> {
+        None
     }
 
     /// Whether the client would lose something if a draining node closed the connection now.
@@ -96,7 +102,7 @@ impl<P> Requests<P> {
     fn consume(&mut self, input: &mut Input, length: usize) {
         let arrived = input.unread().len().min(length);
         input.consume(arrived);
-        self.bytes_to_skip = length - arrived;
+        self.bytes_to_skip += length - arrived;
     }
 }
 
@@ -131,7 +137,8 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
         let mut handled = 0;
         let next = loop {
             if self.bytes_to_skip > 0 {
-                self.consume(input, self.bytes_to_skip);
+                let skipped = std::mem::take(&mut self.bytes_to_skip);
+                self.consume(input, skipped);
             }
             if !input.may_be_whole() && !self.protocol.has_queued() {
                 let is_between_requests = input.unread().is_empty()
@@ -180,6 +187,11 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             .refuse(counted::other(P::PROTOCOL));
         self.protocol
             .write_error(error, &mut pipeline.responses.bytes);
+    }
+
+    #[inline]
+    fn pushes(&self) -> Option<&Pushes> {
+        self.protocol.pushes()
     }
 
     fn must_finish(&self) -> bool {

@@ -18,9 +18,11 @@ use std::time::Duration;
 
 use super::connected::{Query, Selected};
 use super::keyspace::scan;
+use super::redis::messaging::Endpoint;
 use crate::auth::{Identity, Scope};
 use crate::clock::Version;
 use crate::cluster::Coordinator;
+use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
 use crate::server::connection::{Next, Service};
@@ -88,6 +90,11 @@ pub trait KeyService: Service {
         Usage::default()
     }
 
+    /// What the connection needs to get pushes.
+    fn endpoint(&self, _state: &Self::State) -> Endpoint {
+        Endpoint::default()
+    }
+
     /// For speed only: prefetches the guessed keys of upcoming requests.
     fn prefetch_keys<'k>(
         &self,
@@ -140,6 +147,12 @@ pub enum Step {
     Keys(scan::Request),
     /// A cluster-wide clear of one namespace, or of all (`None`).
     Clear(Option<Namespace>),
+    /// The delivery of these messages to the subscribers of all nodes.
+    Publish(Arc<Messages>),
+    /// A count of the subscribers of all nodes.
+    Census(Arc<Question>),
+    /// The first news of changes from all nodes, for a client that has turned tracking on.
+    Track,
     /// A query on the connections of this node.
     Connections(Box<Query>),
     /// Nothing: the response is written.
@@ -152,6 +165,10 @@ pub enum Answer {
     Keys(Keys),
     /// After [`Step::Clear`].
     Cleared(Result<Version, NotCleared>),
+    /// After [`Step::Publish`].
+    Published(Counts),
+    /// After [`Step::Census`].
+    Census(Census),
     /// After [`Step::Connections`], in the order of their ids.
     Connections(Vec<Selected>),
 }

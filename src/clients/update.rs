@@ -23,13 +23,12 @@ impl<D: change::Decide + Replier + 'static> Decide for D {}
 /// requests on other keys. `format` only names it in metrics.
 pub fn execute<F: Format>(
     key: &[u8],
-    decides: impl Decide,
+    decides: Arc<impl Decide>,
     format: F,
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
     context: &Context<'_>,
 ) {
-    let decides = Arc::new(decides);
     let change = Change::Decided(Arc::clone(&decides) as Arc<dyn change::Decide>);
     let command = Command::new(
         key,

@@ -106,6 +106,26 @@ pub enum Mutation {
     UnheldRaisesFloor,
     /// A denial removes a kept value like any other.
     DenialDropsKept,
+    /// A receiver delivers the messages of a repeated frame again.
+    DeliverDuplicates,
+    /// A receiver keeps its subscribers although messages were lost.
+    IgnoreGaps,
+    /// A node that is new to a publisher is not told that it has missed messages.
+    WelcomeSilently,
+    /// Publishers keep waiting for a node that was late.
+    AwaitLagging,
+    /// A tracker keeps its keys while a node does not answer.
+    IgnoreSilence,
+    /// A tracker drops a dead node, whose last changes it has not seen, and keeps its keys.
+    ForgetDeadSources,
+    /// A position in the change log of one process counts in that of the next.
+    IgnoreRestarts,
+    /// A node hides that a tracker has missed a part of its change log.
+    IgnoreOverruns,
+    /// A shard does not log a key that it did not have before.
+    MissCreations,
+    /// A tracker that is full drops keys without invalidating them.
+    DisplaceSilently,
     /// A node that copies a disputed kept value sides with the denial.
     NoDoubt,
     /// A node that copies a disputed kept value sides with the value.

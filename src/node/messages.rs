@@ -14,6 +14,7 @@ use std::sync::mpsc;
 use super::control::Clear;
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
+use super::core::pubsub::Exchange;
 use super::core::register::Visit;
 use super::security::Security;
 use crate::clients::ClientProtocol;
@@ -33,6 +34,8 @@ pub enum Task {
     Scan(Box<KeyScan>),
     /// Operations of another node.
     Frame(Box<PeerFrame>),
+    /// Messages for subscribers, or a question about them.
+    Subscribers(Box<Exchange>),
     /// A query on the connections of clients.
     Clients(Box<Visit>),
 }

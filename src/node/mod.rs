@@ -33,6 +33,7 @@ use crate::cluster::membership::Checkpoint;
 use crate::hash::CoreCount;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
 use crate::settings::Settings;
+use crate::store::ChangeLog;
 use crate::telemetry::cluster::SharedCounts;
 use crate::telemetry::counters::{CoreCounters, SecurityCounters, SnapshotCounters};
 use crate::telemetry::snapshot::MemoryLimits;
@@ -71,6 +72,8 @@ pub struct LocalNode {
     pub memory: Arc<MemoryLimits>,
     /// The memory budget of clients' requests and responses.
     pub buffers: Arc<Budget>,
+    /// The keys that each core has changed last.
+    pub change_logs: Vec<Arc<ChangeLog>>,
     pub tracing: Tracing,
     pub counters: Vec<Arc<CoreCounters>>,
     /// What each core counts of other nodes.
@@ -113,6 +116,7 @@ impl LocalNode {
             balancer: Balancer::new(cores.get()),
             memory: Arc::default(),
             buffers: Budget::new(settings.buffer_limit.0 as usize),
+            change_logs: cores.cores().map(|_| Arc::default()).collect(),
             tracing,
             counters: cores.cores().map(|_| Arc::default()).collect(),
             cluster_counts: cores.cores().map(|_| SharedCounts::default()).collect(),

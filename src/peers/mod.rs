@@ -14,6 +14,9 @@
 //! | `POST /peer/v1/membership` | a message | the reply, or nothing |
 //! | `GET /peer/v1/keys?q&max&receiver` | | keys of this node |
 //! | `GET /peer/v1/figures` | | its load, memory and latency, in JSON |
+//! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
+//! | `POST /peer/v1/subscriptions?to&from` | a [question](crate::cluster::pubsub::Question) | names and their subscriber counts |
+//! | `POST /peer/v1/changes?to&from` | a [cursor](crate::cluster::tracking::Cursor) | the hashes of the keys changed since |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
 //!
@@ -49,6 +52,9 @@ pub const KEYS_PARAMETERS: &[&str] = &[
 pub const KEYS_RECEIVER: &str = "receiver=";
 
 pub const FIGURES_PATH: &str = "/peer/v1/figures";
+pub const MESSAGES_PATH: &str = "/peer/v1/messages";
+pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";
+pub const CHANGES_PATH: &str = "/peer/v1/changes";
 pub const DRAIN_PATH: &str = "/dist/drain";
 
 /// The largest body of a request between peers, not counting the largest value.

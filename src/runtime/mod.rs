@@ -31,6 +31,7 @@ mod pacing;
 mod pending;
 mod process;
 mod read_ahead;
+mod readable;
 mod resolve;
 mod segment;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]

@@ -17,6 +17,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::rc::Rc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -25,6 +26,7 @@ use super::backend;
 use super::pacing::Allowance;
 use super::pending::PendingIo;
 use super::read_ahead::ReadAhead;
+use super::readable::Readable;
 use super::segment::{Cursor, Segment};
 use super::transport::Transport;
 
@@ -375,6 +377,8 @@ pub struct Stream {
     raw: backend::RawStream,
     allowance: Allowance,
     aborter: Aborter,
+    /// Made by the first [`Transport::poll_input`].
+    readable: Option<Readable>,
 }
 
 impl Stream {
@@ -383,6 +387,7 @@ impl Stream {
             aborter: Aborter::new(raw.fd()),
             raw,
             allowance: Allowance::FULL,
+            readable: None,
         }
     }
 
@@ -436,6 +441,21 @@ impl Stream {
         let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
         let written = SockRef::from(&self.fd()).send_with_flags(bytes, flags);
         written.inspect(|&count| self.aborter.count_written(count))
+    }
+
+    /// Appends what has arrived to `buf`, without waiting or growing it. Returns 0 if only a
+    /// [read](Transport::read) can go on: at the end of the stream, or after reading ahead.
+    pub fn read_now(&mut self, buf: &mut Vec<u8>) -> io::Result<usize> {
+        if self.has_read_ahead() {
+            return Ok(0);
+        }
+        let read = self.aborter.receive_now(buf);
+        read.inspect(|&count| self.aborter.count_received(count))
+    }
+
+    fn has_read_ahead(&self) -> bool {
+        let ahead = self.aborter.read_ahead().get();
+        ahead.is_some_and(|ahead| ahead.has_input())
     }
 
     /// Discards some of what has arrived, without waiting: closing a socket with unread bytes
@@ -495,6 +515,24 @@ impl Transport for Stream {
             self.aborter.count_received(count);
         }
         done
+    }
+
+    fn poll_input(&mut self, context: &Context<'_>) -> Poll<()> {
+        self.allowance = Allowance::FULL;
+        if self.has_read_ahead() {
+            return Poll::Ready(());
+        }
+        if self.readable.is_none() {
+            let watched = Readable::new(self.fd()).inspect_err(|error| {
+                tracing::warn!(%error, "closing a connection that cannot wait for pushes");
+                self.aborter.shutdown_both();
+            });
+            self.readable = watched.ok();
+        }
+        match &self.readable {
+            Some(readable) => readable.poll(self.aborter.received(), context),
+            None => Poll::Ready(()),
+        }
     }
 
     async fn write_all(&mut self, mut buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
@@ -559,6 +597,10 @@ impl Transport for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
+        if self.readable.is_some() {
+            // Ends the wait on the duplicate descriptor, which keeps the socket open.
+            self.aborter.shutdown_read();
+        }
         self.aborter.end();
     }
 }

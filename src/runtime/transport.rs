@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::task::{Context, Poll};
 
 use super::segment::Segment;
 
@@ -12,6 +13,12 @@ pub trait Transport {
     /// Reads once, and appends to `buf` without growing it. 0 is the end of the stream. A buffer
     /// without room is an error.
     fn read(&mut self, buf: Vec<u8>) -> impl Future<Output = (io::Result<usize>, Vec<u8>)>;
+
+    /// Ready if a read would not wait. Unlike a read, this wait may be given up. The default is for
+    /// a transport that never waits.
+    fn poll_input(&mut self, _context: &Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
 
     /// Writes all of `buf`, or fails.
     fn write_all(&mut self, buf: Vec<u8>) -> impl Future<Output = (io::Result<()>, Vec<u8>)>;

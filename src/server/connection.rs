@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
+use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX};
 use crate::http;
@@ -153,6 +154,12 @@ pub trait Protocol<S: Service> {
         false
     }
 
+    /// The queue of a connection that gets pushes. It has no idle timeout, and each push has
+    /// [`Protocol::respond`] called without new input.
+    fn pushes(&self) -> Option<&Pushes> {
+        None
+    }
+
     /// How many bytes it holds of a request that has not arrived whole.
     fn held(&self) -> usize;
 }
@@ -261,9 +268,12 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Reads once and responds to what is complete; false when the connection is over.
     async fn read_and_respond(&mut self) -> bool {
         let parsed = self.protocol.held();
-        self.watch.may_idle = self.service.may_idle(&self.state);
+        let pushes = self.protocol.pushes();
+        self.watch.may_idle = self.service.may_idle(&self.state) || pushes.is_some();
         let (stream, watch) = (&mut self.stream, &self.watch);
-        let read = self.input.read(stream, watch, &mut self.budget, parsed);
+        let read = self
+            .input
+            .read(stream, watch, &mut self.budget, parsed, pushes);
         let error = match read.await {
             Read::More(bytes) => {
                 self.shared.counters.received_bytes.add(bytes as u64);

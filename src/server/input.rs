@@ -4,6 +4,7 @@
 //! bytes come, within what its [`ConnectionBudget`] allows, and shrinks again when a request was
 //! handled: thousands of connections that once sent much do not keep room for it.
 
+use super::pushes::Pushes;
 use crate::budget::ConnectionBudget;
 use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
 
@@ -21,7 +22,7 @@ const INPUT_BYTES_KEPT: usize = 256 << 10;
 const INPUT_GROWTH_MAX: usize = 256 << 10;
 
 pub(super) enum Read {
-    /// So many bytes have arrived.
+    /// So many bytes have arrived; none if a push came first.
     More(usize),
     /// The stream has ended.
     End,
@@ -104,6 +105,7 @@ impl Input {
         watch: &Watch,
         budget: &mut ConnectionBudget,
         parsed: usize,
+        pushes: Option<&Pushes>,
     ) -> Read {
         // The first buffer was filled, or holds only a part of a request.
         let received = self.buffer.len();
@@ -128,6 +130,11 @@ impl Input {
             let spare = self.buffer.capacity() - self.buffer.len();
             self.buffer.reserve_exact(spare + growth);
             budget.hold(self.held() + parsed);
+        }
+        if let Some(pushes) = pushes
+            && !pushes.wait(stream).await
+        {
+            return Read::More(0);
         }
         let (read, buffer) = stream.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;

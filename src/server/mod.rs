@@ -5,6 +5,7 @@
 //! | [`connection`] | the loop: read, respond, wait for other cores, write once. Begin here |
 //! | [`http`] | parses, authorizes and dispatches HTTP requests |
 //! | [`pipeline`] | keeps responses in the order of their requests |
+//! | [`pushes`] | what a connection has to send without being asked |
 //! | [`response`] | writes HTTP responses |
 //! | [`errors`] | the errors clients see |
 //! | [`checks`], [`parameters`] | reject headers and query parameters that are unsafe to ignore |
@@ -27,6 +28,7 @@ pub mod input;
 pub mod owners;
 pub mod parameters;
 pub mod pipeline;
+pub mod pushes;
 pub mod response;
 pub mod routes;
 

@@ -111,6 +111,8 @@ settings! {
             "client address to advertise; defaults to the host of HYPERCACHE_API_ADDR, or else the peer host, with the client port";
         pub redis_addr: Option<ListenAddr> = "HYPERCACHE_REDIS_ADDR", "", OPTIONAL_ADDRESS,
             "listen address for Redis clients; disabled if empty";
+        pub redis_compatibility: bool = "HYPERCACHE_REDIS_COMPATIBILITY", "false", BOOLEAN,
+            "answer HELLO as Redis 7.4.0, for clients that check the server's name, such as redis-py with client-side caching";
         pub memcached_addr: Option<ListenAddr> = "HYPERCACHE_MEMCACHED_ADDR", "", OPTIONAL_ADDRESS,
             "listen address for memcached clients; disabled if empty";
         pub mgmt_addr: ListenAddr = "HYPERCACHE_MGMT_ADDR", ":8081", ADDRESS,

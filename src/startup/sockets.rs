@@ -158,10 +158,12 @@ pub(super) fn raise_descriptor_limit(client_connections: usize, cores: CoreCount
     use rustix::process::{Resource, getrlimit, setrlimit};
     let wanted = descriptors_max(client_connections, cores);
     let mut limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= wanted) {
+    // A connection that gets pushes has a second descriptor.
+    let ample = wanted + client_connections as u64;
+    if limit.current.is_none_or(|current| current >= ample) {
         return;
     }
-    limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
+    limit.current = Some(limit.maximum.map_or(ample, |maximum| maximum.min(ample)));
     if setrlimit(Resource::Nofile, limit).is_err() || limit.current < Some(wanted) {
         tracing::warn!(
             limit = limit.current,

@@ -124,6 +124,16 @@ counters! {
     sent_bytes = "client_sent": Counter "Bytes sent to clients, before encryption" in BYTES;
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
     requests_over_budget = "requests_crowded": Counter "Client requests refused because requests in flight were over the memory budget";
+    subscriptions = "pubsub_subscriptions": Gauge "Subscriptions to channels and patterns";
+    messages_published = "pubsub_published": Counter "Messages that this node's clients published";
+    messages_delivered = "pubsub_delivered": Counter "Messages queued for subscribers, counted once for each";
+    subscriber_gaps = "pubsub_gap_disconnects": Counter "Subscribers disconnected because messages from another node may have been lost";
+    tracking_clients: Gauge "Connections with CLIENT TRACKING on";
+    tracked_keys: Gauge "Keys that tracking clients may have cached";
+    tracked_keys_displaced: Counter "Tracked keys invalidated because the table was full";
+    invalidations = "tracking_invalidations": Counter "Invalidations queued for tracking clients";
+    tracking_flushes: Counter "Times that all tracked keys of a core were invalidated: by a clear, or because a node's changes were unknown";
+    slow_receivers = "push_backlog_disconnects": Counter "Clients disconnected because their messages or invalidations could not be written in time";
     batches_sent: Counter "Batches of operations sent to other cores";
     operations_for_others: Counter "Operations executed for other cores";
     peer_frames: Counter "Frames of operations received from other nodes";

@@ -24,6 +24,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::task::{Context, Poll};
 
 use rustls::CommonState;
 use rustls::pki_types::CertificateDer;
@@ -36,6 +37,9 @@ const RECORDS_PER_TURN: usize = 32;
 
 /// The least room that is made for the rest of a record.
 const REST_BYTES_MIN: usize = 1 << 10;
+
+/// How much a connection that waits for pushes reads at once.
+const PUSHING_READ_BYTES: usize = 4 << 10;
 
 /// What each core keeps to put plaintext together in.
 const SCRATCH_BYTES_KEPT: usize = 64 << 10;
@@ -293,6 +297,33 @@ impl Transport for TlsStream {
             };
             if data > 0 {
                 return (Ok(data), buf);
+            }
+        }
+    }
+
+    /// Opens records until there is plaintext: one without data, or half of one, is no input yet.
+    fn poll_input(&mut self, context: &Context<'_>) -> Poll<()> {
+        loop {
+            let has_ended = self.failed.is_some() || self.session.is_closed_by_peer();
+            if self.plain_at < self.plain.len() || has_ended {
+                return Poll::Ready(());
+            }
+            match self.session.next(&self.input[self.input_at..]) {
+                // The read lets other connections have their turn first.
+                Next::Whole { .. } if self.records >= RECORDS_PER_TURN => return Poll::Ready(()),
+                Next::Whole { .. } => {
+                    self.open_input(&mut Vec::new());
+                }
+                Next::Missing { bytes } => {
+                    if self.stream.poll_input(context).is_pending() {
+                        self.records = 0;
+                        return Poll::Pending;
+                    }
+                    self.input.reserve(bytes.max(PUSHING_READ_BYTES));
+                    if !matches!(self.stream.read_now(&mut self.input), Ok(1..)) {
+                        return Poll::Ready(());
+                    }
+                }
             }
         }
     }

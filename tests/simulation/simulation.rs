@@ -14,11 +14,13 @@ mod leases;
 mod marks;
 mod names;
 mod overtaken;
+mod pubsub;
 mod races;
 mod register;
 mod scenarios;
 mod slow;
 mod stops;
+mod tracking;
 mod world;
 mod zones;
 

@@ -68,7 +68,7 @@ impl KeyFilter {
 }
 
 /// Whether all of `text` matches a Redis pattern.
-fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
+pub fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // For backtracking: the pattern after the last star, and the text that the star has left.
     let mut retry: Option<(&[u8], &[u8])> = None;
     loop {

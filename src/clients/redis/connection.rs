@@ -17,12 +17,13 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::execution::command::Run;
+use super::execution::command::{Group, Run};
 use super::execution::transaction::Turn;
-use super::execution::{Call, Command, Session};
+use super::execution::{Call, Command, Session, script};
+use super::messaging::channels;
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::Error;
-use super::{Job, RedisFormat, login, table, unsupported};
+use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::ClientProtocol;
@@ -31,6 +32,7 @@ use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::{Job as _, KeyService};
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
+use crate::server::pushes::Pushes;
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::commands::CommandIndex;
@@ -104,6 +106,16 @@ impl Connection {
         budget: &ConnectionBudget,
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
+        if self.session.messaging.is_some() {
+            if let Some(next) =
+                pushing::take_pushes(service, state, &mut self.session, others, pipeline)
+            {
+                return Handled::Not(next);
+            }
+            if bytes.is_empty() {
+                return Handled::Done(0);
+            }
+        }
         let mut parsed = self.parser.parse(bytes, self.request_bytes_max);
         if matches!(parsed, Ok(Parsed::TooLong)) {
             parsed = self.parser.parse(bytes, self.bytes_max(bytes));
@@ -130,7 +142,7 @@ impl Connection {
         if args.len() == 0 {
             return Handled::Done(length);
         }
-        let handled = command_of(args.get(0), args.len(), length).and_then(|command| {
+        let mut handled = command_of(args.get(0), args.len(), length).and_then(|command| {
             let request = Request {
                 command,
                 args,
@@ -138,6 +150,10 @@ impl Connection {
             };
             run(service, state, request, session, budget, pipeline)
         });
+        if let Ok(Handled::Job(length, Job::Publish(batch))) = &mut handled {
+            *length += pushing::gather(service, state, session, batch, &bytes[*length..]);
+            self.is_in_pipeline = *length < bytes.len();
+        }
         handled.unwrap_or_else(|error| {
             refuse(args.get(0), &error, session, pipeline);
             Handled::Done(length)
@@ -232,6 +248,9 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     let admit = |scope| {
         let shown = session.authorization.as_deref();
         service.admit(state, shown, scope, |caller, scope| {
+            if command.group == Group::PubSub {
+                return channels::is_within(caller, command.name, args);
+            }
             let mut beginnings = command.concerns(args);
             beginnings.all(|beginning| caller.may(scope, &session.database, beginning))
                 && (command.concerns_elsewhere(args))
@@ -282,6 +301,11 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     session.last_command = Some(command.name);
+    if session.messaging.is_some()
+        && pushing::intercept(command, args, session, &mut pipeline.responses)?
+    {
+        return Ok(Handled::Done(length));
+    }
     if session.queues(command, args, budget)? {
         // It gets its span when EXEC runs it.
         pipeline.measured.recording = None;
@@ -321,6 +345,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             budget,
             uptime: &|| service.uptime(),
             usage: &|| service.usage(),
+            endpoint: &|| service.endpoint(state),
             counters: service.counters(),
         };
         call.answer()
@@ -400,12 +425,14 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 Err(error) => refuse(args.get(0), &error, session, pipeline),
             }
         }
-        Turn::Run(commit) => {
+        Turn::Run(mut commit) => {
+            commit.is_tracked = session.is_tracked();
             service.begin_span(pipeline, || traced(session, "batch"));
             return Handled::Job(0, Job::Transaction(commit));
         }
         // Counts the request.
         Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
+        Turn::Publish(messages) => return Handled::Job(0, script::publish(messages)),
         Turn::Done => session.exec = None,
     }
     Handled::Done(0)
@@ -462,7 +489,15 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
 
     #[inline]
     fn has_queued(&self) -> bool {
-        self.session.exec.is_some() || self.session.array.is_some()
+        let session = &self.session;
+        session.exec.is_some()
+            || session.array.is_some()
+            || (session.messaging.as_ref()).is_some_and(|it| it.needs_turn())
+    }
+
+    #[inline]
+    fn pushes(&self) -> Option<&Pushes> {
+        Some(&self.session.messaging.as_ref()?.pushes)
     }
 
     /// A new connection would lack the transaction.

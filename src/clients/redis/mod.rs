@@ -4,11 +4,12 @@
 //!
 //! | part | |
 //! |---|---|
-//! | [`connection`], [`login`] | the requests of one connection, and their authorization |
+//! | [`connection`], [`login`], [`pushing`] | the requests of one connection, their authorization, and pushes between them |
 //! | [`unsupported`] | the names under which refused requests are counted |
 //! | [`table`] | one row for each command |
 //! | [`commands`] | one function for each command, by family |
 //! | [`execution`] | runs a command: alone, on many keys, in a transaction or in a script |
+//! | [`messaging`] | subscriptions and client tracking |
 //! | [`render`], [`lua`] | outcomes as replies; the script interpreter |
 //! | [`time`], [`decimal`] | expiries, decimal numbers |
 //! | [`parser`], [`reply`] | the wire format |
@@ -24,7 +25,9 @@ mod decimal;
 mod execution;
 mod login;
 mod lua;
+pub mod messaging;
 mod parser;
+mod pushing;
 #[cfg(test)]
 mod reference;
 mod render;

@@ -19,6 +19,14 @@ pub enum Resp {
 }
 
 impl Resp {
+    /// The type byte of a push. In RESP2 that is an ordinary array.
+    pub fn push_marker(self) -> u8 {
+        match self {
+            Self::V2 => b'*',
+            Self::V3 => b'>',
+        }
+    }
+
     pub fn number(self) -> i64 {
         match self {
             Self::V2 => 2,

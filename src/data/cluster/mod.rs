@@ -27,11 +27,13 @@ pub mod message;
 pub mod outbox;
 pub mod placement;
 pub mod promises;
+pub mod pubsub;
 mod replica;
 pub mod retire;
 pub mod rng;
 pub mod snapshot;
 pub mod sync;
+pub mod tracking;
 pub mod view;
 pub mod zone;
 

@@ -27,6 +27,7 @@ mod accounts;
 mod allocator;
 mod attributes;
 mod block;
+mod change_log;
 mod copies;
 mod curve;
 mod digest;
@@ -57,6 +58,7 @@ pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
     NewAttributes, TAGS_MAX,
 };
+pub use change_log::ChangeLog;
 pub use copies::{Copies, CopyCounts};
 pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use digest::Digest;

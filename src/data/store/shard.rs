@@ -35,6 +35,7 @@
 //! fixed structures take at most a quarter of `bytes_max`, an item at most half, and with all other
 //! items gone, tables and slab shrink to less than the last quarter.
 
+mod changes;
 mod forgetting;
 mod quotas;
 mod recency;
@@ -48,6 +49,7 @@ use std::sync::Arc;
 use super::accounts::Accounts;
 use super::attributes::Attributes;
 use super::block::Block;
+use super::change_log::ChangeLog;
 use super::curve::Curve;
 use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
@@ -268,6 +270,8 @@ pub struct Shard {
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
     permits: CopyPermits,
+    /// For clients that cache keys.
+    changes: Option<Arc<ChangeLog>>,
 }
 
 impl Shard {
@@ -317,6 +321,7 @@ impl Shard {
             lent: Vec::new(),
             lent_bytes: 0,
             permits: CopyPermits::default(),
+            changes: None,
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let fixed = shard.bytes() - shard.floors.bytes();
@@ -601,6 +606,7 @@ impl Shard {
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
         let item = write.item(kept);
+        let is_new = found.is_none();
         let id = match found {
             Some((id, _)) => {
                 if write.origin == Origin::DENIAL {
@@ -610,6 +616,9 @@ impl Shard {
             }
             None => self.insert(hash, &item, now),
         };
+        if !(is_new && planted(Mutation::MissCreations)) {
+            self.log_change(hash);
+        }
         // A denial is another owner's eviction, which would not happen at every size.
         if self.curve.samples(hash) && write.origin != Origin::DENIAL {
             self.sample_write(hash, id, now);
@@ -785,6 +794,7 @@ impl Shard {
 
     fn begin_clearing(&mut self, now: UnixMs) {
         self.permits.revoke_all();
+        self.log_everything();
         let marks = self.all_marks().into_iter();
         let marks = marks.filter(|marks| !marks.is_empty());
         let newest = marks.map(|marks| marks.newest().next()).max();
@@ -1162,6 +1172,7 @@ impl Shard {
     /// Frees an item that is in no list and not in the wheel.
     fn forget(&mut self, hash: KeyHash, id: ItemId) {
         self.permits.revoke(id);
+        self.log_removal(hash, id);
         self.partitions.remove(&self.slab, hash, id);
         if let Some(value) = self.slab.remove(id) {
             self.let_go(value);

@@ -99,8 +99,14 @@ impl Core {
     /// Removes expired items for at most `limit`.
     pub(super) async fn reap(&self, limit: Duration) {
         let now = self.now();
-        self.in_slices(Work::Expire, limit, |shard| shard.reap(now, STEPS))
-            .await;
+        let reaping = self.in_slices(Work::Expire, limit, |shard| shard.reap(now, STEPS));
+        if reaping.await {
+            self.cluster
+                .borrow()
+                .local()
+                .shard()
+                .log_overdue_expiries(now);
+        }
     }
 
     pub(super) fn own_partitions(&self, from: PartitionId) -> impl Iterator<Item = PartitionId> {

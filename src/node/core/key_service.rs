@@ -10,6 +10,7 @@ use super::sampling::Source;
 use super::{Core, spans};
 use crate::auth::{Identity, Scope};
 use crate::budget::ConnectionBudget;
+use crate::clients::redis::messaging::Endpoint;
 use crate::clients::requests::{KeyProtocol, Requests};
 use crate::clients::service::{Answer, Job, KeyService, Keys, Step, Usage};
 use crate::cluster::Coordinator;
@@ -114,6 +115,15 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
                 Step::Clear(namespace) => {
                     answer = Some(Answer::Cleared(core.clear(namespace).await));
                 }
+                Step::Publish(messages) => {
+                    answer = Some(Answer::Published(
+                        core.publish_messages(state, messages).await,
+                    ));
+                }
+                Step::Track => core.start_polling().await,
+                Step::Census(question) => {
+                    answer = Some(Answer::Census(core.census(state, question).await));
+                }
                 Step::Connections(query) => {
                     answer = Some(Answer::Connections(core.query_clients(state, &query).await));
                 }
@@ -193,6 +203,15 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
     #[inline]
     fn core_index(&self) -> usize {
         self.core.id.index()
+    }
+
+    fn endpoint(&self, state: &ConnectionState) -> Endpoint {
+        Endpoint {
+            invalidator: Rc::clone(&self.core.polling.invalidator),
+            is_anonymous: !self.core.access.knows(&state.session),
+            broker: Rc::clone(&self.core.pubsub.broker),
+            socket: self.socket.clone(),
+        }
     }
 
     fn usage(&self) -> Usage {

@@ -9,6 +9,9 @@
 //! | [`key_service`] | serves Redis and memcached clients |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
+//! | [`peer_calls`] | other requests to them |
+//! | [`pubsub`] | takes published messages to subscribers |
+//! | [`tracking`] | polls all nodes for changes to keys that clients cache |
 //! | [`peer_service`] | serves other nodes |
 //! | [`admin`] | carries out requests of the management listener |
 //! | [`clearing`] | clears everything, or a namespace |
@@ -38,15 +41,18 @@ mod listing;
 pub mod memory_limit;
 mod meter;
 mod other_cores;
+mod peer_calls;
 pub mod peer_links;
 pub mod peer_service;
 mod prefetch;
+pub mod pubsub;
 pub mod register;
 pub mod sampling;
 mod slices;
 mod spans;
 mod stalls;
 mod ticks;
+mod tracking;
 mod transfer;
 
 pub use accept::OVER_LIMIT_MAX;
@@ -89,8 +95,10 @@ use other_cores::{ConnectionState, Connections, Credits, Sibling};
 use peer_links::PeerLinks;
 use peer_service::PeerService;
 use prefetch::Prefetcher;
+use pubsub::PubSub;
 use register::Register;
 use sampling::Sampler;
+use tracking::Polling;
 
 /// Hints, repair and listings may take so many times as long as requests of clients.
 const BULK_TIMEOUTS: u32 = 5;
@@ -150,6 +158,8 @@ pub struct Core {
     listings: Credits,
     peer_listings: Credits,
     prefetcher: Prefetcher,
+    pubsub: PubSub,
+    polling: Polling,
 
     // Other nodes.
     peer_links: PeerLinks,
@@ -175,7 +185,7 @@ pub struct Core {
 impl Core {
     pub fn new(
         node: Arc<LocalNode>,
-        cluster: Coordinator,
+        mut cluster: Coordinator,
         view: Arc<View>,
         security: Arc<Security>,
     ) -> Rc<Self> {
@@ -188,6 +198,19 @@ impl Core {
         let client_budget = Rc::new(CoreBudget::new(Arc::clone(&node.buffers)));
         let peer_buffers = Budget::new(limits::peer_buffers(settings, cores));
         let handshakes_max = settings.handshakes.div_ceil(cores.get());
+        let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, &security);
+        let dialing = dialing(timeout, timeout, &security);
+        let dialings = [&dialing, &bulk_dialing];
+        let pubsub = PubSub::new(
+            (id, cores),
+            &view,
+            settings,
+            dialings,
+            &client_budget,
+            &counters,
+        );
+        let polling = Polling::new(&node, &view, &dialing, &client_budget, &counters);
+        (cluster.local_mut().shard_mut()).log_changes(&node.change_logs[id.index()]);
         Rc::new(Self {
             id,
             cores,
@@ -223,11 +246,13 @@ impl Core {
             listings: Credits::new(SCANS_MAX),
             peer_listings: Credits::new(SCANS_MAX),
             prefetcher: Prefetcher::default(),
+            pubsub,
+            polling,
 
             peer_links: PeerLinks::default(),
             dirty: Cell::default(),
-            dialing: dialing(timeout, timeout, &security),
-            bulk_dialing: dialing(timeout, BULK_TIMEOUTS * timeout, &security),
+            dialing,
+            bulk_dialing,
             peers: Shared::new(
                 limits::peers(settings),
                 Rc::new(CoreBudget::new(peer_buffers)),
@@ -383,6 +408,7 @@ impl Core {
             .borrow_mut()
             .set_view(Arc::clone(&view), self.now());
         self.peer_links.follow(self, &view);
+        self.follow_subscribers(&view);
         self.publish();
         self.meter.end(piece);
     }

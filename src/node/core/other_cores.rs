@@ -43,6 +43,9 @@ pub const SCANS_MAX: usize = 2;
 /// How many frames of peers one core has outstanding at the others. They come back after one turn.
 const FRAMES_MAX: usize = 64;
 
+/// How many requests about subscribers one core has outstanding at the others.
+const DELIVERIES_MAX: usize = 32;
+
 /// Credits are divided by at most this, so that each pair of cores has enough to keep busy.
 const SHARES_MAX: usize = 16;
 
@@ -56,7 +59,8 @@ const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
 /// batches outstanding at the others (see the module's comment).
 pub fn mailbox_capacity(cores: usize, depth: usize) -> usize {
     const CONTROL: usize = 16 + ADMIN_REQUESTS_MAX;
-    let credits = share(depth, cores) + SCANS_MAX + share(FRAMES_MAX, cores);
+    let credits =
+        share(depth, cores) + SCANS_MAX + share(FRAMES_MAX, cores) + share(DELIVERIES_MAX, cores);
     2 * credits * (cores - 1) + MOVING_MAX + CONTROL
 }
 
@@ -69,6 +73,7 @@ pub(super) struct Sibling {
     batches: Credits,
     scans: Credits,
     frames: Credits,
+    deliveries: Credits,
 }
 
 impl Sibling {
@@ -77,6 +82,7 @@ impl Sibling {
             Task::Batch(_) => &self.batches,
             Task::Scan(_) | Task::Clients(_) => &self.scans,
             Task::Frame(_) => &self.frames,
+            Task::Subscribers(_) => &self.deliveries,
         }
     }
 
@@ -85,6 +91,7 @@ impl Sibling {
             batches: Credits::new(share(depth, cores)),
             scans: Credits::new(SCANS_MAX),
             frames: Credits::new(share(FRAMES_MAX, cores)),
+            deliveries: Credits::new(share(DELIVERIES_MAX, cores)),
         }
     }
 }
@@ -162,7 +169,7 @@ impl Answers {
     }
 
     /// Waits until nothing is outstanding, and takes what came back.
-    async fn take(&self) -> Vec<Task> {
+    pub(super) async fn take(&self) -> Vec<Task> {
         self.all().await;
         self.done.take()
     }
@@ -390,7 +397,7 @@ impl Core {
     }
 
     /// Gives another core a task, once there is a credit for it.
-    async fn ask(&self, state: &ConnectionState, core: CoreId, task: Task) {
+    pub(super) async fn ask(&self, state: &ConnectionState, core: CoreId, task: Task) {
         let credits = self.siblings[core.index()].credits(&task);
         credits.acquire().await;
         state.answers.expect_one();
@@ -421,6 +428,14 @@ impl Core {
             Task::Frame(mut frame) => {
                 frame.execute(&mut self.cluster.borrow_mut(), self.now());
                 Task::Frame(frame)
+            }
+            Task::Subscribers(mut exchange) => {
+                let core = Rc::clone(self);
+                return runtime::spawn(async move {
+                    exchange.tally = core.serve_subscribers(&exchange.request).await;
+                    let done = CoreMessage::Done(Task::Subscribers(exchange), reply_to);
+                    core.send(reply_to.core, done);
+                });
             }
             Task::Clients(mut visit) => {
                 let core = Rc::clone(self);

@@ -7,16 +7,19 @@
 
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Core;
 use super::other_cores::ConnectionState;
+use super::{Core, pubsub};
 use crate::auth::Scope;
 use crate::clients::keyspace::scan;
 use crate::clock::{NodeHash, UnixMs};
 use crate::cluster::Coordinator;
 use crate::cluster::membership::ProcessId;
 use crate::cluster::message;
+use crate::cluster::pubsub::{Frame, Question};
+use crate::cluster::tracking::{Changes, Cursor};
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Head, Method, Status};
@@ -24,8 +27,8 @@ use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::Figures;
 use crate::node::messages::ControlMessage;
 use crate::peers::{
-    DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH, OPERATIONS_PATH,
-    RECEIVER, SENDER, address, keys,
+    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH,
+    MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address, keys,
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -84,6 +87,9 @@ pub enum PeerRoute {
     Membership,
     Keys,
     Figures,
+    Messages,
+    Subscriptions,
+    Changes,
     Drain,
     Unknown,
 }
@@ -96,6 +102,8 @@ pub enum PeerJob {
     /// A message, and the address it came from.
     Membership(Vec<u8>, Option<IpAddr>),
     Keys(scan::Request),
+    /// A request for the cores that have subscribers, and its length.
+    Subscribers(pubsub::Request, usize),
     Drain,
 }
 
@@ -103,7 +111,7 @@ impl PeerJob {
     fn frame_len(&self) -> usize {
         match self {
             Self::Split(bytes) | Self::Frame(PeerFrame { bytes, .. }) => bytes.len(),
-            Self::Membership(..) | Self::Keys(_) | Self::Drain => 0,
+            Self::Membership(..) | Self::Keys(_) | Self::Subscribers(..) | Self::Drain => 0,
         }
     }
 }
@@ -246,6 +254,27 @@ impl PeerService {
                 return Ok(None);
             }
             PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
+            PeerRoute::Messages | PeerRoute::Subscriptions => {
+                self.refusal(head.query).map_or(Ok(()), Err)?;
+                let body = &request.body;
+                let decoded = match request.route {
+                    PeerRoute::Messages => Frame::decode(body)
+                        .map(Arc::new)
+                        .map(pubsub::Request::Receive),
+                    _ => Question::decode(body)
+                        .map(Arc::new)
+                        .map(pubsub::Request::Count),
+                };
+                PeerJob::Subscribers(decoded.map_err(|_| malformed())?, body.len())
+            }
+            PeerRoute::Changes => {
+                self.refusal(head.query).map_or(Ok(()), Err)?;
+                let cursor = Cursor::decode(&request.body).map_err(|_| malformed())?;
+                let (process, logs) = (self.core.view().process(), &self.core.node.change_logs);
+                let changes = Changes::since(&cursor, process, logs).encode();
+                self.respond_bytes(pipeline, request.form, Ok(&changes));
+                return Ok(None);
+            }
             PeerRoute::Drain => PeerJob::Drain,
             PeerRoute::Keys => {
                 parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
@@ -337,6 +366,14 @@ impl PeerService {
                 let malformed = |_| ApiError::bad_request("malformed membership message");
                 answer.await.map_err(malformed)
             }
+            PeerJob::Subscribers(request, _) => {
+                let is_question = matches!(request, pubsub::Request::Count(_));
+                let tally = core.ask_subscribed_cores(state, request).await;
+                Ok(match is_question {
+                    true => tally.census.encode(),
+                    false => tally.counts.encode(),
+                })
+            }
             PeerJob::Drain => {
                 tracing::info!("drain requested");
                 core.node.draining.store(true, Ordering::Relaxed);
@@ -405,6 +442,7 @@ impl Service for PeerService {
             PeerJob::Split(_) | PeerJob::Frame(_) => 3 * job.frame_len(),
             PeerJob::Membership(message, _) => message.len(),
             PeerJob::Keys(request) => request.weight() * self.core.cores.get(),
+            PeerJob::Subscribers(_, bytes) => *bytes,
             PeerJob::Drain => 0,
         }
     }
@@ -439,6 +477,9 @@ impl HttpService for PeerService {
             (Method::Post, Some(from)) => PeerRoute::Frame(sender(from)),
             (Method::Get | Method::Head, _) if path == HEALTH_PATH => PeerRoute::Health,
             (Method::Post, _) if path == MEMBERSHIP_PATH.as_bytes() => PeerRoute::Membership,
+            (Method::Post, _) if path == MESSAGES_PATH.as_bytes() => PeerRoute::Messages,
+            (Method::Post, _) if path == SUBSCRIPTIONS_PATH.as_bytes() => PeerRoute::Subscriptions,
+            (Method::Post, _) if path == CHANGES_PATH.as_bytes() => PeerRoute::Changes,
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
             (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
             (Method::Get, _) if path == crate::peers::FIGURES_PATH.as_bytes() => PeerRoute::Figures,

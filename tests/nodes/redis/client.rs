@@ -20,7 +20,7 @@ pub fn request(args: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
     format!("*{}\r\n{}", args.len(), args.concat()).into_bytes()
 }
 
-pub struct Client(pub BufReader<TcpStream>);
+pub struct Client<S = TcpStream>(pub BufReader<S>);
 
 impl Client {
     pub fn of(node: &Node) -> Self {
@@ -28,6 +28,12 @@ impl Client {
         stream.set_read_timeout(Some(GUARD)).unwrap();
         stream.set_write_timeout(Some(GUARD)).unwrap();
         stream.set_nodelay(true).unwrap();
+        Self::over(stream)
+    }
+}
+
+impl<S: Read + Write> Client<S> {
+    pub fn over(stream: S) -> Self {
         Self(BufReader::new(stream))
     }
 
@@ -61,7 +67,7 @@ impl Client {
         self.try_reply().expect("the connection is open")
     }
 
-    /// The next reply: errors begin with `-`, and arrays are in brackets. `None` if the node has
+    /// The next reply: errors begin with `-`, pushes with `>`, and arrays are in brackets. `None` if the node has
     /// closed the connection.
     pub fn try_reply(&mut self) -> Option<String> {
         let mut line = String::new();
@@ -77,14 +83,17 @@ impl Client {
                 bytes.truncate(bytes.len() - 2);
                 String::from_utf8(bytes).unwrap()
             }
-            ("*", count) => {
-                let items: Vec<String> = (0..count.parse().unwrap())
-                    .map(|_: usize| self.reply())
-                    .collect();
-                format!("[{}]", items.join(" "))
-            }
+            ("*", count) => self.items(count.parse().unwrap()),
+            (">", count) => format!(">{}", self.items(count.parse().unwrap())),
+            ("%", count) => self.items(2 * count.parse::<usize>().unwrap()),
+            ("_", _) => "nil".to_owned(),
             ("-", _) => line.to_owned(),
             (_, rest) => rest.to_owned(),
         })
+    }
+
+    fn items(&mut self, count: usize) -> String {
+        let items: Vec<String> = (0..count).map(|_| self.reply()).collect();
+        format!("[{}]", items.join(" "))
     }
 }

@@ -8,6 +8,8 @@ mod errors;
 mod many_keys;
 mod monitoring;
 mod pipelines;
+mod pubsub;
 mod scripts;
 mod scripts_on_several_keys;
+mod tracking;
 mod transactions;

@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::tracking;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Action, Client, Filter, Query};
 use crate::clients::redis::execution::connections::{Reply, Work};
@@ -36,12 +37,17 @@ pub fn client(call: Call<'_, '_>) -> Called {
         }
         (b"LIST", _) => return list(&call),
         (b"KILL", 3..) => return kill(&call),
-        (b"ID" | b"GETNAME" | b"SETNAME" | b"SETINFO" | b"INFO" | b"KILL", _) => {
+        (b"TRACKING", 3..) => return tracking::tracking(call),
+        (b"CACHING", 3) => return tracking::caching(call),
+        (b"GETREDIR", 2) => return tracking::redirect(call),
+        (b"TRACKINGINFO", 2) => return tracking::info(call),
+        (b"TRACKING" | b"CACHING" | b"GETREDIR" | b"TRACKINGINFO", _)
+        | (b"ID" | b"GETNAME" | b"SETNAME" | b"SETINFO" | b"INFO" | b"KILL", _) => {
             return Err(call.command.wrong_arity());
         }
         _ => {
             return Err(Error::new(
-                "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST and KILL",
+                "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST, KILL, TRACKING, CACHING, TRACKINGINFO and GETREDIR",
             ));
         }
     }
@@ -119,7 +125,10 @@ fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Erro
             }
             b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => skips_own = true,
             b"SKIPME" if value.eq_ignore_ascii_case(b"no") => skips_own = false,
-            b"TYPE" => is_of_other_type |= !is_normal(value)?,
+            b"TYPE" => {
+                filter.is_subscriber = is_subscriber(value)?;
+                is_of_other_type |= filter.is_subscriber.is_none();
+            }
             _ => return Err(Error::syntax()),
         }
     }
@@ -130,11 +139,12 @@ fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Erro
     Ok(filter)
 }
 
-/// Whether a TYPE is `normal`, as every client connection is.
-fn is_normal(name: &[u8]) -> Result<bool, Error> {
+/// Whether a TYPE means subscribers or the other clients; `None` if no connection is of that type.
+fn is_subscriber(name: &[u8]) -> Result<Option<bool>, Error> {
     match name.to_ascii_lowercase().as_slice() {
-        b"normal" => Ok(true),
-        b"master" | b"primary" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        b"normal" => Ok(Some(false)),
+        b"pubsub" => Ok(Some(true)),
+        b"master" | b"primary" | b"replica" | b"slave" => Ok(None),
         _ => Err(Error::new(
             "unknown client type: expected normal, master, replica or pubsub",
         )),
@@ -157,16 +167,22 @@ fn info_line(client: &Client<'_>) -> String {
     let labels = client.profile.labels.borrow();
     let activity = client.profile.activity.get();
     let queued = activity.and_then(|it| it.queued);
+    let [channels, patterns, sharded] = client.profile.subscriptions.get();
+    let flags = match (client.profile.is_subscriber(), queued.is_some()) {
+        (true, true) => "Px",
+        (true, false) => "P",
+        (false, true) => "x",
+        (false, false) => "N",
+    };
     let mut line = format!(
-        "id={} addr={} laddr={} name={} age={} idle={} flags={} db={} sub=0 psub=0 multi={} \
-         cmd={} user={}",
+        "id={} addr={} laddr={} name={} age={} idle={} flags={flags} db={} sub={channels} \
+         psub={patterns} ssub={sharded} multi={} cmd={} user={}",
         client.profile.id,
         client.address,
         client.local_address,
         word(&labels.name),
         client.age.as_secs(),
         client.idle.as_secs(),
-        if queued.is_some() { 'x' } else { 'N' },
         activity.map_or(0, |it| it.database),
         queued.map_or(-1, i64::from),
         activity.and_then(|it| it.last_command).unwrap_or("NULL"),

@@ -26,8 +26,12 @@ pub fn hello(call: Call<'_, '_>) -> Called {
     session.resp = resp;
     let out = &mut call.pipeline.responses.bytes;
     push_map(out, 7, resp);
-    push_pair(out, "server", "hypercache");
-    push_pair(out, "version", REDIS_VERSION);
+    let (server, version) = match call.context.settings.redis_compatibility {
+        true => ("redis", "7.4.0"),
+        false => ("hypercache", REDIS_VERSION),
+    };
+    push_pair(out, "server", server);
+    push_pair(out, "version", version);
     push_pair(out, "mode", "standalone");
     push_pair(out, "role", "master");
     push_bulk(out, b"proto");

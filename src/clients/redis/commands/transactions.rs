@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
 
@@ -44,7 +45,8 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     call.pipeline.responses.is_for_lone_request = false;
     let out = &mut call.pipeline.responses.bytes;
     let moment = Moment::of(call.context);
-    let exec = Exec::new(queue.requests, watched, call.table, moment, out);
+    let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
+    exec.publisher = Publisher::of(call.context.caller);
     session.exec = Some(Box::new(exec));
     Ok(None)
 }

@@ -9,6 +9,7 @@ use super::plan::{Plan, Work};
 use super::{Command, Effect, Job, Session, Table, across, multi_key, query, script};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::messaging::{Endpoint, Messaging};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
@@ -40,6 +41,8 @@ pub struct Call<'a, 'c> {
     pub uptime: &'a dyn Fn() -> Duration,
     /// What the process uses.
     pub usage: &'a dyn Fn() -> Usage,
+    /// What the connection needs to get pushes.
+    pub endpoint: &'a dyn Fn() -> Endpoint,
     /// The counters of every core on this node.
     pub counters: &'a [Arc<CoreCounters>],
 }
@@ -50,12 +53,14 @@ pub type Called = Result<Option<Job>, Error>;
 /// The function of a command that needs the connection or the node.
 pub type Respond = fn(Call<'_, '_>) -> Called;
 
-/// The consistency level that is configured for reads.
+/// The consistency level for reads: as configured, but at least QUORUM if the client may cache the
+/// reply. A lagging replica might never report the write that it lacks.
 #[inline]
-pub fn read_level(settings: &Settings) -> Consistency {
-    settings
-        .redis_consistency
-        .unwrap_or(settings.read_consistency)
+pub fn read_level(settings: &Settings, is_tracked: bool) -> Consistency {
+    match (settings.redis_consistency).unwrap_or(settings.read_consistency) {
+        Consistency::One if is_tracked => Consistency::Quorum,
+        level => level,
+    }
 }
 
 impl Call<'_, '_> {
@@ -101,6 +106,13 @@ impl Call<'_, '_> {
         }
     }
 
+    /// The connection's state for pushes, which is made when first needed.
+    pub fn messaging(&mut self) -> &mut Messaging {
+        let (endpoint, profile) = (self.endpoint, &self.session.profile);
+        (self.session.messaging)
+            .get_or_insert_with(|| Box::new(Messaging::new(endpoint(), profile)))
+    }
+
     /// Replies `OK`. Never fails.
     pub fn ok(self) -> Called {
         self.pipeline.responses.bytes.extend_from_slice(OK);
@@ -111,7 +123,7 @@ impl Call<'_, '_> {
     #[inline]
     pub fn read_level(&self) -> Consistency {
         match self.session.watched {
-            None => read_level(self.context.settings),
+            None => read_level(self.context.settings, self.session.is_tracked()),
             // A read after WATCH must not be older than the version that EXEC checks.
             Some(_) => Consistency::Linearizable,
         }
@@ -188,7 +200,7 @@ impl Call<'_, '_> {
         };
         update::execute(
             &key,
-            plan,
+            Arc::new(plan),
             format,
             self.cluster,
             self.pipeline,

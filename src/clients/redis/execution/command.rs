@@ -63,6 +63,7 @@ pub enum Group {
     Leases,
     Transactions,
     Scripts,
+    PubSub,
     Connection,
     Server,
 }
@@ -80,6 +81,7 @@ impl Group {
             Self::Leases => "lease",
             Self::Transactions => "transactions",
             Self::Scripts => "scripting",
+            Self::PubSub => "pubsub",
             Self::Connection => "connection",
             Self::Server => "server",
         }
@@ -243,7 +245,7 @@ impl Command {
     /// Whether the command reads or writes stored data.
     #[inline]
     pub fn uses_data(&self) -> bool {
-        !matches!(self.keys, Keys::None) || self.writes()
+        !matches!(self.keys, Keys::None) || self.writes() && self.group != Group::PubSub
     }
 
     /// Whether a transaction must finish the commands before this one, and only then begin those

@@ -1,7 +1,8 @@
 //! Requests that take several steps.
 
-use super::{across, connections, flush, listing, multi_key, plan, script, transaction};
+use super::{across, connections, flush, listing, multi_key, plan, pubsub, script, transaction};
 use crate::clients::redis::render::RedisFormat;
+use crate::clients::redis::reply::OK;
 use crate::clients::service::{self, Answer, Step};
 use crate::clients::update::Update;
 use crate::server::{Context, Pipeline};
@@ -24,6 +25,12 @@ pub enum Job {
     Keys(listing::Work),
     /// A flush of one database, or of all.
     Clear(flush::Work),
+    /// PUBLISH or SPUBLISH.
+    Publish(pubsub::Publish),
+    /// PUBSUB.
+    Survey(pubsub::Survey),
+    /// CLIENT TRACKING ON.
+    Track { has_waited: bool },
     /// CLIENT INFO, LIST or KILL.
     Connections(connections::Work),
 }
@@ -32,6 +39,8 @@ impl service::Job<RedisFormat> for Job {
     fn operation(&self) -> Operation {
         match self {
             Self::Change(_) | Self::Script(_) | Self::Transaction(_) => Operation::Put,
+            Self::Publish(_) => Operation::Put,
+            Self::Survey(_) | Self::Track { .. } => Operation::List,
             Self::Several(work) => work.kind().operation(),
             Self::Across(work) => work.operation(),
             Self::Keys(_) | Self::Connections(_) => Operation::List,
@@ -45,6 +54,8 @@ impl service::Job<RedisFormat> for Job {
             Self::Script(work) => work.weight(),
             Self::Several(work) => work.weight(),
             Self::Across(work) => work.weight,
+            Self::Publish(batch) => batch.weight(),
+            Self::Survey(_) | Self::Track { .. } => 0,
             Self::Keys(work) => work.weight,
             Self::Transaction(_) | Self::Clear(_) | Self::Connections(_) => 0,
         }
@@ -74,6 +85,15 @@ impl service::Job<RedisFormat> for Job {
             Self::Transaction(commit) => Ok(commit.step(pipeline, context)),
             Self::Keys(work) => work.step(pipeline, answer, context),
             Self::Clear(work) => work.step(pipeline, answer),
+            Self::Publish(batch) => Ok(batch.step(pipeline, answer)),
+            Self::Survey(survey) => Ok(survey.step(pipeline, answer)),
+            Self::Track { has_waited } => Ok(match std::mem::replace(has_waited, true) {
+                false => Step::Track,
+                true => {
+                    pipeline.responses.bytes.extend_from_slice(OK);
+                    Step::Done
+                }
+            }),
             Self::Connections(work) => work.step(pipeline, answer),
         };
         step.unwrap_or_else(|error| {

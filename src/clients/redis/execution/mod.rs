@@ -13,6 +13,7 @@
 //! | [`script`] | runs and stores scripts |
 //! | [`listing`], [`flush`] | requests on all keys |
 //! | [`connections`] | requests on the node's connections |
+//! | [`pubsub`] | requests on the subscribers of all nodes |
 //! | [`job`] | requests that take several steps |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
@@ -28,6 +29,7 @@ pub mod job;
 pub mod listing;
 pub mod multi_key;
 pub mod plan;
+pub mod pubsub;
 pub mod query;
 pub mod script;
 pub mod session;

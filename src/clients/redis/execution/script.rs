@@ -35,12 +35,14 @@ use super::{Call, Called, Command as Row, Job, Table};
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{self, Script};
 pub use crate::clients::redis::lua::{HASH_DIGITS, hash_of};
+use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::{Args, OwnedArgs, integer};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp, push_bulk};
 use crate::clients::redis::time::Moment;
 use crate::clients::service::Step;
 use crate::clients::update::{self, Update};
+use crate::cluster::pubsub::Messages;
 use crate::commands::change::Decide;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
@@ -130,6 +132,10 @@ enum Stage {
     /// Running on the first key. If the script wants the others too, it goes on with them.
     Runs(Update<Invocation>, Option<several_keys::Keys>),
     RunsOnAll(Box<several_keys::Work>),
+    /// It has replied in the pipeline, and may have messages.
+    Replied(Arc<Invocation>),
+    /// It is committed and has replied. Its messages are sent last.
+    Publishes(Messages),
     Done,
 }
 
@@ -155,6 +161,7 @@ struct ToRun {
     table: &'static Table,
     moment: Moment,
     resp: Resp,
+    publisher: Publisher,
 }
 
 /// Runs a script alone. One that is given as text is also stored.
@@ -187,6 +194,12 @@ pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
     Ok(job(Stage::Loads(parse(text, &call.moment())?)))
 }
 
+/// The job that sends the messages of a script in a transaction.
+pub fn publish(messages: Messages) -> Job {
+    let stage = Stage::Publishes(messages);
+    Job::Script(Work { stage, asked: None })
+}
+
 fn job(stage: Stage) -> Option<Job> {
     Some(Job::Script(Work { stage, asked: None }))
 }
@@ -204,6 +217,7 @@ impl ToRun {
             table: call.table,
             moment,
             resp: call.session.resp,
+            publisher: Publisher::of(call.context.caller),
         })
     }
 
@@ -213,6 +227,7 @@ impl ToRun {
             command: self.command,
             table: self.table,
             resp: self.resp,
+            publisher: self.publisher,
             seed: fresh_seed(),
         };
         Invocation::new(request, self.args, self.moment)
@@ -234,26 +249,29 @@ impl ToRun {
             reply: Reply::Number,
             resp: self.resp,
         };
-        let invocation = self.invocation(script);
+        let invocation = Arc::new(self.invocation(script));
         update::execute(
             &key,
-            invocation,
+            Arc::clone(&invocation),
             format,
             call.cluster,
             pipeline,
             call.context,
         );
-        Ok(None)
+        Ok(match pipeline.is_waiting() {
+            true => job(Stage::Replied(invocation)),
+            false => Stage::after_reply(&invocation).and_then(job),
+        })
     }
 
-    /// The stage that runs the script. One without keys needs none: it replies here.
+    /// The stage that runs the script. One without keys runs and replies here.
     fn stage(mut self, script: Arc<Script>, pipeline: &mut Pipeline<RedisFormat>) -> Option<Stage> {
         let (key, several) = (self.key.take(), self.several.take());
         let invocation = self.invocation(script);
         let Some(key) = key else {
             let _unchanged = invocation.decide(None);
             invocation.answer(&mut pipeline.responses);
-            return None;
+            return Stage::after_reply(&invocation);
         };
         let invocation = invocation.going_on_if(several.is_some());
         Some(Stage::Runs(Update::new(&key, invocation), several))
@@ -269,7 +287,7 @@ impl Work {
             }
             Stage::Runs(update, _) => update.decides.weight(),
             Stage::Loads(script) => 2 * script.text.len(),
-            Stage::RunsOnAll(_) | Stage::Done => 0,
+            Stage::RunsOnAll(_) | Stage::Replied(_) | Stage::Publishes(_) | Stage::Done => 0,
         }
     }
 
@@ -291,24 +309,29 @@ impl Work {
             let stage = std::mem::replace(&mut self.stage, Stage::Done);
             self.stage = match (stage, self.asked.take()) {
                 (Stage::Done, _) => return Ok(Step::Done),
+                (Stage::Replied(run), _) => Stage::Publishes(run.take_messages()),
+                (Stage::Publishes(messages), _) if messages.is_empty() => Stage::Done,
+                (Stage::Publishes(messages), _) => return Ok(Step::Publish(Arc::new(messages))),
                 (Stage::Runs(mut update, several), _) => match update.step(pipeline, context) {
                     Step::Done => match several.filter(|_| update.decides.wants_other_keys()) {
                         Some(keys) => Stage::RunsOnAll(Box::new(several_keys::Work::new(
                             update.decides,
                             keys,
                         )?)),
-                        None => Stage::Done,
+                        None => Stage::Replied(update.decides),
                     },
                     step => {
                         self.stage = Stage::Runs(update, several);
                         return Ok(step);
                     }
                 },
-                (Stage::RunsOnAll(mut several), _) => {
-                    let step = several.step(pipeline, context);
-                    self.stage = Stage::RunsOnAll(several);
-                    return step;
-                }
+                (Stage::RunsOnAll(mut several), _) => match several.step(pipeline, context)? {
+                    Step::Done => Stage::Publishes(several.messages),
+                    step => {
+                        self.stage = Stage::RunsOnAll(several);
+                        return Ok(step);
+                    }
+                },
                 (stage, None) => {
                     self.asked = stage.ask(&mut pipeline.fanout);
                     self.stage = stage;
@@ -321,6 +344,12 @@ impl Work {
 }
 
 impl Stage {
+    /// What is left to do for a script that has replied, if anything.
+    fn after_reply(invocation: &Invocation) -> Option<Self> {
+        let messages = invocation.take_messages();
+        (!messages.is_empty()).then_some(Self::Publishes(messages))
+    }
+
     /// Adds this stage's command on the item that stores the script's text.
     fn ask(&self, fanout: &mut Fanout) -> Option<CommandId> {
         let (hash, action, level): (&[u8], _, _) = match self {
@@ -334,7 +363,7 @@ impl Stage {
                 let put = Action::put_if(Condition::Any, value_in(&script.text), kept, None);
                 (&script.hash, put, Consistency::Quorum)
             }
-            Self::Runs(..) | Self::RunsOnAll(_) | Self::Done => return None,
+            _ => return None,
         };
         fanout.reset();
         Some(fanout.ask(Command::new(&script_key(hash), action, level)))

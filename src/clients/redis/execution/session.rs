@@ -8,6 +8,7 @@ use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::keys;
+use crate::clients::redis::messaging::{Messaging, Tracking};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::namespace::Namespace;
@@ -37,6 +38,8 @@ pub struct Session {
     pub is_loading: bool,
     /// How many [queries](super::query) the connection has made.
     pub queries: u64,
+    /// Only while the connection gets pushes.
+    pub messaging: Option<Box<Messaging>>,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
     /// The scripts that the client has run lately.
@@ -52,6 +55,18 @@ impl Session {
     #[inline]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
         Ok(keys::stored(&self.database, key)?)
+    }
+
+    /// `None` while CLIENT TRACKING is off.
+    pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
+        self.messaging.as_mut()?.tracking.as_mut()
+    }
+
+    /// Whether the client may cache what the running command or transaction reads.
+    #[inline]
+    pub fn is_tracked(&self) -> bool {
+        let tracking = self.messaging.as_ref().and_then(|it| it.tracking.as_ref());
+        tracking.is_some_and(|tracking| tracking.is_tracked)
     }
 
     /// Replies `LOADING` if the node is joining, or was when this pipeline began; returns whether it
@@ -106,6 +121,7 @@ impl Session {
             + self.authorization.as_ref().map_or(0, |shown| shown.len());
         told + self.array.as_ref().map_or(0, |array| array.held())
             + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
+            + self.messaging.as_ref().map_or(0, |it| it.held())
             + self.exec.as_ref().map_or(0, |exec| exec.held())
     }
 }

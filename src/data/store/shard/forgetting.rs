@@ -238,6 +238,7 @@ impl Shard {
         self.partitions
             .replaced(hash.partition(), old.digest(hash), digest);
         self.permits.revoke(old_id);
+        self.log_change(hash);
         let (id, value) = self.slab.replace(old_id, &tombstone);
         if id != old_id {
             self.partitions.moved(hash, old_id, id);

@@ -5,11 +5,13 @@ use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::Host;
+use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
 };
 use crate::clients::redis::time::Moment;
+use crate::cluster::pubsub::Messages;
 use crate::settings::Scripts;
 
 /// What a command without a key is charged, so that a loop of them ends like any other.
@@ -22,6 +24,8 @@ pub struct Effects {
     pub first_written: Option<usize>,
     /// Whether it ended at a declared key that has no draft.
     pub wants_other_keys: bool,
+    /// What it has published. They are sent only if this run is committed.
+    pub messages: Messages,
 }
 
 /// The [`Host`] of one run.
@@ -33,6 +37,7 @@ pub struct Commands<'a, 'd> {
     /// The draft that has the budget which all of them share.
     current: usize,
     may_write: bool,
+    publisher: &'a Publisher,
     effects: &'a mut Effects,
 }
 
@@ -51,7 +56,10 @@ impl From<Error> for Failure {
 
 /// Whether scripts can call a command that otherwise needs a connection.
 pub fn runs_without_key(command: &Command) -> bool {
-    matches!(command.name, "time" | "ping" | "echo")
+    matches!(
+        command.name,
+        "time" | "ping" | "echo" | "publish" | "spublish"
+    )
 }
 
 /// Appends the reply to such a command.
@@ -69,6 +77,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         keys: Args<'a>,
         drafts: &'a mut [Draft<'d>],
         may_write: bool,
+        publisher: &'a Publisher,
         effects: &'a mut Effects,
     ) -> Self {
         Self {
@@ -77,6 +86,7 @@ impl<'a, 'd> Commands<'a, 'd> {
             drafts,
             current: 0,
             may_write,
+            publisher,
             effects,
         }
     }
@@ -97,9 +107,8 @@ impl<'a, 'd> Commands<'a, 'd> {
         if command.check_part().is_err() {
             return Err(Error::new("This Redis command is not allowed from script").into());
         }
-        if command.writes() && !self.may_write {
-            let refusal = "Write commands are not allowed from read-only scripts.";
-            return Err(Error::new(refusal).into());
+        if command.writes() {
+            self.check_may_write()?;
         }
         match command.run {
             Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
@@ -116,18 +125,37 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Result<(), Failure> {
         self.charge(KEYLESS_BYTES + args.size())?;
         let name = args.get(0);
-        let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
         if let Some(command) = command {
             check(command, args)?;
-            reply_without_key(command, args, &self.drafts[0].moment(), reply);
-        } else if (is("publish") || is("spublish")) && args.len() == 3 {
-            // Locks announce their release. No client can subscribe, so none receives it.
-            push_integer(reply, 0);
+            match command.writes() {
+                true => self.publish(command, args, reply)?,
+                false => reply_without_key(command, args, &self.drafts[0].moment(), reply),
+            }
         } else {
             let name = name[..name.len().min(64)].escape_ascii();
             let message = format!("Unknown Redis command called from script ('{name}')");
             return Err(Error::new(message).into());
         }
+        Ok(())
+    }
+
+    fn check_may_write(&self) -> Result<(), Error> {
+        let refusal = || Error::new("Write commands are not allowed from read-only scripts.");
+        self.may_write.then_some(()).ok_or_else(refusal)
+    }
+
+    fn publish(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        self.check_may_write()?;
+        let message = channels::message(command.name, args)?;
+        self.publisher.check(message.channel)?;
+        self.effects.messages.push(message);
+        // Nobody has received it yet.
+        push_integer(reply, 0);
         Ok(())
     }
 

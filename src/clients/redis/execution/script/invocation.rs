@@ -9,10 +9,12 @@ use super::host::{Commands, Effects};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Input, Script};
+use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
+use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::hash::KeyHash;
@@ -31,6 +33,7 @@ pub struct Request {
     pub command: &'static Command,
     pub table: &'static Table,
     pub resp: Resp,
+    pub publisher: Publisher,
     /// Every run of one request draws the same random numbers.
     pub seed: u64,
 }
@@ -46,6 +49,7 @@ pub fn fresh_seed() -> u64 {
 
 impl Request {
     /// Runs the script on a draft of its first key, and appends its reply. `args` is the whole request.
+    /// Returns the messages to publish once the draft is committed.
     ///
     /// # Errors
     ///
@@ -55,8 +59,10 @@ impl Request {
         args: Args<'_>,
         draft: &mut Draft<'_>,
         reply: &mut Vec<u8>,
-    ) -> Result<(), Error> {
-        self.run_on_first(args, draft, &mut Effects::default(), reply)
+    ) -> Result<Messages, Error> {
+        let mut effects = Effects::default();
+        self.run_on_first(args, draft, &mut effects, reply)?;
+        Ok(effects.messages)
     }
 
     fn run_on_first(
@@ -87,7 +93,14 @@ impl Request {
             value_bytes_max: moment.value_bytes_max as usize,
         };
         let may_write = self.command.writes() && !self.script.is_read_only;
-        let mut commands = Commands::new(self.table, keys, drafts, may_write, effects);
+        let mut commands = Commands::new(
+            self.table,
+            keys,
+            drafts,
+            may_write,
+            &self.publisher,
+            effects,
+        );
         lua::run(&self.script, input, &mut commands, reply)?;
         commands.protect_locks();
         Ok(())
@@ -107,7 +120,8 @@ pub struct Invocation {
 
 #[derive(Debug)]
 enum Ended {
-    Replied(Vec<u8>),
+    /// With the messages that it has published.
+    Replied(Vec<u8>, Messages),
     Failed(Error),
     WantsOtherKeys,
 }
@@ -119,7 +133,7 @@ impl Invocation {
             args,
             moment,
             may_go_on: false,
-            ended: Ended::Replied(Vec::new()).into(),
+            ended: Ended::Replied(Vec::new(), Messages::default()).into(),
         }
     }
 
@@ -139,10 +153,18 @@ impl Invocation {
         2 * self.args.held()
     }
 
+    /// Takes the messages of the last run. Call it after the reply: a failed write drops them.
+    pub fn take_messages(&self) -> Messages {
+        match &mut *self.ended.get() {
+            Ended::Replied(_, messages) => std::mem::take(messages),
+            Ended::Failed(_) | Ended::WantsOtherKeys => Messages::default(),
+        }
+    }
+
     /// Writes the reply of the last run.
     pub fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
-            Ended::Replied(reply) => responses.bytes.extend_from_slice(reply),
+            Ended::Replied(reply, _) => responses.bytes.extend_from_slice(reply),
             Ended::Failed(error) => error.answer(responses),
             Ended::WantsOtherKeys => {}
         }
@@ -160,7 +182,7 @@ impl Decide for Invocation {
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
         *self.ended.get() = match ran {
-            Ok(()) => Ended::Replied(reply),
+            Ok(()) => Ended::Replied(reply, effects.messages),
             Err(_) if effects.wants_other_keys && self.may_go_on => Ended::WantsOtherKeys,
             Err(error) => Ended::Failed(error),
         };

@@ -25,6 +25,7 @@ use crate::clients::redis::time::Moment;
 use crate::clients::service::Step;
 use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Outcome,
@@ -107,7 +108,8 @@ struct Attempt {
 
 /// What a run wants.
 struct Ran {
-    reply: Result<Vec<u8>, Error>,
+    /// With the messages that it has published.
+    reply: Result<(Vec<u8>, Messages), Error>,
     /// Each with the position of its key. The key that was written first comes first.
     writes: Vec<(usize, Made<'static>)>,
 }
@@ -132,7 +134,7 @@ impl Attempt {
         let writes = drafts.filter_map(|(position, draft)| Some((position, draft.finish()?)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(position, _)| Some(*position) != effects.first_written);
-        let reply = ran.map(|()| reply);
+        let reply = ran.map(|()| (reply, effects.messages));
         Ran { reply, writes }
     }
 }
@@ -152,7 +154,7 @@ struct Write {
 enum Verdict {
     Unchanged,
     /// The key had changed, and the script ran on its new value, with this reply.
-    RanAgain(Result<Vec<u8>, Error>),
+    RanAgain(Result<(Vec<u8>, Messages), Error>),
     Conflict,
 }
 
@@ -193,9 +195,10 @@ pub struct Work {
     attempts: usize,
     /// The commands in flight: one for each key, or for each write of the stage.
     asked: Vec<CommandId>,
-    /// The writes of the last run, and its reply.
+    /// The writes of the last run, its reply and its messages.
     writes: Vec<Arc<Write>>,
     reply: Vec<u8>,
+    pub messages: Messages,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -219,6 +222,7 @@ impl Work {
             asked: Vec::new(),
             writes: Vec::new(),
             reply: Vec::new(),
+            messages: Messages::default(),
         })
     }
 
@@ -254,7 +258,7 @@ impl Work {
                 let verdict = self.writes[0].verdict.get().clone();
                 match verdict {
                     Verdict::Unchanged => self.ask_to_write(Stage::OtherWrites, fanout),
-                    Verdict::RanAgain(reply) => self.reply = reply?,
+                    Verdict::RanAgain(reply) => (self.reply, self.messages) = reply?,
                     Verdict::Conflict => self.ask_to_read(fanout)?,
                 }
             }
@@ -308,7 +312,7 @@ impl Work {
             is_alone,
             verdict: Verdict::Conflict.into(),
         };
-        self.reply = reply?;
+        (self.reply, self.messages) = reply?;
         self.writes = writes.into_iter().map(write).map(Arc::new).collect();
         Ok(())
     }

@@ -27,6 +27,8 @@ pub struct Commit {
     common: Arc<Common>,
     groups: Vec<Arc<Group>>,
     scripts: Vec<Called>,
+    /// Whether the client may cache what it reads.
+    pub is_tracked: bool,
     stage: Stage,
     /// The commands in flight, each with the index of its group or script.
     asked: Vec<(usize, CommandId)>,
@@ -47,6 +49,7 @@ impl Commit {
             common: Arc::clone(common),
             groups,
             scripts,
+            is_tracked: false,
             stage: Stage::Start,
             asked: Vec::new(),
         }
@@ -65,7 +68,7 @@ impl Commit {
                 }
                 Stage::Scripts => {
                     self.keep_scripts(&asked, fanout);
-                    self.ask_to_read(read_level(context.settings), fanout);
+                    self.ask_to_read(read_level(context.settings, self.is_tracked), fanout);
                     self.stage = Stage::Reads;
                 }
                 Stage::Reads => {

@@ -14,10 +14,12 @@ use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_integer, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::clock::Version;
+use crate::cluster::pubsub::Messages;
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
@@ -31,6 +33,8 @@ pub struct Exec {
     pub requests: Arc<Requests>,
     /// The time of the EXEC.
     pub moment: Moment,
+    /// Where its scripts may publish.
+    pub publisher: Publisher,
     table: &'static Table,
     /// The watched key in stored form, and its version, until its group is made.
     watched: Option<(Box<[u8]>, Option<Version>)>,
@@ -79,6 +83,8 @@ pub enum Turn {
     Run(Commit),
     /// A reply was written.
     Replied,
+    /// The reply of a script was written, and these are its messages.
+    Publish(Messages),
     Done,
 }
 
@@ -119,6 +125,7 @@ impl Exec {
                 has_looked: watched.is_some(),
                 ..moment
             },
+            publisher: Publisher::default(),
             table,
             watched,
             stage,
@@ -202,11 +209,13 @@ impl Exec {
             Run::OnEachKey(_, combine) => Some(combine),
             _ => None,
         };
+        let mut messages = None;
         while let Some((part, group)) = segment.due(next) {
             let Some(reply) = segment.groups[group].take_reply() else {
                 return Turn::Run(segment.run(group));
             };
             segment.parts.pop_front();
+            messages = segment.groups[group].take_messages(next);
             if combine == Some(Combine::Array) && part.key == 0 {
                 push_array(out, keys_of(command, args).count());
             }
@@ -224,7 +233,7 @@ impl Exec {
             Some(Err(error)) => error.of_some_keys().write(out),
         }
         self.advance();
-        Turn::Replied
+        messages.map_or(Turn::Replied, Turn::Publish)
     }
 
     /// The requests of a segment that must be part of groups: those with a key that is used twice.
@@ -293,6 +302,7 @@ impl Exec {
             resp,
             scripts: Default::default(),
             seed: script::fresh_seed(),
+            publisher: self.publisher.clone(),
             spare_bytes: 0.into(),
             waiting_bytes: 0.into(),
         });

@@ -10,10 +10,12 @@ use crate::clients::redis::execution::Table;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::{self, Source};
+use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clock::Version;
+use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::ApiError;
 
@@ -28,6 +30,7 @@ pub struct Common {
     pub scripts: Shared<Scripts>,
     /// For the random numbers of those scripts.
     pub seed: u64,
+    pub publisher: Publisher,
     /// How many bytes of replies the groups that run ahead of their turn may still produce.
     pub spare_bytes: AtomicUsize,
     /// The size of the replies that wait for their turn.
@@ -88,6 +91,9 @@ struct Progress {
     replies: VecDeque<PartReply>,
     /// The replies of the last decision, which count once it is committed.
     decided: Vec<PartReply>,
+    /// The messages of scripts, each with its request: of the last decision, and final ones.
+    published: Vec<(usize, Messages)>,
+    messages: VecDeque<(usize, Messages)>,
     aborted: Option<Aborted>,
     /// The room for replies if the client waits for this group; `None` if it runs ahead.
     room: Option<usize>,
@@ -126,6 +132,10 @@ impl Group {
     pub fn end(&self, failure: Option<Error>) {
         let progress = &mut *self.progress.get();
         let mut replies = std::mem::take(&mut progress.decided);
+        let published = std::mem::take(&mut progress.published);
+        if failure.is_none() {
+            progress.messages.extend(published);
+        }
         if let Some(error) = failure {
             // The later commands would build on a state that is not known.
             replies = vec![Err(error.clone()); self.parts.len() - progress.done];
@@ -146,12 +156,24 @@ impl Group {
         Some(reply)
     }
 
+    /// The messages of the script whose reply was just taken.
+    pub fn take_messages(&self, request: usize) -> Option<Messages> {
+        let progress = &mut *self.progress.get();
+        let (_, messages) = progress.messages.pop_front_if(|(of, _)| *of == request)?;
+        Some(messages)
+    }
+
     /// After a run on a watched key: why the transaction has no replies.
     pub fn take_aborted(&self) -> Option<Aborted> {
         self.progress.get().aborted.take()
     }
 
-    fn apply(&self, part: Part, draft: &mut Draft<'_>) -> PartReply {
+    fn apply(
+        &self,
+        part: Part,
+        draft: &mut Draft<'_>,
+        published: &mut Vec<(usize, Messages)>,
+    ) -> PartReply {
         let Common { table, resp, .. } = *self.common;
         let (command, args) = self.common.requests.get(part.request);
         let mut reply = Vec::new();
@@ -181,9 +203,11 @@ impl Group {
                     command,
                     table,
                     resp,
+                    publisher: self.common.publisher.clone(),
                     seed: self.common.seed.wrapping_add(part.request as u64),
                 };
-                request.run(args, draft, &mut reply)?;
+                let messages = request.run(args, draft, &mut reply)?;
+                published.extend((!messages.is_empty()).then_some((part.request, messages)));
             }
             _ => draft.request(command, args, &mut reply)?,
         }
@@ -197,7 +221,7 @@ impl Group {
     /// If a watched transaction exceeds that budget. Any other one goes on in another write.
     fn apply_rest(&self, progress: &mut Progress, draft: &mut Draft<'_>) -> Result<(), Error> {
         for &part in &self.parts[progress.done..] {
-            match self.apply(part, draft) {
+            match self.apply(part, draft, &mut progress.published) {
                 Err(error) if draft.is_exhausted() => {
                     if matches!(self.access, Access::Watched(_)) {
                         return Err(error);
@@ -239,6 +263,7 @@ impl Decide for Group {
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let progress = &mut *self.progress.get();
         progress.decided.clear();
+        progress.published.clear();
         progress.aborted = None;
         let taken = std::mem::take(&mut progress.spare_taken);
         self.common.spare_bytes.fetch_add(taken, Relaxed);
@@ -253,6 +278,7 @@ impl Decide for Group {
             Ok(()) => ApiError::over_budget().into(),
             Err(error) => error,
         };
+        progress.published.clear();
         match progress.room {
             // It ran ahead, and runs again in its turn.
             None => progress.decided.clear(),

@@ -1,0 +1,122 @@
+//! Publishing, subscribing, and questions about subscriptions.
+
+use std::sync::Arc;
+
+use crate::clients::redis::execution::pubsub::{Publish, Survey};
+use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::messaging::{SUBSCRIPTION_BYTES, channels};
+use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_length, push_null};
+use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
+use crate::server::ApiError;
+
+/// PUBLISH and SPUBLISH
+pub fn publish(call: Call<'_, '_>) -> Called {
+    if (call.session).refuses_while_loading(call.context, call.pipeline) {
+        return Ok(None);
+    }
+    let mut messages = Messages::default();
+    messages.push(channels::message(call.command.name, call.args)?);
+    Ok(Some(Job::Publish(Publish { messages })))
+}
+
+/// What a command subscribes to, or unsubscribes from.
+fn topic_of(call: &Call<'_, '_>) -> Result<Topic, Error> {
+    let name = call.command.name;
+    if call.session.exec.is_some() {
+        // One reply for each name would not fit the transaction's array.
+        return Err(Error::new(format!(
+            "'{name}' is not allowed in a transaction"
+        )));
+    }
+    Ok(match name {
+        "psubscribe" | "punsubscribe" => Topic::Pattern,
+        "ssubscribe" | "sunsubscribe" => Topic::ShardChannel,
+        _ => Topic::Channel,
+    })
+}
+
+/// SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE
+pub fn subscribe(mut call: Call<'_, '_>) -> Called {
+    let (topic, args) = (topic_of(&call)?, call.args);
+    if (call.session).refuses_while_loading(call.context, call.pipeline) {
+        return Ok(None);
+    }
+    args.from(1)
+        .try_for_each(|it| channels::check(it).map(drop))?;
+    if !(call.budget).may_grow(2 * args.size() + args.len() * SUBSCRIPTION_BYTES) {
+        return Err(ApiError::over_budget().into());
+    }
+    let (command, resp, uptime) = (call.command.name, call.session.resp, (call.uptime)());
+    for name in args.from(1) {
+        let messaging = call.messaging();
+        messaging.subscribe(topic, name, resp, uptime);
+        let count = messaging.count(topic);
+        let out = &mut call.pipeline.responses.bytes;
+        confirm(out, command, Some(name), count, resp);
+    }
+    Ok(None)
+}
+
+/// UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE
+pub fn unsubscribe(mut call: Call<'_, '_>) -> Called {
+    let (topic, args) = (topic_of(&call)?, call.args);
+    let (command, resp) = (call.command.name, call.session.resp);
+    let all = match args.len() {
+        1 => call.messaging().names(topic),
+        _ => Vec::new(),
+    };
+    if args.len() == 1 && all.is_empty() {
+        let count = call.messaging().count(topic);
+        let out = &mut call.pipeline.responses.bytes;
+        confirm(out, command, None, count, resp);
+    }
+    for name in args.from(1).chain(all.iter().map(|name| &**name)) {
+        let messaging = call.messaging();
+        messaging.unsubscribe(topic, name);
+        let count = messaging.count(topic);
+        let out = &mut call.pipeline.responses.bytes;
+        confirm(out, command, Some(name), count, resp);
+    }
+    Ok(None)
+}
+
+/// `count` is the number of subscriptions that the connection then has.
+fn confirm(out: &mut Vec<u8>, command: &str, name: Option<&[u8]>, count: usize, resp: Resp) {
+    push_length(out, resp.push_marker(), 3);
+    push_bulk(out, command.as_bytes());
+    match name {
+        Some(name) => push_bulk(out, name),
+        None => push_null(out, resp),
+    }
+    push_integer(out, count as i64);
+}
+
+/// PUBSUB
+pub fn pubsub(call: Call<'_, '_>) -> Called {
+    let subcommand = call.args.get(1).to_ascii_uppercase();
+    let names = call
+        .args
+        .from(2)
+        .map(|it| Ok(channels::check(it)?.to_vec()));
+    let mut names = names.collect::<Result<Vec<_>, Error>>()?;
+    call.check_keys(names.len())?;
+    let (topic, subcommand) = match subcommand.strip_prefix(b"SHARD") {
+        Some(rest) => (Topic::ShardChannel, rest),
+        None => (Topic::Channel, &subcommand[..]),
+    };
+    let all = || Selection::Matching(b"*".to_vec());
+    let (topic, selection) = match (subcommand, names.len()) {
+        (b"CHANNELS", 0 | 1) => (topic, names.pop().map_or_else(all, Selection::Matching)),
+        (b"NUMSUB", _) => (topic, Selection::Named(names)),
+        (b"NUMPAT", 0) if topic == Topic::Channel => (Topic::Pattern, all()),
+        _ => {
+            return Err(Error::new(
+                "PUBSUB supports CHANNELS [pattern], NUMSUB [channel ...], NUMPAT, SHARDCHANNELS [pattern] and SHARDNUMSUB [channel ...]",
+            ));
+        }
+    };
+    Ok(Some(Job::Survey(Survey {
+        question: Arc::new(Question { topic, selection }),
+        counts_names: topic == Topic::Pattern,
+    })))
+}

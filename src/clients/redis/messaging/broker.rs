@@ -1,0 +1,209 @@
+//! The subscriptions of one core, and delivery to them.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::budget::{Budget, CoreBudget};
+use crate::clients::keyspace::glob::matches_redis;
+use crate::clients::redis::reply::{Resp, push_bulk, push_length};
+use crate::cluster::pubsub::{Census, Message, Question, Selection, Topic};
+use crate::server::pushes::{NotQueued, Pushes, SharedPayload};
+use crate::telemetry::counters::CoreCounters;
+
+/// From this size on, subscribers share a payload instead of copying it.
+const SHARED_BYTES_MIN: usize = 8 << 10;
+
+/// The work of visiting a subscriber or a pattern, as a number of bytes copied.
+const VISIT_BYTES: usize = 128;
+
+/// One connection's subscription to one name.
+pub(super) struct Subscriber {
+    pushes: Rc<Pushes>,
+    /// The first byte of its frames, which is all that the protocol versions differ in.
+    marker: u8,
+    /// The core's uptime when it subscribed.
+    since: Duration,
+}
+
+impl Subscriber {
+    pub(super) fn new(pushes: &Rc<Pushes>, resp: Resp, since: Duration) -> Self {
+        Self {
+            pushes: Rc::clone(pushes),
+            marker: resp.push_marker(),
+            since,
+        }
+    }
+}
+
+type Table = HashMap<Rc<[u8]>, Vec<Subscriber>>;
+
+/// What delivering a message came to.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    pub receivers: u32,
+    /// As a number of bytes copied.
+    pub work: usize,
+}
+
+pub struct Broker {
+    /// By [`Topic`].
+    tables: RefCell<[Table; 3]>,
+    /// The frame that is being delivered, without its marker.
+    frame: RefCell<Vec<u8>>,
+    budget: Rc<CoreBudget>,
+    counters: Arc<CoreCounters>,
+}
+
+impl Broker {
+    pub fn new(budget: &Rc<CoreBudget>, counters: &Arc<CoreCounters>) -> Self {
+        Self {
+            tables: RefCell::default(),
+            frame: RefCell::default(),
+            budget: Rc::clone(budget),
+            counters: Arc::clone(counters),
+        }
+    }
+
+    pub(super) fn budget(&self) -> &Rc<CoreBudget> {
+        &self.budget
+    }
+
+    /// Returns the name as the table has it.
+    pub(super) fn subscribe(&self, topic: Topic, name: &[u8], subscriber: Subscriber) -> Rc<[u8]> {
+        let mut tables = self.tables.borrow_mut();
+        let entry = tables[topic as usize].entry(name.into());
+        let name = Rc::clone(entry.key());
+        let subscribers = entry.or_insert_with(|| Vec::with_capacity(1));
+        subscribers.push(subscriber);
+        self.counters.subscriptions.add(1);
+        name
+    }
+
+    pub(super) fn unsubscribe(&self, topic: Topic, name: &[u8], pushes: &Rc<Pushes>) {
+        let table = &mut self.tables.borrow_mut()[topic as usize];
+        let Some(subscribers) = table.get_mut(name) else {
+            return;
+        };
+        let is_own = |subscriber: &Subscriber| Rc::ptr_eq(&subscriber.pushes, pushes);
+        if let Some(index) = subscribers.iter().position(is_own) {
+            subscribers.swap_remove(index);
+            let count = &self.counters.subscriptions;
+            count.set(count.get() - 1);
+        }
+        if subscribers.is_empty() {
+            table.remove(name);
+            // Each message visits the whole capacity of the patterns' table.
+            if table.len() < table.capacity() / 8 {
+                table.shrink_to(2 * table.len());
+            }
+        }
+    }
+
+    /// Queues a message for its subscribers on this core.
+    pub fn deliver(&self, message: Message<'_>) -> Delivery {
+        let [channels, patterns, sharded] = &*self.tables.borrow();
+        let (table, head): (_, &[u8]) = match message.is_sharded {
+            true => (sharded, b"3\r\n$8\r\nsmessage\r\n"),
+            false => (channels, b"3\r\n$7\r\nmessage\r\n"),
+        };
+        let (mut delivery, mut shared) = (Delivery::default(), None);
+        let frame = &mut *self.frame.borrow_mut();
+        if let Some(subscribers) = table.get(message.channel) {
+            frame.extend_from_slice(head);
+            self.send(subscribers, frame, message, &mut shared, &mut delivery);
+        }
+        if !message.is_sharded {
+            delivery.work += VISIT_BYTES * (1 + patterns.len());
+            for (pattern, subscribers) in patterns {
+                if matches_redis(pattern, message.channel) {
+                    frame.extend_from_slice(b"4\r\n$8\r\npmessage\r\n");
+                    push_bulk(frame, pattern);
+                    self.send(subscribers, frame, message, &mut shared, &mut delivery);
+                }
+            }
+        }
+        let delivered = &self.counters.messages_delivered;
+        delivered.add(delivery.receivers.into());
+        delivery
+    }
+
+    /// Completes `frame` with the channel and the payload, queues it, and empties it.
+    fn send(
+        &self,
+        subscribers: &[Subscriber],
+        frame: &mut Vec<u8>,
+        Message {
+            channel, payload, ..
+        }: Message<'_>,
+        shared: &mut Option<Rc<SharedPayload>>,
+        delivery: &mut Delivery,
+    ) {
+        push_bulk(frame, channel);
+        if payload.len() < SHARED_BYTES_MIN {
+            push_bulk(frame, payload);
+        } else {
+            push_length(frame, b'$', payload.len());
+            shared.get_or_insert_with(|| {
+                delivery.work += payload.len();
+                SharedPayload::new([payload, b"\r\n"].concat().into(), &self.budget)
+            });
+        }
+        for subscriber in subscribers {
+            let write = |out: &mut Vec<u8>| {
+                out.reserve(1 + frame.len());
+                out.push(subscriber.marker);
+                out.extend_from_slice(frame);
+            };
+            match subscriber.pushes.push(write, shared.as_ref()) {
+                Ok(()) => delivery.receivers += 1,
+                Err(NotQueued::TooSlow) => self.counters.slow_receivers.add(1),
+                Err(NotQueued::Closed) => {}
+            }
+        }
+        delivery.work += subscribers.len() * (VISIT_BYTES + frame.len());
+        frame.clear();
+    }
+
+    /// Disconnects the clients that have been subscribed since this uptime of the core, or longer:
+    /// they may have missed a message.
+    pub fn disconnect(&self, subscribed_by: Duration) {
+        let tables = self.tables.borrow();
+        let all = tables.iter().flat_map(Table::values).flatten();
+        let closed = all.filter(|it| it.since <= subscribed_by && it.pushes.close());
+        self.counters.subscriber_gaps.add(closed.count() as u64);
+    }
+
+    pub fn census(&self, question: &Question) -> Census {
+        let table = &self.tables.borrow()[question.topic as usize];
+        let counted =
+            |(name, all): (&Rc<[u8]>, &Vec<Subscriber>)| (name.to_vec(), all.len() as u32);
+        Census(match &question.selection {
+            Selection::Matching(pattern) => {
+                let matching = table.iter().filter(|it| matches_redis(pattern, it.0));
+                matching.map(counted).collect()
+            }
+            Selection::Named(names) => {
+                let named = names.iter().filter_map(|it| table.get_key_value(&it[..]));
+                named.map(counted).collect()
+            }
+        })
+    }
+}
+
+impl Default for Broker {
+    /// One that belongs to no core.
+    fn default() -> Self {
+        let budget = Rc::new(CoreBudget::new(Budget::unlimited()));
+        Self::new(&budget, &Arc::default())
+    }
+}
+
+impl fmt::Debug for Broker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Broker({})", self.counters.subscriptions.get())
+    }
+}

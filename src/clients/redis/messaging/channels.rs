@@ -1,0 +1,86 @@
+//! Channel names, and who may use which.
+//!
+//! As in Redis, channels belong to no database. So a channel is authorized as the key of the same
+//! name in database 0, whichever database its client has selected.
+
+use crate::auth::{Identity, Scope};
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::Error;
+use crate::cluster::pubsub::{CHANNEL_BYTES_MAX, Message, Topic};
+use crate::namespace::Namespace;
+
+/// Checks the length of a channel name or pattern.
+///
+/// # Errors
+///
+/// If it is too long.
+pub fn check(name: &[u8]) -> Result<&[u8], Error> {
+    match name.len() {
+        ..=CHANNEL_BYTES_MAX => Ok(name),
+        _ => Err(Error::new(format!(
+            "a channel name or pattern is limited to {CHANNEL_BYTES_MAX} bytes"
+        ))),
+    }
+}
+
+pub fn may_publish(caller: &Identity, channel: &[u8]) -> bool {
+    caller.may(Scope::Write, &Namespace::DEFAULT, channel)
+}
+
+/// The channels that a script's caller may publish to. The default is all.
+#[derive(Clone, Debug, Default)]
+pub struct Publisher(Option<Box<Identity>>);
+
+impl Publisher {
+    pub fn of(caller: Option<&Identity>) -> Self {
+        let restricted = caller.filter(|caller| !caller.scopes.contains(Scope::Write));
+        Self(restricted.cloned().map(Box::new))
+    }
+
+    /// # Errors
+    ///
+    /// If it may not publish to `channel`.
+    pub fn check(&self, channel: &[u8]) -> Result<(), Error> {
+        match self.0.as_ref().is_none_or(|it| may_publish(it, channel)) {
+            true => Ok(()),
+            false => Err(Error::coded(
+                "NOPERM",
+                "this identity may not publish to that channel",
+            )),
+        }
+    }
+}
+
+/// A pattern needs the scope for everything that begins like it.
+pub fn may_read(caller: &Identity, topic: Topic, name: &[u8]) -> bool {
+    let is_special = |byte: &u8| topic == Topic::Pattern && b"*?[\\".contains(byte);
+    let literal = name.iter().position(is_special).unwrap_or(name.len());
+    caller.may(Scope::Read, &Namespace::DEFAULT, &name[..literal])
+}
+
+/// Whether a caller with partial scopes may run the pub/sub command `name`.
+#[cold]
+pub fn is_within(caller: &Identity, name: &str, args: Args<'_>) -> bool {
+    let may_read_from = |first, topic| args.from(first).all(|it| may_read(caller, topic, it));
+    match name {
+        "publish" | "spublish" => may_publish(caller, args.get(1)),
+        "unsubscribe" | "punsubscribe" | "sunsubscribe" => true,
+        "subscribe" | "ssubscribe" => may_read_from(1, Topic::Channel),
+        "psubscribe" => may_read_from(1, Topic::Pattern),
+        "pubsub" if args.len() > 2 => may_read_from(2, Topic::Pattern),
+        _ => may_read(caller, Topic::Pattern, b"*"),
+    }
+}
+
+/// The message of a request that runs `command`: PUBLISH or SPUBLISH.
+///
+/// # Errors
+///
+/// If the channel's name is too long.
+pub fn message<'a>(command: &str, args: Args<'a>) -> Result<Message<'a>, Error> {
+    Ok(Message {
+        is_sharded: command == "spublish",
+        channel: check(args.get(1))?,
+        payload: args.get(2),
+    })
+}

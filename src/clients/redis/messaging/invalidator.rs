@@ -1,0 +1,218 @@
+//! The tracking clients of one core, and the invalidations that they get.
+//!
+//! Keys are always invalidated by name, even when all of them are: not every client understands the
+//! message that flushes its cache.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, VecDeque};
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::budget::{Budget, ConnectionBudget, CoreBudget};
+use crate::clients::redis::reply::push_bulk;
+use crate::cluster::membership::ProcessId;
+use crate::cluster::tracking::{Changes, ClientId, Invalidate, Poll, Tracker};
+use crate::cluster::{NodeIx, View};
+use crate::hash::KeyHash;
+use crate::server::pushes::{NotQueued, Position, Pushes};
+use crate::store::ChangeLog;
+use crate::telemetry::counters::CoreCounters;
+
+/// A client is disconnected if an invalidation has not reached its socket after this long: it does
+/// not read, or one of its requests is stuck. With [`SILENCE_MS`](crate::cluster::tracking::SILENCE_MS)
+/// and a few polls, this makes the two seconds that are promised.
+const WRITE_MS_MAX: u64 = 800;
+
+/// Appends the push that invalidates `key`.
+pub fn push_invalidation(out: &mut Vec<u8>, key: &[u8]) {
+    out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n*1\r\n");
+    push_bulk(out, key);
+}
+
+struct Client {
+    pushes: Rc<Pushes>,
+    /// The end of its last invalidation, if that was queued since the last tick.
+    newest: Option<Position>,
+    /// Earlier ones that may not be written yet, and when they are overdue.
+    due: VecDeque<(Position, u64)>,
+}
+
+struct Clients {
+    by_id: HashMap<ClientId, Client>,
+    next_id: u64,
+    counters: Arc<CoreCounters>,
+}
+
+impl Clients {
+    fn tell(&mut self) -> impl Invalidate {
+        |id, key: &[u8]| {
+            let Some(client) = self.by_id.get_mut(&id) else {
+                return;
+            };
+            match client.pushes.push(|out| push_invalidation(out, key), None) {
+                Ok(()) => self.counters.invalidations.add(1),
+                Err(NotQueued::TooSlow) => self.counters.slow_receivers.add(1),
+                Err(NotQueued::Closed) => {}
+            }
+            client.newest = Some(client.pushes.end());
+        }
+    }
+}
+
+/// The node that the core belongs to.
+pub struct Home {
+    pub node: NodeIx,
+    pub process: ProcessId,
+    /// One for each core.
+    pub logs: Vec<Arc<ChangeLog>>,
+}
+
+pub struct Invalidator {
+    tracker: RefCell<Tracker>,
+    clients: RefCell<Clients>,
+    home: Home,
+    budget: RefCell<ConnectionBudget>,
+}
+
+impl Invalidator {
+    /// `bytes_max` bounds the table of keys.
+    pub fn new(
+        home: Home,
+        bytes_max: usize,
+        budget: &Rc<CoreBudget>,
+        counters: &Arc<CoreCounters>,
+    ) -> Self {
+        Self {
+            tracker: RefCell::new(Tracker::new(bytes_max)),
+            clients: RefCell::new(Clients {
+                by_id: HashMap::new(),
+                next_id: 0,
+                counters: Arc::clone(counters),
+            }),
+            home,
+            budget: RefCell::new(ConnectionBudget::new(Rc::clone(budget))),
+        }
+    }
+
+    pub(super) fn add(&self, pushes: &Rc<Pushes>) -> ClientId {
+        let client = Client {
+            pushes: Rc::clone(pushes),
+            newest: None,
+            due: VecDeque::new(),
+        };
+        let clients = &mut *self.clients.borrow_mut();
+        let id = ClientId(clients.next_id);
+        clients.next_id += 1;
+        clients.by_id.insert(id, client);
+        id
+    }
+
+    pub(super) fn remove(&self, id: ClientId) {
+        self.clients.borrow_mut().by_id.remove(&id);
+    }
+
+    pub(super) fn track(&self, hash: KeyHash, key: &[u8], id: ClientId) {
+        let clients = &mut self.clients.borrow_mut();
+        (self.tracker.borrow_mut()).track(hash, key, id, clients.tell());
+    }
+
+    /// Returns whether the key was tracked for the client.
+    pub(super) fn untrack(&self, hash: KeyHash, key: &[u8], id: ClientId) -> bool {
+        self.tracker.borrow_mut().untrack(hash, key, id)
+    }
+
+    /// Invalidates what this node has changed, without waiting for the next tick.
+    pub fn catch_up(&self) {
+        let tracker = self.tracker.borrow();
+        let cursor = tracker.cursor(self.home.node);
+        if cursor.is_some_and(|cursor| !cursor.is_at_end(&self.home.logs)) {
+            drop(tracker);
+            self.poll_home(0);
+        }
+    }
+
+    fn poll_home(&self, now_ms: u64) {
+        if let Some(poll) = self.poll(self.home.node, now_ms) {
+            let changes = Changes::since(&poll.cursor, self.home.process, &self.home.logs);
+            self.answered(&poll, changes);
+        }
+    }
+
+    /// See [`Tracker::poll`].
+    pub fn poll(&self, node: NodeIx, now_ms: u64) -> Option<Poll> {
+        self.tracker.borrow().poll(node, now_ms)
+    }
+
+    pub fn answered(&self, poll: &Poll, changes: Changes) {
+        let clients = &mut self.clients.borrow_mut();
+        (self.tracker.borrow_mut()).answered(poll, changes, clients.tell());
+    }
+
+    /// See [`Tracker::has_heard_all`].
+    pub fn has_heard_all(&self) -> bool {
+        self.tracker.borrow().has_heard_all()
+    }
+
+    /// Follows the view and this node's logs, and enforces the deadlines. Returns false, and forgets
+    /// everything, if no client is left.
+    pub fn tick(&self, view: &View, now_ms: u64) -> bool {
+        let nodes = view.nodes().map(|(node, _)| node);
+        let nodes: Vec<_> = nodes.filter(|&node| view.reachable(node)).collect();
+        self.tracker.borrow_mut().follow(&nodes, now_ms);
+        self.poll_home(now_ms);
+        let (tracker, clients) = (
+            &mut self.tracker.borrow_mut(),
+            &mut *self.clients.borrow_mut(),
+        );
+        tracker.tick(now_ms, clients.tell());
+        let Clients {
+            by_id, counters, ..
+        } = clients;
+        for Client {
+            pushes,
+            newest,
+            due,
+        } in by_id.values_mut()
+        {
+            due.extend(newest.take().map(|end| (end, now_ms + WRITE_MS_MAX)));
+            while due
+                .pop_front_if(|(end, _)| pushes.has_written(*end))
+                .is_some()
+            {}
+            if due.front().is_some_and(|&(_, at_ms)| at_ms <= now_ms) {
+                due.clear();
+                counters.slow_receivers.add(pushes.close().into());
+            }
+        }
+        if by_id.is_empty() {
+            tracker.reset();
+        }
+        let counts = tracker.counts();
+        self.budget.borrow_mut().hold(counts.bytes);
+        counters.tracking_clients.set(by_id.len() as u64);
+        counters.tracked_keys.set(counts.keys as u64);
+        counters.tracked_keys_displaced.set(counts.displaced);
+        counters.tracking_flushes.set(counts.flushes);
+        !by_id.is_empty()
+    }
+}
+
+impl Default for Invalidator {
+    /// One that belongs to no core, and never hears of a change.
+    fn default() -> Self {
+        let home = Home {
+            node: NodeIx::default(),
+            process: ProcessId::default(),
+            logs: Vec::new(),
+        };
+        let budget = Rc::new(CoreBudget::new(Budget::unlimited()));
+        Self::new(home, 1 << 20, &budget, &Arc::default())
+    }
+}
+
+impl fmt::Debug for Invalidator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Invalidator({:?})", self.tracker.borrow().counts())
+    }
+}

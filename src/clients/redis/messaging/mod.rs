@@ -1,0 +1,165 @@
+//! What the node sends to a client without being asked: published messages and invalidations.
+//!
+//! | file | |
+//! |---|---|
+//! | this one | the state of one connection, which it has only while it needs it |
+//! | [`broker`] | the subscriptions of one core, and delivery to them |
+//! | [`channels`] | who may use which channel |
+//! | [`tracking`] | which keys a connection caches |
+//! | [`invalidator`] | the tracking clients of one core |
+//!
+//! [`cluster::pubsub`](crate::cluster::pubsub) takes messages to other nodes, and
+//! [`cluster::tracking`](crate::cluster::tracking) learns of their changes.
+
+mod broker;
+pub mod channels;
+mod invalidator;
+mod tracking;
+
+pub use broker::{Broker, Delivery};
+pub use invalidator::{Home, Invalidator};
+pub use tracking::{Mode, Tracking};
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::reply::Resp;
+use crate::auth::{Identity, PartialScope};
+use crate::clients::connected::Profile;
+use crate::cluster::pubsub::Topic;
+use crate::runtime::Aborter;
+use crate::server::pushes::Pushes;
+use broker::Subscriber;
+
+/// What a subscription costs besides its name, here and in the broker.
+pub const SUBSCRIPTION_BYTES: usize = 192;
+
+/// What a connection needs of its core to get pushes. The default one is attached to nothing.
+#[derive(Default)]
+pub struct Endpoint {
+    pub broker: Rc<Broker>,
+    pub invalidator: Rc<Invalidator>,
+    pub socket: Aborter,
+    /// Whether the client has yet to log in.
+    pub is_anonymous: bool,
+}
+
+/// The subscriptions and the tracking of one connection. Dropping it ends them.
+#[derive(Debug)]
+pub struct Messaging {
+    pub pushes: Rc<Pushes>,
+    pub tracking: Option<Tracking>,
+    broker: Rc<Broker>,
+    invalidator: Rc<Invalidator>,
+    profile: Rc<Profile>,
+    /// By [`Topic`].
+    names: [BTreeSet<Rc<[u8]>>; 3],
+    names_bytes: usize,
+    /// The partial scopes that are known to cover all subscriptions.
+    covered_by: Option<Arc<[PartialScope]>>,
+}
+
+impl Messaging {
+    pub fn new(endpoint: Endpoint, profile: &Rc<Profile>) -> Self {
+        Self {
+            pushes: Rc::new(Pushes::new(endpoint.socket, endpoint.broker.budget())),
+            tracking: None,
+            broker: endpoint.broker,
+            invalidator: endpoint.invalidator,
+            profile: Rc::clone(profile),
+            names: Default::default(),
+            names_bytes: 0,
+            covered_by: None,
+        }
+    }
+
+    /// Turns tracking on, unless it is.
+    pub fn start_tracking(&mut self) -> &mut Tracking {
+        (self.tracking).get_or_insert_with(|| Tracking::new(&self.invalidator, &self.pushes))
+    }
+
+    /// `uptime` is that of the core.
+    pub fn subscribe(&mut self, topic: Topic, name: &[u8], resp: Resp, uptime: Duration) {
+        if self.names[topic as usize].contains(name) {
+            return;
+        }
+        let subscriber = Subscriber::new(&self.pushes, resp, uptime);
+        let name = self.broker.subscribe(topic, name, subscriber);
+        self.names_bytes += SUBSCRIPTION_BYTES + name.len();
+        self.names[topic as usize].insert(name);
+        self.covered_by = None;
+        self.update_profile();
+    }
+
+    pub fn unsubscribe(&mut self, topic: Topic, name: &[u8]) {
+        if self.names[topic as usize].remove(name) {
+            self.broker.unsubscribe(topic, name, &self.pushes);
+            self.names_bytes -= SUBSCRIPTION_BYTES + name.len();
+            self.update_profile();
+        }
+    }
+
+    fn update_profile(&self) {
+        let counts = self.names.each_ref().map(|names| names.len() as u32);
+        self.profile.subscriptions.set(counts);
+    }
+
+    pub fn names(&self, topic: Topic) -> Vec<Rc<[u8]>> {
+        self.names[topic as usize].iter().cloned().collect()
+    }
+
+    /// The count in the confirmations of `topic`. Sharded channels are counted apart.
+    pub fn count(&self, topic: Topic) -> usize {
+        let [channels, patterns, sharded] = self.names.each_ref().map(BTreeSet::len);
+        match topic {
+            Topic::Channel | Topic::Pattern => channels + patterns,
+            Topic::ShardChannel => sharded,
+        }
+    }
+
+    pub fn is_subscribed(&self) -> bool {
+        self.names_bytes > 0
+    }
+
+    /// Whether the connection can do without this state.
+    pub fn is_unused(&self) -> bool {
+        !self.is_subscribed() && self.tracking.is_none() && self.pushes.is_empty()
+    }
+
+    /// Whether there are pushes to take, or this state to drop.
+    pub fn needs_turn(&self) -> bool {
+        !self.pushes.is_empty() || self.is_unused()
+    }
+
+    /// Whether a caller with partial scopes may have all these subscriptions.
+    pub fn is_within(&mut self, caller: &Identity) -> bool {
+        let known = self.covered_by.as_ref();
+        if known.is_some_and(|known| Arc::ptr_eq(known, &caller.partial)) {
+            return true;
+        }
+        let is_within = Topic::ALL.into_iter().all(|topic| {
+            let mut names = self.names[topic as usize].iter();
+            names.all(|name| channels::may_read(caller, topic, name))
+        });
+        self.covered_by = is_within.then(|| Arc::clone(&caller.partial));
+        is_within
+    }
+
+    /// Memory use in bytes, without the pushes.
+    pub fn held(&self) -> usize {
+        self.names_bytes
+    }
+}
+
+impl Drop for Messaging {
+    fn drop(&mut self) {
+        for topic in Topic::ALL {
+            for name in &self.names[topic as usize] {
+                self.broker.unsubscribe(topic, name, &self.pushes);
+            }
+        }
+        self.profile.subscriptions.take();
+    }
+}

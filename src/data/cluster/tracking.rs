@@ -1,0 +1,206 @@
+//! Client tracking: tells clients when a key that they cache may have changed.
+//!
+//! ```text
+//!  every core of every node                          a core with tracking clients
+//!  Shard ─► ChangeLog ─► Changes::since ◄─ Cursor ── Tracker::poll
+//!                                       ── Changes ► Tracker::answered ─► invalidations
+//! ```
+//!
+//! A key is recorded before it is read at QUORUM. If that read misses a write that a quorum
+//! acknowledges, an owner in both quorums stored the write after it answered the read. That owner's
+//! log reports it, or the owner falls silent. A tracker that has not heard from a node for
+//! [`SILENCE_MS`], or has missed a part of its log, invalidates all keys.
+//!
+//! A tracker follows all nodes that its reads can reach, so changes of ownership do not concern it.
+//! Owners keep nothing for it, and a writer that dies after its acknowledgement hides nothing.
+
+mod changes;
+mod keys;
+
+pub use changes::{Changes, Cursor};
+pub use keys::ClientId;
+
+use std::collections::BTreeMap;
+
+use super::NodeIx;
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use keys::TrackedKeys;
+
+/// How long a change may stay unknown.
+pub const SILENCE_MS: u64 = 1_000;
+
+/// How often to poll each node, and to call [`Tracker::tick`].
+pub const POLL_MS: u64 = 15;
+
+/// For how long other cores, which have their own views, may still read from a node that is gone.
+const VIEW_LAG_MS: u64 = 500;
+
+/// A key stays tracked if it is invalidated this soon after a read. Each owner reports a write, so a
+/// client that reads again after the first report often gets the next right behind its reply. Some
+/// clients, such as Lettuce, then store the value after they have handled the invalidation.
+const RECENT_MS: u64 = 250;
+
+/// Tells a client that a key, as it has named it, may have changed.
+pub trait Invalidate: FnMut(ClientId, &[u8]) {}
+
+impl<F: FnMut(ClientId, &[u8])> Invalidate for F {}
+
+/// A node whose log is followed.
+#[derive(Debug)]
+struct Source {
+    cursor: Cursor,
+    /// Clients have been told of all that it changed before this time.
+    known_until_ms: u64,
+    gone_since_ms: Option<u64>,
+}
+
+/// A request for a node's changes.
+#[derive(Debug)]
+pub struct Poll {
+    node: NodeIx,
+    pub cursor: Cursor,
+    sent_ms: u64,
+}
+
+/// The keys that the clients of one core cache, and how far it has read the logs of all nodes.
+///
+/// Call [`follow`](Self::follow) for each view. Every [`POLL_MS`], [`poll`](Self::poll) each node
+/// that has no poll in flight, and [`tick`](Self::tick). A failed poll needs no report. Time must
+/// include the pauses of the process.
+#[derive(Debug)]
+pub struct Tracker {
+    keys: TrackedKeys,
+    sources: BTreeMap<NodeIx, Source>,
+    flushes: u64,
+    /// As of the last tick.
+    now_ms: u64,
+}
+
+impl Tracker {
+    pub fn new(bytes_max: usize) -> Self {
+        Self {
+            keys: TrackedKeys::new(bytes_max),
+            sources: BTreeMap::new(),
+            flushes: 0,
+            now_ms: 0,
+        }
+    }
+
+    /// Forgets all keys and nodes, once no client is left.
+    pub fn reset(&mut self) {
+        self.keys.invalidate_all(u64::MAX, |_, _| {});
+        self.sources.clear();
+    }
+
+    /// Sets the nodes that reads can reach, this one included.
+    pub fn follow(&mut self, nodes: &[NodeIx], now_ms: u64) {
+        for (node, source) in &mut self.sources {
+            let since_ms = source.gone_since_ms.unwrap_or(now_ms);
+            source.gone_since_ms = (!nodes.contains(node)).then_some(since_ms);
+        }
+        if planted(Mutation::ForgetDeadSources) {
+            self.sources.retain(|node, _| nodes.contains(node));
+        }
+        for &node in nodes {
+            self.sources.entry(node).or_insert(Source {
+                cursor: Cursor::default(),
+                known_until_ms: now_ms,
+                gone_since_ms: None,
+            });
+        }
+    }
+
+    /// Whether all nodes have answered a poll. A node's first answer invalidates all keys.
+    pub fn has_heard_all(&self) -> bool {
+        self.sources.values().all(|it| it.cursor.has_begun())
+    }
+
+    /// Records that a client is about to read `key` at QUORUM. Makes room by invalidating other keys.
+    pub fn track(&mut self, hash: KeyHash, key: &[u8], client: ClientId, tell: impl Invalidate) {
+        self.keys.insert(hash, key, client, self.now_ms, tell);
+    }
+
+    /// Stops tracking a key for one client. Returns whether it was tracked.
+    pub fn untrack(&mut self, hash: KeyHash, key: &[u8], client: ClientId) -> bool {
+        self.keys.remove(hash, key, client)
+    }
+
+    /// How far a node's log has been read.
+    pub fn cursor(&self, node: NodeIx) -> Option<&Cursor> {
+        Some(&self.sources.get(&node)?.cursor)
+    }
+
+    /// `None` for a node that is not followed.
+    pub fn poll(&self, node: NodeIx, now_ms: u64) -> Option<Poll> {
+        Some(Poll {
+            node,
+            cursor: self.cursor(node)?.clone(),
+            sent_ms: now_ms,
+        })
+    }
+
+    pub fn answered(&mut self, poll: &Poll, changes: Changes, mut tell: impl Invalidate) {
+        // The node may have been dropped, and followed anew, since the poll was sent.
+        let source = self.sources.get_mut(&poll.node);
+        let Some(source) = source.filter(|source| source.cursor == poll.cursor) else {
+            return;
+        };
+        source.cursor = changes.cursor;
+        // The answer may have been on its way for long, so it only vouches for the time of the poll.
+        source.known_until_ms = source.known_until_ms.max(poll.sent_ms);
+        let kept_from_ms = self.kept_from_ms();
+        match changes.hashes {
+            Some(hashes) => {
+                (hashes.iter()).for_each(|&it| self.keys.invalidate(it, kept_from_ms, &mut tell))
+            }
+            None => self.flush(tell),
+        }
+    }
+
+    /// Invalidates all keys if a node has been silent for too long.
+    pub fn tick(&mut self, now_ms: u64, tell: impl Invalidate) {
+        self.now_ms = now_ms;
+        let is_silent = |source: &Source| source.known_until_ms + SILENCE_MS <= now_ms;
+        if !self.sources.values().any(is_silent) || planted(Mutation::IgnoreSilence) {
+            return;
+        }
+        self.flush(tell);
+        self.sources.retain(|_, source| {
+            source.known_until_ms = now_ms;
+            (source.gone_since_ms).is_none_or(|since_ms| now_ms < since_ms + VIEW_LAG_MS)
+        });
+    }
+
+    fn flush(&mut self, tell: impl Invalidate) {
+        self.flushes += u64::from(self.keys.len() > 0);
+        self.keys.invalidate_all(self.kept_from_ms(), tell);
+    }
+
+    /// See [`RECENT_MS`]. A node that is alone reports each write once.
+    fn kept_from_ms(&self) -> u64 {
+        match self.sources.len() {
+            ..=1 => u64::MAX,
+            _ => self.now_ms.saturating_sub(RECENT_MS),
+        }
+    }
+
+    pub fn counts(&self) -> TrackerCounts {
+        TrackerCounts {
+            keys: self.keys.len(),
+            bytes: self.keys.bytes(),
+            displaced: self.keys.displaced(),
+            flushes: self.flushes,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrackerCounts {
+    pub keys: usize,
+    pub bytes: usize,
+    /// Keys that were invalidated to make room.
+    pub displaced: u64,
+    /// How often all keys were invalidated.
+    pub flushes: u64,
+}

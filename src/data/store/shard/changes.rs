@@ -1,0 +1,48 @@
+//! Keeps the shard's [`ChangeLog`]: every write, and every value that goes away.
+//!
+//! An evicted value counts too. Deleting its key afterwards may write nothing.
+
+use std::sync::Arc;
+
+use super::Shard;
+use crate::clock::UnixMs;
+use crate::hash::KeyHash;
+use crate::store::ChangeLog;
+use crate::store::item::ItemId;
+
+/// How far reaping may fall behind before clients are told to drop everything.
+const REAP_LAG_MS_MAX: u64 = 500;
+
+impl Shard {
+    /// Records changes in `log` from now on.
+    pub fn log_changes(&mut self, log: &Arc<ChangeLog>) {
+        self.changes = Some(Arc::clone(log));
+    }
+
+    /// Call it when reaping stops with work left. An expiry is logged only when its item is reaped.
+    pub fn log_overdue_expiries(&self, now: UnixMs) {
+        if (self.wheel).has_work(UnixMs(now.0.saturating_sub(REAP_LAG_MS_MAX))) {
+            self.log_everything();
+        }
+    }
+
+    #[inline]
+    pub(super) fn log_change(&self, hash: KeyHash) {
+        if let Some(log) = &self.changes {
+            log.record(hash);
+        }
+    }
+
+    #[inline]
+    pub(super) fn log_removal(&self, hash: KeyHash, id: ItemId) {
+        if !self.slab[id].is_tombstone() {
+            self.log_change(hash);
+        }
+    }
+
+    pub(super) fn log_everything(&self) {
+        if let Some(log) = &self.changes {
+            log.record_everything();
+        }
+    }
+}

@@ -1,0 +1,329 @@
+//! Takes published messages to the subscribers on this core, on the other cores, and on other nodes.
+//!
+//! A publisher waits until the cores of its node and the prompt nodes have queued its messages, so
+//! its next ones cannot overtake them. It never waits for a subscriber. Only cores that have
+//! subscribers are asked. [`cluster::pubsub`](crate::cluster::pubsub) has the protocol between nodes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashSet;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use super::Core;
+use super::other_cores::{ConnectionState, Credits};
+use super::peer_calls::PeerCalls;
+use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::clients::redis::messaging::Broker;
+use crate::cluster::membership::State;
+use crate::cluster::pubsub::{
+    Broadcast, BroadcastLimits, Census, Counts, Frame, KNOWS_MESSAGING, Messages, Question,
+    Sequence, StreamId, Streams,
+};
+use crate::cluster::view::Node;
+use crate::cluster::{NodeIx, View};
+use crate::hash::{CoreCount, CoreId};
+use crate::node::messages::Task;
+use crate::peers::client::Dialing;
+use crate::peers::{MESSAGES_PATH, SUBSCRIPTIONS_PATH};
+use crate::runtime::{self, oneshot};
+use crate::settings::Settings;
+use crate::telemetry::counters::CoreCounters;
+
+/// A publisher waits for a node for 1/N of the peer timeout.
+const WAIT_SHARE: u32 = 10;
+
+/// The cores' logs for lagging nodes take 1/N of the buffer limit.
+const LOG_SHARE: usize = 8;
+
+/// The pause after a frame has failed.
+const RETRY: Duration = Duration::from_millis(200);
+
+/// After delivering this many bytes, a core lets its other tasks run.
+const WORK_PER_TURN: usize = 256 << 10;
+
+/// What a core can be asked about its subscribers.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Deliver the messages of a publisher on this node.
+    Deliver(Arc<Messages>),
+    /// Deliver what is new in a frame of another node.
+    Receive(Arc<Frame>),
+    Count(Arc<Question>),
+}
+
+/// The answer of one core, or the sum of several.
+#[derive(Debug, Default)]
+pub struct Tally {
+    pub(super) counts: Counts,
+    pub(super) census: Census,
+}
+
+/// A request on its way to another core, and back with the answer.
+#[derive(Debug)]
+pub struct Exchange {
+    pub(super) request: Request,
+    pub(super) tally: Tally,
+}
+
+/// The pub/sub state of one core.
+pub(super) struct PubSub {
+    pub(super) broker: Rc<Broker>,
+    streams: RefCell<Streams>,
+    /// One delivery at a time, so that one that has yielded is not overtaken.
+    turn: Credits,
+    broadcast: RefCell<Broadcast>,
+    log_budget: RefCell<ConnectionBudget>,
+    /// The nodes for which a task is sending frames.
+    sending: RefCell<HashSet<NodeIx>>,
+    /// Publishers that wait for other nodes.
+    waiting: RefCell<Vec<Waker>>,
+    frames: PeerCalls,
+    questions: PeerCalls,
+    was_fenced: Cell<bool>,
+}
+
+impl PubSub {
+    pub(super) fn new(
+        (core, cores): (CoreId, CoreCount),
+        view: &View,
+        settings: &Settings,
+        [dialing, bulk_dialing]: [&Dialing; 2],
+        budget: &Rc<CoreBudget>,
+        counters: &Arc<CoreCounters>,
+    ) -> Self {
+        let stream = StreamId {
+            process: view.process(),
+            core: core.index() as u16,
+        };
+        let limits = BroadcastLimits {
+            wait_ms: (settings.peer_timeout / WAIT_SHARE).as_millis().max(1) as u64,
+            bytes_max: settings.buffer_limit.0 as usize / LOG_SHARE / cores.get(),
+        };
+        Self {
+            broker: Rc::new(Broker::new(budget, counters)),
+            streams: RefCell::default(),
+            turn: Credits::new(1),
+            broadcast: RefCell::new(Broadcast::new(stream, limits)),
+            log_budget: RefCell::new(ConnectionBudget::new(Rc::clone(budget))),
+            sending: RefCell::default(),
+            waiting: RefCell::default(),
+            frames: PeerCalls::new(bulk_dialing),
+            questions: PeerCalls::new(dialing),
+            was_fenced: Cell::new(false),
+        }
+    }
+
+    /// Called when the log has changed.
+    fn account(&self) {
+        let bytes = self.broadcast.borrow().bytes();
+        self.log_budget.borrow_mut().hold(bytes);
+    }
+}
+
+/// The other nodes that can have subscribers.
+fn peers(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
+    view.nodes()
+        .filter(|(ix, node)| *ix != view.me() && node.protocol >= KNOWS_MESSAGING)
+}
+
+impl Core {
+    fn uptime_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    pub(super) fn follow_subscribers(self: &Rc<Self>, view: &View) {
+        let pubsub = &self.pubsub;
+        let processes = peers(view).map(|(ix, node)| (ix, node.process));
+        (pubsub.broadcast.borrow_mut()).follow(processes, self.uptime_ms());
+        (pubsub.streams.borrow_mut()).retain(|process| view.knows(process));
+        pubsub.frames.follow(view);
+        pubsub.questions.follow(view);
+        if !pubsub.was_fenced.replace(view.fenced()) && view.fenced() {
+            // The other nodes could report the loss only once they reach this one again.
+            pubsub.broker.disconnect(Duration::MAX);
+        }
+        self.send_frames();
+    }
+
+    /// Publishes messages, and returns how many subscribers got each.
+    pub(super) async fn publish_messages(
+        self: &Rc<Self>,
+        state: &ConnectionState,
+        messages: Arc<Messages>,
+    ) -> Counts {
+        self.counters.messages_published.add(messages.len() as u64);
+        let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.uptime_ms());
+        if batch.is_some() {
+            self.send_frames();
+        }
+        let here = self.ask_subscribed_cores(state, Request::Deliver(messages));
+        let mut counts = here.await.counts;
+        if let Some(batch) = batch {
+            counts.add(&self.counts_elsewhere(batch).await.0);
+        }
+        counts
+    }
+
+    async fn counts_elsewhere(&self, batch: Sequence) -> Counts {
+        loop {
+            let now_ms = self.uptime_ms();
+            let polled = (self.pubsub.broadcast.borrow_mut()).poll_counts(batch, now_ms);
+            let until_ms = match polled {
+                Ok(counts) => return counts,
+                Err(until_ms) => until_ms,
+            };
+            let mut has_waited = false;
+            let frame_ended = poll_fn(|context| {
+                if std::mem::replace(&mut has_waited, true) {
+                    return Poll::Ready(());
+                }
+                (self.pubsub.waiting.borrow_mut()).push(context.waker().clone());
+                Poll::Pending
+            });
+            runtime::timeout(Duration::from_millis(until_ms - now_ms), frame_ended).await;
+        }
+    }
+
+    /// Starts a task for each node that is behind and has none.
+    fn send_frames(self: &Rc<Self>) {
+        self.pubsub.account();
+        for node in self.pubsub.broadcast.borrow().behind() {
+            if self.pubsub.sending.borrow_mut().insert(node) {
+                let core = Rc::clone(self);
+                runtime::spawn(async move {
+                    // Lets the publishers of this turn share a frame.
+                    runtime::yield_to_io().await;
+                    while core.send_frame(node).await {}
+                    core.pubsub.sending.borrow_mut().remove(&node);
+                });
+            }
+        }
+    }
+
+    /// False if the node is not behind.
+    async fn send_frame(&self, node: NodeIx) -> bool {
+        let pubsub = &self.pubsub;
+        let polled = pubsub.broadcast.borrow().poll_frame(node, self.uptime_ms());
+        let Some((ticket, frame)) = polled else {
+            return false;
+        };
+        let answer = pubsub.frames.post(self, node, MESSAGES_PATH, &frame).await;
+        drop(frame);
+        let counts = answer.ok().and_then(|it| Counts::decode(&it).ok());
+        match &counts {
+            Some(counts) => {
+                (pubsub.broadcast.borrow_mut()).answered(&ticket, counts, self.uptime_ms());
+            }
+            None => (pubsub.broadcast.borrow_mut()).failed(&ticket, self.uptime_ms()),
+        }
+        pubsub.account();
+        pubsub.waiting.take().into_iter().for_each(Waker::wake);
+        if counts.is_none() {
+            runtime::sleep(RETRY).await;
+        }
+        true
+    }
+
+    /// Counts the subscribers of this node, and of the live nodes that answer in time.
+    pub(super) async fn census(
+        self: &Rc<Self>,
+        state: &ConnectionState,
+        question: Arc<Question>,
+    ) -> Census {
+        let (view, body) = (self.view(), Rc::new(question.encode()));
+        let live = peers(&view).filter(|(_, node)| node.state == State::Alive);
+        let ask = |(node, _)| {
+            let (core, body) = (Rc::clone(self), Rc::clone(&body));
+            let (reply, answer) = oneshot::channel();
+            runtime::spawn(async move {
+                let calls = &core.pubsub.questions;
+                let _ = reply.send(calls.post(&core, node, SUBSCRIPTIONS_PATH, &body).await);
+            });
+            answer
+        };
+        let answers: Vec<_> = live.map(ask).collect();
+        let here = self.ask_subscribed_cores(state, Request::Count(question));
+        let mut census = here.await.census;
+        for answer in answers {
+            if let Ok(Ok(bytes)) = answer.await {
+                census.add(Census::decode(&bytes).unwrap_or_default());
+            }
+        }
+        census
+    }
+
+    /// Has each core of this node that has subscribers carry out a request.
+    pub(super) async fn ask_subscribed_cores(
+        &self,
+        state: &ConnectionState,
+        request: Request,
+    ) -> Tally {
+        // A client learns of a subscription through sockets, which order this load after its store.
+        let has_subscribers =
+            |core: CoreId| self.node.counters[core.index()].subscriptions.get() > 0;
+        for core in self.cores.cores() {
+            if core != self.id && has_subscribers(core) {
+                let (request, tally) = (request.clone(), Tally::default());
+                let task = Task::Subscribers(Box::new(Exchange { request, tally }));
+                self.ask(state, core, task).await;
+            }
+        }
+        let mut total = self.serve_subscribers(&request).await;
+        for task in state.answers.take().await {
+            if let Task::Subscribers(exchange) = task {
+                total.counts.add(&exchange.tally.counts.0);
+                total.census.add(exchange.tally.census);
+            }
+        }
+        total
+    }
+
+    /// Carries out a request on this core.
+    pub(super) async fn serve_subscribers(&self, request: &Request) -> Tally {
+        let (pubsub, mut tally) = (&self.pubsub, Tally::default());
+        pubsub.turn.acquire().await;
+        match request {
+            Request::Count(question) => tally.census = pubsub.broker.census(question),
+            Request::Deliver(messages) => {
+                let batches = std::slice::from_ref(&**messages);
+                tally.counts = self.deliver_messages(batches, messages.len()).await;
+            }
+            Request::Receive(frame) => {
+                let accepted = pubsub.streams.borrow_mut().accept(frame);
+                if let Some(age) = accepted.loss_age_ms.map(Duration::from_millis)
+                    && let Some(published) = self.started.elapsed().checked_sub(age)
+                {
+                    pubsub.broker.disconnect(published);
+                }
+                let delivered = self.deliver_messages(accepted.batches, frame.message_count());
+                tally.counts = delivered.await;
+            }
+        }
+        pubsub.turn.release();
+        tally
+    }
+
+    /// Returns `total` counts, of which the last are those of `batches`.
+    async fn deliver_messages(&self, batches: &[Messages], total: usize) -> Counts {
+        let mut counts = Counts::zeros(total);
+        if self.counters.subscriptions.get() == 0 {
+            return counts;
+        }
+        let repeated = total - batches.iter().map(Messages::len).sum::<usize>();
+        let messages = batches.iter().flat_map(Messages::iter);
+        let mut work = 0;
+        for (count, message) in counts.0[repeated..].iter_mut().zip(messages) {
+            if work >= WORK_PER_TURN {
+                work = 0;
+                runtime::yield_to_io().await;
+            }
+            let delivery = self.pubsub.broker.deliver(message);
+            *count = delivery.receivers;
+            work += delivery.work;
+        }
+        counts
+    }
+}
