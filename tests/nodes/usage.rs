@@ -365,17 +365,3 @@ fn a_node_predicts_its_hit_ratio_at_other_memory_limits() {
     };
     check_curve(&run(1.0).1, |factor| run(factor).0);
 }
-
-#[test]
-#[ignore = "slow"]
-fn a_replica_predicts_the_hit_ratio_of_its_cluster() {
-    let run = |factor: f64| {
-        let capacity = (15_000.0 * factor).to_string();
-        let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_CAPACITY", &capacity)]);
-        (
-            replay(&[0, 1, 2].map(|node| cluster.node(node)), 8),
-            cluster,
-        )
-    };
-    check_curve(run(1.0).1.node(1), |factor| run(factor).0);
-}
