@@ -57,7 +57,7 @@ class Exporters(unittest.TestCase):
         node = os.environ["REDIS"].split()[0]
         requests = ["FLUSHALL", "SET a 1 EX 600", "SET b 1", "GET a", "GET b", "GET c", "NO", "PING", ""]
         exchange(node, "\r\n".join(requests), "+PONG\r\n")
-        with exporter("prometheus-redis-exporter", f"--redis.addr=redis://{node}") as scrape:
+        with exporter("prometheus-redis-exporter", f"--redis.addr=redis://{node}", "--export-client-list") as scrape:
             series = scrape(lambda series: series.get('redis_db_keys_expiring{db="db0"}') == 1)
         exact = {
             "redis_up": 1,
@@ -76,6 +76,8 @@ class Exporters(unittest.TestCase):
         ]
         self.expect(series, exact, positive)
         self.assertIn("redis_slowlog_length", series)
+        # Later versions of the exporter have other names for these.
+        self.assertTrue([name for name in series if "connected_client" in name and 'name="redis_exporter"' in name])
         self.assertGreater(series["redis_cpu_user_seconds_total"] + series["redis_cpu_sys_seconds_total"], 0)
 
     def test_memcached_exporter(self):

@@ -39,6 +39,29 @@ fn info_counts_the_commands_and_errors_of_all_connections() {
 }
 
 #[test]
+fn info_tells_refused_calls_from_failed_ones() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for line in ["SET a text", "INCR a", "INCR a", "INCR", "TTL"] {
+        client.ask(line);
+    }
+    for (name, begins, ends) in [
+        (
+            "cmdstat_incr",
+            "calls=2,",
+            "rejected_calls=1,failed_calls=2",
+        ),
+        ("cmdstat_ttl", "calls=0,", "rejected_calls=1,failed_calls=0"),
+    ] {
+        let value = field(&mut client, name).unwrap_or_default();
+        assert!(
+            value.starts_with(begins) && value.ends_with(ends),
+            "{value}"
+        );
+    }
+}
+
+#[test]
 fn info_counts_values_with_a_ttl_but_no_tombstones() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);

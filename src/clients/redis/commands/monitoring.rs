@@ -122,7 +122,7 @@ fn errors(call: &Call<'_, '_>) -> Vec<(&'static str, u64)> {
     counts.filter(|&(_, count)| count > 0).collect()
 }
 
-/// A line for each command that was called.
+/// A line for each command that was called or refused.
 fn command_lines(call: &Call<'_, '_>) -> String {
     let mut lines = String::new();
     for (position, command) in call.table.commands.iter().enumerate() {
@@ -131,11 +131,15 @@ fn command_lines(call: &Call<'_, '_>) -> String {
             .iter()
             .map(|core| &core.protocols.commands[position]);
         let calls: u64 = cores.clone().map(|core| core.calls.get()).sum();
+        let refused: u64 = cores.clone().map(|core| core.refused.get()).sum();
+        let failed: u64 = cores.clone().map(|core| core.failed.get()).sum();
         let usec = cores.map(|core| core.nanos.get()).sum::<u64>() / 1000;
-        if calls > 0 {
-            let (name, each) = (command.name, usec as f64 / calls as f64);
-            lines +=
-                &format!("cmdstat_{name}:calls={calls},usec={usec},usec_per_call={each:.2}\r\n");
+        if calls + refused > 0 {
+            let (name, each) = (command.name, usec as f64 / calls.max(1) as f64);
+            lines += &format!(
+                "cmdstat_{name}:calls={calls},usec={usec},usec_per_call={each:.2},\
+                 rejected_calls={refused},failed_calls={failed}\r\n"
+            );
         }
     }
     lines
