@@ -1,42 +1,64 @@
-//! The dashboard: one HTML file without a build step, which gets all its data from this node.
+//! The dashboard: the files in `dashboard/`, served as they are, without a build step.
 //!
-//! The page contains no data and needs no credentials. Its Content Security Policy allows only
-//! same-origin requests and its own script and style, identified by hashes computed from the page.
-
-use std::sync::LazyLock;
-
-use aws_lc_rs::digest;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+//! They contain no data and need no credentials. The page's Content Security Policy allows only
+//! scripts, styles and requests from this node, nothing inline, and no text that becomes markup.
 
 use crate::http::Status;
-use crate::server::ResponseWriter;
+use crate::server::{ApiError, ResponseWriter};
 
-const PAGE: &str = include_str!("dashboard.html");
+const PAGE: &str = include_str!("dashboard/index.html");
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("dashboard/", $name)))),*]
+    };
+}
+
+/// What the page loads from `/dashboard/`, by name.
+const FILES: &[(&str, &str)] = files![
+    "api.js",
+    "charts.js",
+    "dom.js",
+    "format.js",
+    "inspector.js",
+    "internals.js",
+    "main.js",
+    "model.js",
+    "overview.js",
+    "style.css",
+    "table.js",
+    "usage.js",
+    "verdict.js",
+];
 
 /// What the page links to. Text will do: browsers can jump to a heading in it.
 const RUNBOOKS: &str = include_str!("../../docs/operations.md");
 
-/// The content security policy of the page.
-static POLICY: LazyLock<String> = LazyLock::new(|| {
-    let source = |tag| element(PAGE, tag).map_or_else(|| "'none'".to_owned(), hash_source);
-    format!(
-        "default-src 'none'; script-src {}; style-src {}; connect-src 'self'; \
-         img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        source("script"),
-        source("style"),
-    )
-});
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+const HEADERS: &[(&str, &[u8])] = &[
+    ("Content-Security-Policy", POLICY.as_bytes()),
+    ("X-Content-Type-Options", b"nosniff"),
+    ("Referrer-Policy", b"no-referrer"),
+    ("Cache-Control", b"no-cache"),
+];
 
 pub fn respond(writer: &mut ResponseWriter<'_>) {
-    let headers: &[(&str, &[u8])] = &[
-        ("Content-Security-Policy", POLICY.as_bytes()),
-        ("X-Content-Type-Options", b"nosniff"),
-        ("Referrer-Policy", b"no-referrer"),
-        ("Cache-Control", b"no-cache"),
-    ];
     let body = PAGE.as_bytes();
-    writer.respond(Status::Ok, "text/html; charset=utf-8", body, headers);
+    writer.respond(Status::Ok, "text/html; charset=utf-8", body, HEADERS);
+}
+
+pub fn respond_with_file(name: &[u8], writer: &mut ResponseWriter<'_>) -> Result<(), ApiError> {
+    let file = FILES.iter().find(|(known, _)| known.as_bytes() == name);
+    let (name, body) = file.ok_or_else(|| ApiError::not_found("no such file"))?;
+    let media_type = match name.ends_with(".css") {
+        true => "text/css; charset=utf-8",
+        false => "text/javascript; charset=utf-8",
+    };
+    writer.respond(Status::Ok, media_type, body.as_bytes(), HEADERS);
+    Ok(())
 }
 
 pub fn respond_with_runbooks(writer: &mut ResponseWriter<'_>) {
@@ -45,75 +67,52 @@ pub fn respond_with_runbooks(writer: &mut ResponseWriter<'_>) {
     writer.respond(Status::Ok, "text/plain; charset=utf-8", body, headers);
 }
 
-/// The content of the first element that has this name and no attributes.
-fn element<'a>(page: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = page.split_once(&format!("<{name}>"))?;
-    let (inside, _) = rest.split_once(&format!("</{name}>"))?;
-    Some(inside)
-}
-
-/// How a policy names an inline script or style (CSP level 3, section 2.3.1).
-fn hash_source(inline: &str) -> String {
-    let hash = digest::digest(&digest::SHA256, inline.as_bytes());
-    format!("'sha256-{}'", STANDARD.encode(hash))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The tags of the page without what stands in script, style and comments.
-    fn markup() -> String {
-        let mut markup = PAGE.to_owned();
-        for name in ["script", "style"] {
-            markup = markup.replace(element(PAGE, name).unwrap(), "");
-        }
-        let mut tags = String::new();
-        let mut rest = markup.as_str();
-        while let Some((before, comment)) = rest.split_once("<!--") {
-            tags.push_str(before);
-            rest = comment.split_once("-->").unwrap().1;
-        }
-        tags + rest
+    fn everything() -> String {
+        let files = FILES.iter().map(|(_, text)| *text);
+        files.chain([PAGE]).collect()
     }
 
     #[test]
-    fn the_policy_names_the_one_script_and_the_one_style_by_their_hashes() {
-        let policy = &*POLICY;
-        let markup = markup();
-        for (name, directive) in [("script", "script-src"), ("style", "style-src")] {
-            let opening = format!("<{name}");
-            assert_eq!(markup.matches(&opening).count(), 1, "{name}");
-            let (_, rest) = PAGE.split_once(&format!("<{name}>")).unwrap();
-            let end = rest.find(&format!("</{name}>")).unwrap();
-            let hash = digest::digest(&digest::SHA256, &rest.as_bytes()[..end]);
-            let source = format!("{directive} 'sha256-{}';", STANDARD.encode(hash));
-            assert!(policy.contains(&source), "{policy}");
+    fn the_policy_allows_nothing_inline_and_nothing_from_elsewhere() {
+        let sources = POLICY
+            .split(';')
+            .flat_map(|it| it.split_whitespace().skip(1));
+        for source in sources {
+            let allowed = ["'none'", "'self'", "data:", "'script'"];
+            assert!(allowed.contains(&source), "{source}");
         }
-        assert!(!policy.contains("-inline"), "{policy}");
+        assert!(POLICY.starts_with("default-src 'none';"));
     }
 
     #[test]
-    fn a_hash_is_that_of_the_standard() {
-        // FIPS 180-4, the message "abc".
-        let source = "'sha256-ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0='";
-        assert_eq!(hash_source("abc"), source);
+    fn every_file_that_is_loaded_is_served_and_no_other() {
+        let everything = everything();
+        let named = |before| everything.split(before).skip(1);
+        let loaded = named(" from \"./").chain(named("=\"dashboard/"));
+        let mut loaded = Vec::from_iter(loaded.filter_map(|rest| rest.split('"').next()));
+        loaded.sort_unstable();
+        loaded.dedup();
+        assert_eq!(loaded, Vec::from_iter(FILES.iter().map(|(name, _)| *name)));
     }
 
     #[test]
     fn the_page_fetches_nothing_from_elsewhere() {
-        let page = PAGE.replace("http://www.w3.org/2000/svg", "");
+        let page = everything().replace("http://www.w3.org/2000/svg", "");
         for elsewhere in ["http:", "https:", "ws:", "wss:", "@import", "url(", "\"//"] {
             assert!(!page.contains(elsewhere), "{elsewhere}");
         }
-        assert!(!markup().contains(" src="));
     }
 
     #[test]
     fn the_page_has_nothing_its_policy_forbids() {
-        let markup = markup().to_ascii_lowercase();
-        assert!(!markup.contains("style="));
-        assert!(!markup.contains("javascript:"));
+        let markup = PAGE.to_ascii_lowercase();
+        for inline in ["style=", "<style", "<script>", "javascript:"] {
+            assert!(!markup.contains(inline), "{inline}");
+        }
         let handler = |word: &str| word.starts_with("on") && word.contains('=');
         let mut words = markup.split_ascii_whitespace();
         assert_eq!(words.find(|word| handler(word)), None);
@@ -121,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_page_makes_text_of_what_it_is_told() {
-        let script = element(PAGE, "script").unwrap();
+        let script = everything();
         for sink in ["innerHTML", "outerHTML", "insertAdjacent", "document.write"] {
             assert!(!script.contains(sink), "{sink}");
         }
@@ -132,14 +131,16 @@ mod tests {
 
     #[test]
     fn every_runbook_that_the_page_names_is_there() {
+        let everything = everything();
         let headings = RUNBOOKS.lines().filter_map(|line| line.strip_prefix("## "));
-        let named = |heading: &&str| PAGE.contains(&format!("\"{heading}\""));
+        let named = |heading: &&str| everything.contains(&format!("\"{heading}\""));
         let found: Vec<&str> = headings.filter(named).collect();
         let expected = [
             "Split brain",
             "Hint queue overflow",
             "Replica loss",
             "Lost majority",
+            "Slow requests",
             "Memory",
             "Clocks apart",
         ];
@@ -148,6 +149,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small() {
-        assert!(PAGE.len() <= 64 << 10, "{} bytes", PAGE.len());
+        let bytes = everything().len();
+        assert!(bytes <= 80 << 10, "{bytes} bytes");
     }
 }

@@ -8,8 +8,10 @@
 
 mod cluster;
 mod dashboard;
+mod inspector;
 mod prefixes;
 mod recovery;
+mod reports;
 mod requests;
 pub mod routes;
 mod stats;
@@ -35,7 +37,7 @@ use crate::namespace::Namespace;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
-use crate::node::figures::Figures;
+use crate::node::figures::{Figures, Topic};
 use crate::node::{LocalNode, limits};
 use crate::runtime::{self, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time};
 use crate::server::connection::{self, Service, Shared};
@@ -63,6 +65,9 @@ const BUFFER_BYTES_MAX: usize = 32 << 20;
 /// Between two heartbeat events.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// For responses that may hold keys or values.
+const NOT_STORED: &[(&str, &[u8])] = &[("Cache-Control", b"no-store")];
+
 const VARIES: &[(&str, &[u8])] = &[("Vary", b"Accept")];
 
 /// The head of the event stream, which has no length: it ends with the connection.
@@ -78,6 +83,7 @@ struct Admin {
     sources: Arc<Sources>,
     cores: Cores,
     members: status::Collector,
+    reports: reports::Collector,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
     handshakes: Rc<Handshakes>,
@@ -95,6 +101,7 @@ pub async fn run(
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
         members: status::Collector::default(),
+        reports: reports::Collector::default(),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
         handshakes: Handshakes::new(CONNECTIONS_MAX),
@@ -102,6 +109,11 @@ pub async fn run(
         node,
         control,
         sources,
+    });
+    let reporter = Rc::downgrade(&admin);
+    admin.control.report_with(move |topic| {
+        let admin = reporter.upgrade();
+        Box::pin(async move { admin?.report(topic).await })
     });
     runtime::spawn(Rc::clone(&admin).tick());
     let (connections, counters) = (admin.control.connections(), &admin.node.security_counters);
@@ -201,6 +213,59 @@ impl Admin {
         cluster::heartbeat(&self.control.counters(), &self.counts())
     }
 
+    fn rebalance(&self) -> Value {
+        let (view, pace) = (self.control.view(), self.pace.borrow());
+        let mut rebalance = cluster::rebalance(&view, &self.counts(), &pace, self.is_draining());
+        let unreachable = self.control.unreachable_owners();
+        rebalance["unreachableOwners"] = unreachable.iter().map(|id| &**id).collect();
+        rebalance
+    }
+
+    fn core_stats(&self, snapshot: &Snapshot) -> Value {
+        stats::cores(
+            snapshot,
+            wall_time().0,
+            self.started.elapsed().as_secs_f64(),
+        )
+    }
+
+    /// This node's part of `/cluster/stats` or `/cluster/debug`.
+    async fn report(&self, topic: Topic) -> Option<Value> {
+        let node = &self.node.settings.node_id;
+        Some(match topic {
+            Topic::Stats => {
+                let snapshot = self.snapshot();
+                json!({
+                                    "node": node,
+                                    "stats": self.core_stats(&snapshot),
+                                    "metrics": DistMetrics(&snapshot),
+                                    "rebalance": self.rebalance(),
+                "usage": self.usage(),
+                                })
+            }
+            Topic::Debug => json!({
+                "node": node,
+                "usage": self.top().await.ok()?,
+            "slow_requests": stats::slow_requests(&self.node.counters),
+            }),
+        })
+    }
+
+    /// The reports of all members, and the caller's scopes: the page asks only for what it may see.
+    async fn all_reports(&self, topic: Topic, session: &Session) -> Value {
+        let scopes = session.caller().identity().map(|caller| caller.scopes);
+        let scopes = scopes.iter().flat_map(|it| it.iter()).map(Scope::name);
+        let own_id = &self.node.settings.node_id;
+        let mut all = self.reports.collect(&self.control, own_id, topic).await;
+        all["scopes"] = scopes.collect();
+        all
+    }
+
+    async fn inspect(&self, request: &inspector::Request) -> Result<Value, ApiError> {
+        let item = self.cores.inspect(request.stored.clone()).await?;
+        Ok(request.describe(item, &self.control.view()))
+    }
+
     fn snapshot(&self) -> Snapshot {
         self.publish();
         self.sources.snapshot()
@@ -234,11 +299,12 @@ impl Admin {
     /// Responds to a request, or returns the job that it takes.
     fn answer(
         &self,
+        session: &Session,
         head: &Head<'_>,
-        route: Route,
+        route: Route<'_>,
         writer: &mut ResponseWriter<'_>,
     ) -> Result<Option<Job>, ApiError> {
-        let (endpoint, _) = endpoints::endpoint(&ENDPOINTS, route)?;
+        let (endpoint, file) = endpoints::endpoint(&ENDPOINTS, route)?;
         endpoint.check_query(head)?;
         if head.method == Method::Post {
             checks::write(head)?;
@@ -249,12 +315,20 @@ impl Admin {
                 return Ok(Some(Job::Clear(requests::cleared_namespace(head.query)?)));
             }
             Operation::Status => return Ok(Some(Job::Status)),
+            Operation::ClusterStats => return Ok(Some(Job::Reports(Topic::Stats))),
+            Operation::ClusterDebug => return Ok(Some(Job::Reports(Topic::Debug))),
+            Operation::Inspect => {
+                let (security, settings) = (self.control.access().security(), &self.node.settings);
+                let request = inspector::Request::parse(head.query, session, &security, settings)?;
+                return Ok(Some(Job::Inspect(request)));
+            }
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
             Operation::Top => return Ok(Some(Job::Top)),
             Operation::Keys => return Ok(Some(Job::Keys(requests::cursor(head.query)?))),
             Operation::Digests => return Ok(Some(Job::Digests(requests::cursor(head.query)?))),
             Operation::Events => return Ok(Some(Job::Events)),
             Operation::Dashboard => dashboard::respond(writer),
+            Operation::DashboardFile => dashboard::respond_with_file(file, writer)?,
             Operation::Runbooks => dashboard::respond_with_runbooks(writer),
             Operation::Health => {
                 let readiness = &self.node.readiness;
@@ -264,13 +338,7 @@ impl Admin {
             Operation::Members => writer.json(Status::Ok, &Members::of(view)),
             Operation::Ring => writer.json(Status::Ok, &cluster::ring(view)),
             Operation::Heartbeat => writer.json(Status::Ok, &self.heartbeat()),
-            Operation::Rebalance => {
-                let (pace, draining) = (self.pace.borrow(), self.is_draining());
-                let mut rebalance = cluster::rebalance(view, &self.counts(), &pace, draining);
-                let unreachable = self.control.unreachable_owners();
-                rebalance["unreachableOwners"] = unreachable.iter().map(|id| &**id).collect();
-                writer.json(Status::Ok, &rebalance);
-            }
+            Operation::Rebalance => writer.json(Status::Ok, &self.rebalance()),
             Operation::DistMetrics => writer.json(Status::Ok, &DistMetrics(&self.snapshot())),
             Operation::Owners => {
                 let key = Query::first(head.query, b"key").unwrap_or_default();
@@ -280,11 +348,7 @@ impl Admin {
             }
             Operation::Stats => writer.json(Status::Ok, &Stats(&self.snapshot())),
             Operation::Usage => writer.json(Status::Ok, &self.usage()),
-            Operation::Cores => {
-                let uptime = self.started.elapsed().as_secs_f64();
-                let cores = stats::cores(&self.snapshot(), wall_time().0, uptime);
-                writer.json(Status::Ok, &cores);
-            }
+            Operation::Cores => writer.json(Status::Ok, &self.core_stats(&self.snapshot())),
             Operation::Config => {
                 let snapshot = self.snapshot();
                 let config = Config::of(&self.node.settings, &snapshot, view);
@@ -345,6 +409,8 @@ pub enum Job {
     /// The largest prefixes, the hottest keys and the busiest clients.
     Top,
     Status,
+    Reports(Topic),
+    Inspect(inspector::Request),
     /// List the keys of partitions from this one on.
     Keys(PartitionId),
     Digests(PartitionId),
@@ -377,13 +443,15 @@ impl Service for Admin {
 
     async fn run(
         &self,
-        _state: &ConnectionState,
+        state: &ConnectionState,
         (job, form): Self::Job,
         pipeline: &mut Pipeline<NoFormat>,
     ) {
         let body = match job {
             Job::Clear(namespace) => self.clear(namespace).await,
             Job::Status => self.status().await,
+            Job::Reports(topic) => Ok(self.all_reports(topic, &state.session).await),
+            Job::Inspect(request) => self.inspect(&request).await,
             Job::HotKeys => self.cores.hot_keys().await,
             Job::Top => self.top().await,
             Job::Keys(from) => self.cores.keys(from).await,
@@ -399,7 +467,7 @@ impl Service for Admin {
             }
         };
         self.respond(pipeline, form, |writer| {
-            body.map(|body| writer.json(Status::Ok, &body))
+            body.map(|body| writer.json_with(Status::Ok, &body, NOT_STORED))
         });
     }
 
@@ -441,28 +509,33 @@ fn push_event(out: &mut Vec<u8>, name: &str, body: &impl Serialize) {
 }
 
 impl HttpService for Admin {
-    type Route<'r> = Route;
+    type Route<'r> = Route<'r>;
 
-    fn route(&self, method: Method, path: &[u8]) -> Route {
+    fn route<'r>(&self, method: Method, path: &'r [u8]) -> Route<'r> {
         routes::route(method, path)
     }
 
-    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route) -> AccessDecision {
+    fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> AccessDecision {
         let access = self.control.access();
         access.set_now(wall_time());
-        access.admit(&state.session, head.authorization, route.scope())
+        // For which key is checked when it is decoded.
+        let checks_key = matches!(route, Route::Found(it, _) if it.operation == Operation::Inspect);
+        let (shown, scope) = (head.authorization, route.scope());
+        access.admit_to_keys(&state.session, shown, scope, |_, _| checks_key)
     }
 
     fn handle(
         &self,
-        _state: &ConnectionState,
-        request: Request<'_, Route>,
+        state: &ConnectionState,
+        request: Request<'_, Route<'_>>,
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Option<Self::Job> {
         let Request {
             head, route, form, ..
         } = request;
-        let answered = self.respond(pipeline, form, |writer| self.answer(head, route, writer));
+        let answered = self.respond(pipeline, form, |writer| {
+            self.answer(&state.session, head, route, writer)
+        });
         answered.flatten().map(|job| (job, form))
     }
 

@@ -17,6 +17,7 @@ use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
 use crate::node::core::admin::{ADMIN_REQUESTS_MAX, AdminRequest, PartitionDigest};
+use crate::node::core::inspect::Inspection;
 use crate::node::core::sampling::Samples;
 use crate::node::messages::CoreMessage;
 use crate::runtime::{self, oneshot};
@@ -110,6 +111,18 @@ impl Cores {
     /// What each core has sampled. Dashboards poll this, so it leaves room for controls.
     pub async fn samples(&self) -> Result<Vec<Samples>, ApiError> {
         self.ask(READERS_MAX, AdminRequest::Samples)?.await
+    }
+
+    /// Reads an item through the first core, which asks the key's core and its other owners.
+    pub async fn inspect(&self, key: Box<[u8]>) -> Inspection {
+        let permit = Rc::clone(&self.outstanding);
+        let mailbox = self.node.mailboxes.first();
+        let mailbox = mailbox.filter(|_| Rc::strong_count(&permit) <= READERS_MAX + 1);
+        let (reply, answer) = oneshot::channel();
+        let message = CoreMessage::Admin(AdminRequest::Inspect(key, reply));
+        (mailbox.ok_or_else(busy)?.try_send(message)).map_err(|_| busy())?;
+        let gone = |_| ApiError::internal("a core did not answer");
+        answer.await.map_err(gone)?
     }
 
     /// A page of `/internal/keys`: the keys of whole partitions.

@@ -8,12 +8,16 @@ use crate::server::routes::{self, Endpoint};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Dashboard,
+    DashboardFile,
     Runbooks,
     Health,
     Liveness,
     Metrics,
     Members,
     Status,
+    ClusterStats,
+    ClusterDebug,
+    Inspect,
     Ring,
     Heartbeat,
     Events,
@@ -36,25 +40,31 @@ pub enum Operation {
 }
 
 /// Where a request leads.
-pub type Route = routes::Route<'static, Operation>;
+pub type Route<'r> = routes::Route<'r, Operation>;
 
 const READ: Option<Scope> = Some(Scope::Read);
 const ADMIN: Option<Scope> = Some(Scope::Admin);
 const OPEN: Option<Scope> = None;
 
+const FILE_PATH: &str = "/dashboard/{file}";
+
 const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
 
-pub static ENDPOINTS: [Endpoint<Operation>; 26] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 30] = {
     use Method::{Get, Post};
     use Operation::*;
     [
         Endpoint::new(Get, "/", Dashboard, OPEN),
+        Endpoint::new(Get, FILE_PATH, DashboardFile, OPEN),
         Endpoint::new(Get, "/runbooks", Runbooks, OPEN),
         Endpoint::new(Get, "/health", Health, OPEN),
         Endpoint::new(Get, "/healthz", Liveness, OPEN),
         Endpoint::new(Get, "/metrics", Metrics, READ),
         Endpoint::new(Get, "/cluster/members", Members, READ),
         Endpoint::new(Get, "/cluster/status", Status, READ),
+        Endpoint::new(Get, "/cluster/stats", ClusterStats, READ),
+        Endpoint::new(Get, "/cluster/debug", ClusterDebug, ADMIN),
+        Endpoint::new(Get, "/debug/key", Inspect, READ).taking(&["key", "namespace"]),
         Endpoint::new(Get, "/cluster/ring", Ring, READ),
         Endpoint::new(Get, "/cluster/heartbeat", Heartbeat, READ),
         Endpoint::new(Get, "/cluster/events", Events, READ),
@@ -83,8 +93,11 @@ pub static ENDPOINTS: [Endpoint<Operation>; 26] = {
     ]
 };
 
-pub fn route(method: Method, path: &[u8]) -> Route {
-    routes::find(&ENDPOINTS, method, path, b"")
+pub fn route(method: Method, path: &[u8]) -> Route<'_> {
+    match path.strip_prefix(b"/dashboard/") {
+        Some(file) => routes::find(&ENDPOINTS, method, FILE_PATH.as_bytes(), file),
+        None => routes::find(&ENDPOINTS, method, path, b""),
+    }
 }
 
 #[cfg(test)]
@@ -95,7 +108,7 @@ mod tests {
     fn every_endpoint_is_reached_by_its_own_method_and_by_head() {
         for endpoint in &ENDPOINTS {
             let found = Route::Found(endpoint, b"");
-            let path = endpoint.path.as_bytes();
+            let path = endpoint.path.trim_end_matches("{file}").as_bytes();
             assert_eq!(route(endpoint.method, path), found);
             if endpoint.method == Method::Get {
                 assert_eq!(route(Method::Head, path), found);

@@ -1,6 +1,8 @@
 //! Statistics and configuration for monitors and the dashboard:
 //! `/stats`, `/stats/cores`, `/config`, `/cluster/partitions`.
 
+use std::sync::Arc;
+
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
@@ -10,10 +12,14 @@ use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
+use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 use crate::telemetry::snapshot::Snapshot;
 
 /// The number of `Values` in a distribution, each of which stands for an equal share.
 const VALUES: usize = 100;
+
+/// How many slow requests a node reports to the dashboard.
+const SLOW_REQUESTS_MAX: usize = 20;
 
 /// How often expired items are looked for, and when eviction happens: in the write that
 /// needs room.
@@ -173,6 +179,23 @@ fn latency((operation, via, counts): (Operation, Via, Counts)) -> Value {
         "sum_ns": counts.sum_ns(),
         "buckets": Vec::from_iter(buckets),
     })
+}
+
+/// The latest slow requests, the newest first.
+pub fn slow_requests(cores: &[Arc<CoreCounters>]) -> Value {
+    let latest = SlowLog::latest(cores.iter().map(|core| &core.slow_log));
+    let describe = |(id, request): (u64, SlowRequest)| {
+        json!({
+            "id": id,
+            "at_ms": request.ended.0,
+            "duration_us": request.duration_us,
+            "operation": request.operation.name(),
+            "via": request.via.name(),
+            "partition": request.partition.map(PartitionId::index),
+        })
+    };
+    let latest = latest.into_iter().take(SLOW_REQUESTS_MAX);
+    latest.map(describe).collect()
 }
 
 /// `/config`. Monitors expect the first eight fields; `settings` has every setting that is not secret.

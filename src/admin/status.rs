@@ -93,9 +93,7 @@ impl Collector {
             joining: !view.joined(),
             fenced: view.fenced(),
             rebalancing: view.stage() != Stage::Settled,
-            partitions_without_quorum: PartitionId::all()
-                .filter(|&one| !has_quorum(view, one))
-                .count(),
+            partitions_without_quorum: partitions_without_quorum(view),
             members,
         })
     }
@@ -113,6 +111,11 @@ fn ask(mut client: Client) -> oneshot::Receiver<Figures> {
         }
     });
     answer
+}
+
+pub(super) fn partitions_without_quorum(view: &View) -> usize {
+    let partitions = PartitionId::all();
+    partitions.filter(|&one| !has_quorum(view, one)).count()
 }
 
 fn has_quorum(view: &View, partition: PartitionId) -> bool {

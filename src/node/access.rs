@@ -77,6 +77,11 @@ impl Session {
         self.caller.is_encrypted()
     }
 
+    /// Whether the client has shown a certificate that `verifier` accepts.
+    pub fn is_trusted_by(&self, verifier: &ClientVerifier) -> bool {
+        verifier.verify(&self.certificates, UnixTime::now()).is_ok()
+    }
+
     pub fn caller(&self) -> &Caller {
         &self.caller
     }

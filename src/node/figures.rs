@@ -10,6 +10,27 @@ use crate::telemetry::latency::{Operation, Via};
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes tell their figures.
 pub const KNOWS_FIGURES: u8 = 8;
 
+/// A report that a node makes for the dashboard, on its control thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Topic {
+    /// Counters, which the read scope may see.
+    Stats,
+    /// Keys, clients and slow requests, which only the admin scope may see.
+    Debug,
+}
+
+impl Topic {
+    pub const ALL: [Self; 2] = [Self::Stats, Self::Debug];
+
+    /// Where peers ask for it.
+    pub fn path(self) -> &'static str {
+        match self {
+            Self::Stats => "/peer/v1/reports/stats",
+            Self::Debug => "/peer/v1/reports/debug",
+        }
+    }
+}
+
 /// Nodes exchange this as JSON, so fields can be added. Counts are since the node's start.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]

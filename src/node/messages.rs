@@ -16,6 +16,7 @@ use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
 use super::core::pubsub::Exchange;
 use super::core::register::Visit;
+use super::figures::Topic;
 use super::security::Security;
 use crate::clients::ClientProtocol;
 use crate::clients::keyspace::scan::KeyScan;
@@ -72,6 +73,8 @@ pub enum ControlMessage {
     /// [`Event::HandedOver`]. May come more than once.
     Drain,
     Clear(Clear),
+    /// Another node asks for this report, in JSON. The sender is dropped if there is none.
+    Report(Topic, oneshot::Sender<Vec<u8>>),
     /// Counted as views are.
     Security(Arc<Security>, Arc<()>),
     /// Tell the other nodes that this one leaves, and confirm it.

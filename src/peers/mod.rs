@@ -17,6 +17,7 @@
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
 //! | `POST /peer/v1/subscriptions?to&from` | a [question](crate::cluster::pubsub::Question) | names and their subscriber counts |
 //! | `POST /peer/v1/changes?to&from` | a [cursor](crate::cluster::tracking::Cursor) | the hashes of the keys changed since |
+//! | `GET /peer/v1/reports/{topic}` | | its part of the dashboard, in JSON |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
 //!

@@ -118,12 +118,14 @@ fn every_route_of_the_management_listener_but_health_wants_to_know_who_asks() {
     );
     for endpoint in &routes::ENDPOINTS {
         let Some(wanted) = endpoint.scope else {
-            assert!(["/", "/runbooks", "/health", "/healthz"].contains(&endpoint.path));
+            let open = ["/", "/dashboard/{file}", "/runbooks", "/health", "/healthz"];
+            assert!(open.contains(&endpoint.path));
             continue;
         };
         let (method, path) = (endpoint.method.name(), endpoint.path);
         let target = match path {
             "/dist/owners" => "/dist/owners?key=k",
+            "/debug/key" => "/debug/key?key=k",
             path => path,
         };
         let mut ask = |headers: &str| client.request(method, target, headers, b"");
@@ -154,8 +156,8 @@ fn the_management_listener_answers_head_wherever_it_answers_get() {
     let of_get = |endpoint: &&Endpoint<Operation>| endpoint.method == Method::Get;
     for endpoint in routes::ENDPOINTS.iter().filter(of_get) {
         let target = match endpoint.parameters {
-            ["key"] => format!("{}?key=k", endpoint.path),
-            _ => endpoint.path.to_owned(),
+            ["key", ..] => format!("{}?key=k", endpoint.path),
+            _ => endpoint.path.replace("{file}", "main.js"),
         };
         let mut client = Client::connect(&node.mgmt);
         assert_eq!(

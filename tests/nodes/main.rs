@@ -39,6 +39,7 @@ mod peer_security;
 mod pipelined_order;
 mod planned_changes;
 mod redis;
+mod reports;
 mod seccomp;
 mod settings;
 mod snapshot;

@@ -507,3 +507,29 @@ fn handshakes_beyond_the_setting_are_refused() {
     assert!(is_answered);
     assert!(!greet().1);
 }
+
+#[test]
+fn the_inspector_shows_a_value_only_on_the_terms_of_the_client_port() {
+    let setup = Setup::new();
+    let known = setup.showing(&setup.authority.client("operator"));
+    let has_value = |answer: node::Answer| {
+        let item = &answer.json()["item"];
+        assert_eq!(item["bytes"], 1);
+        assert_ne!(
+            item["value_base64"].is_null(),
+            item["value_withheld"].is_null()
+        );
+        item["value_base64"].is_string()
+    };
+    let target = "/debug/key?key=k";
+
+    let node = setup.start(&[("API", PAIR)], &[]);
+    connect(&node.api, &known).unwrap().put("/v1/cache/k", b"1");
+    assert!(!has_value(node.connect_management().get(target)));
+
+    let node = setup.start(&[("API", MUTUAL), ("MGMT", MUTUAL)], &[]);
+    connect(&node.api, &known).unwrap().put("/v1/cache/k", b"1");
+    let inspect = |config| connect(&node.mgmt, config).unwrap().get(target);
+    assert!(has_value(inspect(&known)));
+    assert!(!has_value(inspect(&setup.trusting())));
+}

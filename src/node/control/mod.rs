@@ -12,6 +12,7 @@
 mod clearing;
 mod log;
 mod recovery;
+mod reports;
 mod sending;
 
 use clearing::Clearing;
@@ -69,6 +70,7 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const EXCHANGE_HEARTBEATS: u32 = 5;
 
 pub struct Control {
+    reporter: reports::Reporter,
     node: Arc<LocalNode>,
     membership: RefCell<Membership>,
     rng: RefCell<Rng>,
@@ -126,6 +128,7 @@ impl Control {
             rng: RefCell::new(Rng::new(runtime::random())),
             dialing: dialing(connect, exchange, &security),
             access: AccessControl::new(security, node.verifiers.clone(), wall_time()),
+            reporter: reports::Reporter::default(),
             contacts: RefCell::default(),
             failures: RefCell::default(),
 
@@ -211,6 +214,7 @@ impl Control {
                             self.meet_incompatible(address);
                         }
                     }
+                    ControlMessage::Report(topic, reply) => self.report_to_peer(topic, reply),
                     ControlMessage::Drain => self.drain(),
                     ControlMessage::Clear(clear) => self.clear_soon(clear),
                     ControlMessage::Security(security, _) => {

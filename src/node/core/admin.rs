@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Core;
+use super::inspect::Inspection;
 use super::sampling::Samples;
 use crate::hash::PartitionId;
 use crate::runtime::{self, oneshot};
@@ -32,6 +33,8 @@ pub enum AdminRequest {
     Samples(oneshot::Sender<Samples>),
     /// List the keys of whole partitions, from this one on, until there are so many.
     Keys(PartitionId, usize, oneshot::Sender<KeysFrom>),
+    /// Read the item of this key, in stored form.
+    Inspect(Box<[u8]>, oneshot::Sender<Inspection>),
     /// List the digests of so many partitions, from this one on.
     Digests(PartitionId, usize, oneshot::Sender<Vec<PartitionDigest>>),
 }
@@ -75,6 +78,9 @@ impl Core {
             }),
             AdminRequest::Keys(from, wanted, told) => runtime::spawn(async move {
                 let _ = told.send(core.keys_from(from, wanted).await);
+            }),
+            AdminRequest::Inspect(key, told) => runtime::spawn(async move {
+                let _ = told.send(core.inspect(&key).await);
             }),
             AdminRequest::Digests(from, count, told) => {
                 let _ = told.send(self.digests(from, count));

@@ -14,6 +14,7 @@
 //! | [`tracking`] | polls all nodes for changes to keys that clients cache |
 //! | [`peer_service`] | serves other nodes |
 //! | [`admin`] | carries out requests of the management listener |
+//! | [`inspect`] | reads an item for the dashboard |
 //! | [`clearing`] | clears everything, or a namespace |
 //! | [`ticks`], [`idle`] | periodic work, and when there is none |
 //! | [`prefetch`], [`balance`], [`slices`] | for speed only: skip them at first |
@@ -36,6 +37,7 @@ pub mod balance;
 mod clearing;
 mod http_service;
 mod idle;
+pub mod inspect;
 mod key_service;
 mod listing;
 pub mod memory_limit;

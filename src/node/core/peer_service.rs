@@ -24,7 +24,7 @@ use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Head, Method, Status};
 use crate::node::access::{ListenerKind, Session};
-use crate::node::figures::Figures;
+use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
 use crate::peers::{
     CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH,
@@ -90,6 +90,7 @@ pub enum PeerRoute {
     Messages,
     Subscriptions,
     Changes,
+    Report(Topic),
     Drain,
     Unknown,
 }
@@ -104,6 +105,7 @@ pub enum PeerJob {
     Keys(scan::Request),
     /// A request for the cores that have subscribers, and its length.
     Subscribers(pubsub::Request, usize),
+    Report(Topic),
     Drain,
 }
 
@@ -111,7 +113,11 @@ impl PeerJob {
     fn frame_len(&self) -> usize {
         match self {
             Self::Split(bytes) | Self::Frame(PeerFrame { bytes, .. }) => bytes.len(),
-            Self::Membership(..) | Self::Keys(_) | Self::Subscribers(..) | Self::Drain => 0,
+            Self::Membership(..)
+            | Self::Keys(_)
+            | Self::Subscribers(..)
+            | Self::Report(_)
+            | Self::Drain => 0,
         }
     }
 }
@@ -276,6 +282,7 @@ impl PeerService {
                 return Ok(None);
             }
             PeerRoute::Drain => PeerJob::Drain,
+            PeerRoute::Report(topic) => PeerJob::Report(topic),
             PeerRoute::Keys => {
                 parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
                 self.check_receiver(head.query, KEYS_RECEIVER)?;
@@ -374,6 +381,15 @@ impl PeerService {
                     false => tally.counts.encode(),
                 })
             }
+            PeerJob::Report(topic) => {
+                let (reply, answer) = oneshot::channel();
+                let _ = core
+                    .node
+                    .control
+                    .try_send(ControlMessage::Report(topic, reply));
+                let busy = |_| ApiError::unavailable("the node is too busy for a report");
+                answer.await.map_err(busy)
+            }
             PeerJob::Drain => {
                 tracing::info!("drain requested");
                 core.node.draining.store(true, Ordering::Relaxed);
@@ -443,7 +459,7 @@ impl Service for PeerService {
             PeerJob::Membership(message, _) => message.len(),
             PeerJob::Keys(request) => request.weight() * self.core.cores.get(),
             PeerJob::Subscribers(_, bytes) => *bytes,
-            PeerJob::Drain => 0,
+            PeerJob::Report(_) | PeerJob::Drain => 0,
         }
     }
 
@@ -483,6 +499,11 @@ impl HttpService for PeerService {
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
             (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
             (Method::Get, _) if path == crate::peers::FIGURES_PATH.as_bytes() => PeerRoute::Figures,
+            (Method::Get, _) => {
+                let mut topics = Topic::ALL.into_iter();
+                let topic = topics.find(|topic| path == topic.path().as_bytes());
+                topic.map_or(PeerRoute::Unknown, PeerRoute::Report)
+            }
             _ => PeerRoute::Unknown,
         }
     }

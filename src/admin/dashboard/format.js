@@ -1,0 +1,70 @@
+// Figures and bytes as text.
+
+export const UNKNOWN = "\u2013";
+const SPACE = "\u202f";
+
+/** @param {Figure} value @returns {value is number} */
+export const isKnown = value => Number.isFinite(value);
+
+/** @param {(value: number) => string} format @returns {(value: Figure) => string} */
+const ifKnown = format => value => isKnown(value) ? format(value) : UNKNOWN;
+
+const threeDigits = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+
+/** @param {string[]} units @param {number} step */
+const scaled = (units, step) => ifKnown(value => {
+  let unit = 0;
+  for (; value >= step && unit < units.length - 1; unit += 1) value /= step;
+  return (value < 100 ? threeDigits.format(value) : Math.round(value)) + SPACE + units[unit];
+});
+
+export const bytes = scaled(["B", "KiB", "MiB", "GiB", "TiB"], 1024);
+export const nanoseconds = scaled(["ns", "\u00b5s", "ms", "s"], 1000);
+export const count = ifKnown(value => value < 1e5 ? Math.round(value).toLocaleString("en") : threeDigits.format(value));
+export const rate = ifKnown(value => value < 10 ? String(Number(value.toFixed(1))) : count(value));
+export const perSecond = ifKnown(value => rate(value) + SPACE + "/s");
+export const percent = ifKnown(value => (value * 100).toFixed(value > 0 && value < 0.9995 ? 1 : 0) + SPACE + "%");
+
+export const duration = ifKnown(seconds => {
+  const [size, unit] = seconds < 120 ? [1, "s"] : seconds < 7200 ? [60, "min"]
+    : seconds < 172800 ? [3600, "h"] : [86400, "days"];
+  return Math.floor(Math.max(0, seconds) / size) + SPACE + unit;
+});
+
+/** @param {number} unixMs */
+export const clock = unixMs => new Date(unixMs).toLocaleTimeString("en-GB");
+
+/** @param {number} number @param {string} one @param {string} many */
+export const plural = (number, one, many) => count(number) + " " + (number === 1 ? one : many);
+
+const listFormat = new Intl.ListFormat("en-GB");
+
+/** @param {string[]} names */
+export const list = names =>
+  listFormat.format(names.length > 6 ? [...names.slice(0, 5), names.length - 5 + " more"] : names);
+
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** @param {string} base64 */
+export const decodeBase64 = base64 => Uint8Array.from(atob(base64), letter => letter.charCodeAt(0));
+
+/** Characters that are invisible or reorder text, and so would let one key pass for another. */
+const HIDDEN = /[\p{C}\p{Zl}\p{Zp}]/u;
+
+/**
+ * Bytes as text. Unless they are readable UTF-8, all but printable ASCII is written as \xNN.
+ * @param {Uint8Array} data
+ * @param {{ isValue?: boolean, isCut?: boolean }} options A value may have lines, and be cut inside a character.
+ */
+export function readable(data, { isValue = false, isCut = false } = {}) {
+  try {
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(data, { stream: isCut });
+    if (!HIDDEN.test(isValue ? text.replace(/[\t\r\n\u200d]/g, "") : text)) return { text, isEscaped: false };
+  } catch { /* It is not UTF-8. */ }
+  const escape = (/** @type {number} */ byte) => byte >= 32 && byte < 127 && byte !== 92
+    ? String.fromCharCode(byte) : "\\x" + byte.toString(16).padStart(2, "0");
+  return { text: Array.from(data, escape).join(""), isEscaped: true };
+}
+
+/** Text that a client has chosen. @param {string} text */
+export const untrusted = text => readable(new TextEncoder().encode(text)).text;

@@ -1,0 +1,159 @@
+// What the node's routes answer, and the types that several modules share. Only tsc reads this file.
+
+/** `null` and `undefined` stand for a figure that is not known. */
+type Figure = number | null | undefined;
+type Level = "ok" | "info" | "warn" | "bad" | "off";
+type Counters = Record<string, number>;
+/** A histogram: upper bounds in nanoseconds, ascending, each with its count. */
+type Buckets = [number, number][];
+/** A term, its value, and a level that colours the value. */
+type Fact = [string, string, (Level | "")?];
+
+/** `/cluster/stats` and `/cluster/debug`. */
+interface Cluster<R> {
+  node: string;
+  replication: number;
+  joining: boolean;
+  fenced: boolean;
+  majority_lost: boolean;
+  rebalancing: boolean;
+  partitions_without_quorum: number;
+  scopes: string[];
+  members: Member<R>[];
+}
+
+interface Member<R = StatsReport> {
+  id: string;
+  zone: string;
+  address: string;
+  state: string;
+  incarnation: number;
+  draining: boolean;
+  reporting: "current" | "late" | "silent" | "dead" | "unsupported";
+  report: R | null;
+}
+
+interface StatsReport {
+  stats: {
+    version: string;
+    at_ms: number;
+    uptime_seconds: number;
+    bootstrapping: boolean;
+    driver: string;
+    pinned: boolean;
+    memory: Counters;
+    cores: Counters[];
+    latency: Latency[];
+  };
+  metrics: Counters & { LastAutoSyncError: string };
+  rebalance: {
+    epoch: number;
+    stage: string;
+    owners: string[];
+    ownersAlso: string[];
+    fenced: boolean;
+    partitionsToGo: number;
+    secondsLeft: Figure;
+    keysCopied: number;
+    bytesCopied: number;
+    partitionsRetired: number;
+    partitionsDropped: number;
+  };
+  usage: {
+    namespaces: {
+      name: string;
+      items: number;
+      bytes: number;
+      quota_bytes: number | null;
+      hits: number;
+      misses: number;
+      evictions: number;
+    }[];
+    commands: { protocol: string; command: string; requests: number; errors: number; refused: number }[];
+    hit_ratio_curve: {
+      reads: number;
+      points: { factor: number; memory_bytes: number; hit_ratio: number | null }[];
+    };
+  };
+}
+
+interface Latency {
+  operation: string;
+  via: string;
+  count: number;
+  sum_ns: number;
+  buckets: Buckets;
+}
+
+interface DebugReport {
+  usage: {
+    prefixes: { namespace: string; prefix: string; items: number; bytes: number }[];
+    hot_keys: { namespace: string; key_base64: string; uses_per_second: number }[];
+    clients: { address: string | null; protocol: string; identity: string | null; requests_per_second: number }[];
+  };
+  slow_requests: {
+    id: number;
+    at_ms: number;
+    duration_us: number;
+    operation: string;
+    via: string;
+    partition: number | null;
+  }[];
+}
+
+/** `/cluster/partitions`. */
+interface Partitions {
+  count: number;
+  members: string[];
+  owned: { primary: number; replica: number }[];
+}
+
+/** `/debug/key`. */
+interface Inspection {
+  partition: number;
+  owners: string[];
+  item: {
+    type: string;
+    bytes: number;
+    ttl_ms: number | null;
+    fresh_ms: number | null;
+    version: string;
+    written_by: string;
+    content_type: string | null;
+    content_encoding: string | null;
+    flags: number;
+    value_base64?: string;
+    length?: number;
+    elements?: { name_base64: string; value_base64: string | null; cut: boolean }[];
+    value_withheld: string | null;
+  } | null;
+}
+
+interface Reason {
+  /** Stays the same while only the figures in the text change. */
+  key: string;
+  level: Level;
+  text: string;
+  runbooks?: string[];
+}
+
+interface Verdict {
+  level: Level;
+  word: string;
+  reasons: Reason[];
+}
+
+interface Column<R> {
+  head: string;
+  text: (row: R) => string;
+  /** `number` aligns to the right, `name` shortens long text, `code` is monospaced. */
+  style?: string;
+  /** A bar beside the text, filled to this share. */
+  bar?: (row: R) => Figure;
+  /** An icon before the text. */
+  icon?: (row: R) => Level;
+  /** The colour of the text. */
+  level?: (row: R) => Level | "";
+  /** Makes the text a button. */
+  click?: (row: R) => void;
+}

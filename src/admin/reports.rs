@@ -1,0 +1,181 @@
+//! `/cluster/stats` and `/cluster/debug`: a report of every member, which this node collects over
+//! the peer port. The dashboard polls them.
+//!
+//! A member has at most one request in flight for each topic, however many people watch, over a
+//! connection that is kept. A response waits [`WAIT_MAX`] for it. The request then goes on, and a
+//! later response carries its result, so a slow member shows with a delay and holds nobody up.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::status::partitions_without_quorum;
+use crate::cluster::membership::{Stage, State};
+use crate::cluster::view::Node;
+use crate::node::control::Control;
+use crate::node::core::peer_links::address_of;
+use crate::node::figures::{KNOWS_FIGURES, Topic};
+use crate::peers::client::Client;
+use crate::runtime::{self, oneshot};
+
+/// How long after a member was asked a response still waits for it.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A member is not asked again so soon.
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
+
+/// An older report is not shown.
+const AGE_MAX: Duration = Duration::from_secs(15);
+
+/// Whether a member's entry has a report, and why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Reporting {
+    Current,
+    /// It has not answered the latest request, and the report is an earlier one.
+    Late,
+    /// It has not answered for a while.
+    Silent,
+    Dead,
+    /// It runs a release that has no reports.
+    Unsupported,
+}
+
+/// The requests to one member on one topic.
+#[derive(Default)]
+struct Source {
+    /// Kept between requests.
+    client: Cell<Option<Client>>,
+    asked_at: Cell<Option<Instant>>,
+    /// `Some` while a request is in flight. Dropping the senders wakes those who wait for it.
+    waiting: RefCell<Option<Vec<oneshot::Sender<()>>>>,
+    /// The latest report, and when it came.
+    report: RefCell<Option<(Instant, Value)>>,
+}
+
+/// A member's id, and a topic.
+type SourceKey = (Arc<str>, Topic);
+
+#[derive(Default)]
+pub struct Collector {
+    sources: RefCell<HashMap<SourceKey, Rc<Source>>>,
+}
+
+impl Collector {
+    pub async fn collect(&self, control: &Rc<Control>, own_id: &str, topic: Topic) -> Value {
+        let view = control.view();
+        let members = view.members();
+        let is_member = |id: &Arc<str>| members.iter().any(|node| node.id == *id);
+        (self.sources.borrow_mut()).retain(|(id, _), _| is_member(id));
+        let sources = members.iter().map(|&node| {
+            let is_own = *node.id == *own_id;
+            if !is_own && node.state == State::Dead {
+                return Err(Reporting::Dead);
+            } else if !is_own && node.protocol < KNOWS_FIGURES {
+                return Err(Reporting::Unsupported);
+            }
+            let mut sources = self.sources.borrow_mut();
+            let source = sources.entry((Arc::clone(&node.id), topic)).or_default();
+            source.refresh(control, node, is_own, topic);
+            Ok(Rc::clone(source))
+        });
+        // All are asked before any is waited for.
+        let sources = Vec::from_iter(sources);
+        for source in sources.iter().flatten() {
+            source.answered().await;
+        }
+        let members = members.iter().zip(&sources).map(|(node, source)| {
+            let (reporting, report) = match source {
+                Ok(source) => source.latest(),
+                Err(reason) => (*reason, Value::Null),
+            };
+            let mut member = json!({
+                "id": &*node.id,
+                "zone": node.zone.name(),
+                "address": &*node.peer_address,
+                "state": node.state.name(),
+                "incarnation": node.incarnation,
+                "draining": node.draining,
+                "reporting": reporting,
+            });
+            member["report"] = report;
+            member
+        });
+        let mut cluster = json!({
+            "node": own_id,
+            "replication": view.replication_wanted(),
+            "joining": !view.joined(),
+            "fenced": view.fenced(),
+            "majority_lost": view.majority_lost(),
+            "rebalancing": view.stage() != Stage::Settled,
+            "partitions_without_quorum": partitions_without_quorum(&view),
+        });
+        cluster["members"] = members.collect();
+        cluster
+    }
+}
+
+impl Source {
+    /// Asks for a report, unless a request is in flight or has only just been made.
+    fn refresh(self: &Rc<Self>, control: &Rc<Control>, node: &Node, is_own: bool, topic: Topic) {
+        let is_recent = |at: Instant| at.elapsed() < INTERVAL_MIN;
+        if self.waiting.borrow().is_some() || self.asked_at.get().is_some_and(is_recent) {
+            return;
+        }
+        self.asked_at.set(Some(Instant::now()));
+        self.waiting.replace(Some(Vec::new()));
+        let (source, control, node) = (Rc::clone(self), Rc::clone(control), node.clone());
+        runtime::spawn(async move {
+            let report = match is_own {
+                true => control.report(topic).await,
+                false => source.ask_peer(&control, &node, topic).await,
+            };
+            if let Some(report) = report {
+                source.report.replace(Some((Instant::now(), report)));
+            }
+            source.waiting.take();
+        });
+    }
+
+    async fn ask_peer(&self, control: &Control, node: &Node, topic: Topic) -> Option<Value> {
+        let address = address_of(node);
+        let connect = || Client::new(control.dialing().clone(), address.clone(), None);
+        let mut client = self.client.take().unwrap_or_else(connect);
+        client.set_address(&address);
+        let body = client.exchange(client.head("GET", topic.path(), 0)).await;
+        let mut report: Option<Value> = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
+        // An address may lead to another node by now.
+        if report.take_if(|it| it["node"] != *node.id).is_some() {
+            client.try_other_address();
+        }
+        self.client.set(Some(client));
+        report
+    }
+
+    /// Waits for the request in flight, unless it is overdue.
+    async fn answered(&self) {
+        let waited = self.asked_at.get().map_or(WAIT_MAX, |at| at.elapsed());
+        let (sender, done) = oneshot::channel();
+        match (&mut *self.waiting.borrow_mut(), waited < WAIT_MAX) {
+            (Some(waiting), true) => waiting.push(sender),
+            _ => return,
+        }
+        runtime::timeout(WAIT_MAX - waited, done).await;
+    }
+
+    fn latest(&self) -> (Reporting, Value) {
+        match &*self.report.borrow() {
+            // Another response may have asked again while this one waited for other members.
+            Some((at, report)) if Some(*at) >= self.asked_at.get() || at.elapsed() < WAIT_MAX => {
+                (Reporting::Current, report.clone())
+            }
+            Some((at, report)) if at.elapsed() < AGE_MAX => (Reporting::Late, report.clone()),
+            _ => (Reporting::Silent, Value::Null),
+        }
+    }
+}

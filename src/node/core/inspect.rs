@@ -1,0 +1,99 @@
+//! Reads one item for the management listener.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::Core;
+use crate::clients::collections::{Collection, Kind, score, type_name};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::commands::{Action, Command, Fanout, Outcome};
+use crate::node::access::{ListenerKind, Session};
+use crate::server::ApiError;
+use crate::store::Attributes;
+
+/// How much of a value is shown.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+
+/// How many elements of a collection are shown, and how much of each name and value.
+const ELEMENTS_MAX: usize = 100;
+const ELEMENT_BYTES_MAX: usize = 256;
+
+/// The beginning of a value.
+#[derive(Debug)]
+pub enum Content {
+    Bytes(Vec<u8>),
+    /// The first elements of a collection, and how many it has.
+    Elements(Vec<Element>, usize),
+}
+
+#[derive(Debug)]
+pub struct Element {
+    pub name: Vec<u8>,
+    /// The value of a field, or a score as text.
+    pub value: Option<Vec<u8>>,
+    /// Whether the name or the value is longer than this.
+    pub is_cut: bool,
+}
+
+#[derive(Debug)]
+pub struct Inspected {
+    /// As Redis names it.
+    pub type_name: &'static str,
+    pub content: Content,
+    pub value_bytes: usize,
+    pub attributes: Vec<u8>,
+    pub version: Version,
+    pub origin: Origin,
+    pub expires_at: Option<UnixMs>,
+    pub read_at: UnixMs,
+}
+
+/// `None` for a miss.
+pub type Inspection = Result<Option<Inspected>, ApiError>;
+
+impl Core {
+    /// Reads a key, given in stored form, from its owners.
+    pub(super) async fn inspect(self: &Rc<Self>, key: &[u8]) -> Inspection {
+        let state = self.connection(Session::in_the_clear(ListenerKind::Management));
+        let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
+        let consistency = self.node.settings.read_consistency;
+        let asked = fanout.ask(Command::new(key, Action::Get, consistency));
+        self.run_job(&state, &mut fanout).await;
+        match fanout.outcome(asked) {
+            Some((_, Outcome::Missing)) => Ok(None),
+            Some((_, Outcome::Found(found))) => {
+                let value = found.value.bytes();
+                Ok(Some(Inspected {
+                    type_name: type_name(found.attributes(), value),
+                    content: content(found.attributes(), value),
+                    value_bytes: value.len(),
+                    attributes: found.attributes().bytes().to_vec(),
+                    version: found.version,
+                    origin: found.origin,
+                    expires_at: found.expires_at,
+                    read_at: self.now(),
+                }))
+            }
+            Some((_, failed)) => Err(ApiError::of(&failed, false)),
+            None => Err(ApiError::internal("the owning core did not answer")),
+        }
+    }
+}
+
+fn content(attributes: Attributes<'_>, value: &[u8]) -> Content {
+    let start = |bytes: &[u8], most: usize| bytes[..bytes.len().min(most)].to_vec();
+    let kind = attributes.collection().and_then(Kind::of_number);
+    let Some(collection) = kind.and_then(|kind| Collection::parse(kind, value)) else {
+        return Content::Bytes(start(value, VALUE_BYTES_MAX));
+    };
+    let elements = collection.iter().take(ELEMENTS_MAX).map(|element| Element {
+        name: start(element.name, ELEMENT_BYTES_MAX),
+        value: match collection.kind() {
+            Kind::Hash => Some(start(element.value, ELEMENT_BYTES_MAX)),
+            Kind::SortedSet => Some(score::text(element.score(), &mut [0; 32]).to_vec()),
+            Kind::List | Kind::Set => None,
+        },
+        is_cut: element.name.len().max(element.value.len()) > ELEMENT_BYTES_MAX,
+    });
+    Content::Elements(elements.collect(), collection.len())
+}
