@@ -491,6 +491,13 @@ fn nothing_is_read_behind_what_is_no_request() {
 }
 
 #[test]
+fn a_malformed_request_that_arrives_in_pieces_is_refused_without_waiting_for_its_rest() {
+    let (replies, is_closed) = redis::talk(b"*3\r\n$6\n*\r\n", std::iter::repeat(1));
+    assert_eq!(replies, b"-ERR Protocol error: invalid bulk length\r\n");
+    assert!(is_closed);
+}
+
+#[test]
 fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
     let count = "'local n = redis.call(\"incrby\", KEYS[1], ARGV[1]) if n > 10 then return redis.call(\"get\", \"other\") end return {n, ARGV[1], true, nil, 5}'";
     let hash = "79c191737678e81e342efe9a9fd9eff7a5258cfa";

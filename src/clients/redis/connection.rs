@@ -173,7 +173,10 @@ impl Connection {
     ) -> Handled<Job> {
         let needed = match parsed {
             Parsed::Whole(length) | Parsed::PassedOver(length) => return Handled::Done(length),
-            Parsed::Part(needed) if needed <= OPEN_BYTES_MAX => return Handled::Part(needed),
+            // Parse again with the next byte: if that is malformed, the rest may never come.
+            Parsed::Part(needed) if needed <= OPEN_BYTES_MAX => {
+                return Handled::Part(received.len() + 1);
+            }
             Parsed::Part(needed) => Some(needed),
             Parsed::TooLong => None,
         };
