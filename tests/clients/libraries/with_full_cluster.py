@@ -1,0 +1,112 @@
+"""Runs a command against five full nodes behind a round-robin proxy: with_full_cluster.py NODE COMMAND ARGUMENT…
+
+The nodes are filled to their memory limit first, and evict all the while. They get the HYPERCACHE_ variables of this
+process, and otherwise have default settings. API, REDIS and MEMCACHED give the command the proxy's host:port.
+
+A POST to the URL in CRASH kills the next node, waits until the others have given it up, starts it again, and answers
+when it is ready.
+"""
+
+import http.server
+import itertools
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import urllib.request
+
+from nodes import GUARD_S, MANAGEMENT, MEMCACHED
+from service import PROXY, behind_proxy, environment, wait_until
+
+NODES = 5
+MEMORY_LIMIT = "16MiB"
+VALUE = b"v" * 15_000
+# Values per second. The cache turns over in about four minutes.
+CHURN = 8
+TOKEN = os.environ.get("HYPERCACHE_AUTH_TOKEN")
+numbers = itertools.count()
+
+
+def ask(node, path):
+    request = urllib.request.Request(f"http://{cluster.address(node, MANAGEMENT)}{path}")
+    if TOKEN:
+        request.add_header("Authorization", f"Bearer {TOKEN}")
+    with urllib.request.urlopen(request, timeout=GUARD_S) as response:
+        return response.read().decode()
+
+
+def evictions():
+    counter = re.compile(r"^hypercache_evicted_items_total\S* (\d+)", re.MULTILINE)
+    return [sum(map(int, counter.findall(ask(node, "/metrics")))) for node in range(1, NODES + 1)]
+
+
+def write(count):
+    """Writes values that nobody reads."""
+    host, port = cluster.address(PROXY, MEMCACHED).split(":")
+    with socket.create_connection((host, int(port)), GUARD_S) as connection, connection.makefile("rb") as replies:
+        if TOKEN:
+            connection.sendall(f"set login 0 0 {len(TOKEN)}\r\n{TOKEN}\r\n".encode())
+            replies.readline()
+        keys = itertools.islice(numbers, count)
+        connection.sendall(b"".join(b"set filler:%d 0 0 %d\r\n%s\r\n" % (key, len(VALUE), VALUE) for key in keys))
+        for _ in range(count):
+            replies.readline()
+
+
+def is_full():
+    write(200)
+    return all(evictions())
+
+
+def churn():
+    while not done.wait(0.25):
+        try:
+            write(CHURN // 4)
+        except OSError:
+            pass  # Its node was killed.
+
+
+class Crash(http.server.BaseHTTPRequestHandler):
+    victims = itertools.cycle(range(1, NODES + 1))
+
+    def do_POST(self):
+        victim = next(self.victims)
+        witness = victim % NODES + 1
+
+        def is_given_up():
+            members = json.loads(ask(witness, "/cluster/members"))["members"]
+            return not any(it["ID"] == f"n{victim}" and it["State"] != "dead" for it in members)
+
+        cluster.kill(victim)
+        wait_until(is_given_up, f"n{victim} is given up")
+        cluster.start(victim)
+        cluster.await_ready(victim)
+        before[victim - 1] = 0
+        self.send_response(204)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+node, *command = sys.argv[1:]
+settings = {name: value for name, value in os.environ.items() if name.startswith("HYPERCACHE_")}
+with (
+    tempfile.TemporaryDirectory() as work,
+    behind_proxy(node, work, NODES, HYPERCACHE_MEMORY_LIMIT=MEMORY_LIMIT, **settings) as cluster,
+    http.server.HTTPServer(("127.0.0.1", 0), Crash) as crashes,
+):
+    wait_until(is_full, "every node evicts")
+    before, done = evictions(), threading.Event()
+    for background in (churn, crashes.serve_forever):
+        threading.Thread(target=background, daemon=True).start()
+    crash = {"CRASH": f"http://127.0.0.1:{crashes.server_port}/"}
+    status = subprocess.run(command, env=environment(cluster) | crash).returncode
+    done.set()
+    evicted = sum(max(0, now - then) for then, now in zip(before, evictions(), strict=True))
+    print(f"{evicted} items were evicted meanwhile")
+    sys.exit(status or evicted == 0)
