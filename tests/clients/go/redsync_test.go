@@ -3,7 +3,6 @@ package redsync
 import (
 	"context"
 	"os"
-	"strings"
 	"testing"
 
 	"github.com/go-redsync/redsync/v4/redis"
@@ -22,10 +21,9 @@ type testCase struct {
 }
 
 func makeCases(poolCount int) map[string]*testCase {
-	nodes := strings.Fields(os.Getenv("REDIS"))
+	node := os.Getenv("REDIS")
 	goredisPools, rueidisPools := make([]redis.Pool, poolCount), make([]redis.Pool, poolCount)
 	for database := range poolCount {
-		node := nodes[database%len(nodes)]
 		goredisPools[database] = goredis.NewPool(goredislib.NewClient(&goredislib.Options{Addr: node, DB: database}))
 		client, err := rueidislib.NewClient(rueidislib.ClientOption{
 			InitAddress:  []string{node},

@@ -15,14 +15,12 @@ import Redlock from "redlock";
 import * as vitest from "vitest";
 
 const { afterAll, describe, expect, it } = vitest;
-const nodes = process.env.REDIS.split(" ");
-const memcached = process.env.MEMCACHED.split(" ");
-const url = (node, database) => `redis://${nodes[node]}/${database}`;
+const url = (database) => `redis://${process.env.REDIS}/${database}`;
 
 describe("keyv's own tests", () => {
   const stores = [];
   const store = () => {
-    stores.push(new KeyvRedis(url(0, 1)));
+    stores.push(new KeyvRedis(url(1)));
     return stores.at(-1);
   };
   afterAll(() => Promise.all(stores.map((store) => store.disconnect())));
@@ -31,7 +29,7 @@ describe("keyv's own tests", () => {
 });
 
 it("cache-manager computes a value once and shares it between nodes", async () => {
-  const stores = [1, 2].map((node) => new KeyvRedis(url(node, 2)));
+  const stores = [1, 2].map(() => new KeyvRedis(url(2)));
   const [one, other] = stores.map((store) => createCache({ stores: [new Keyv({ store })], ttl: 60_000 }));
   expect(await one.wrap("answer", async () => 42)).toBe(42);
   expect(await other.wrap("answer", async () => 43)).toBe(42);
@@ -45,7 +43,7 @@ it("cache-manager computes a value once and shares it between nodes", async () =
 
 describe("node-redis", () => {
   it("keeps sessions of connect-redis", async () => {
-    const client = await createClient({ url: url(1, 3) }).connect();
+    const client = await createClient({ url: url(3) }).connect();
     const sessions = new RedisStore({ client, ttl: 100 });
     const session = { user: "Ada", cookie: {} };
     await sessions.set("sid", session);
@@ -60,7 +58,7 @@ describe("node-redis", () => {
 
   it("watches a key, and speaks both versions of the protocol", async () => {
     for (const RESP of [2, 3]) {
-      const client = await createClient({ url: url(2, 3), RESP }).connect();
+      const client = await createClient({ url: url(3), RESP }).connect();
       await client.watch("watched");
       await client.set("watched", "1");
       await expect(client.multi().set("watched", "2").exec()).rejects.toThrow(/watched keys/i);
@@ -72,7 +70,7 @@ describe("node-redis", () => {
 });
 
 describe("ioredis", () => {
-  const clients = [0, 1, 2].map((node) => new Redis(url(node, 4)));
+  const clients = [0, 1, 2].map(() => new Redis(url(4)));
   afterAll(() => clients.forEach((client) => client.disconnect()));
 
   it("carries pipelines and bytes", async () => {
@@ -99,7 +97,7 @@ describe("ioredis", () => {
 });
 
 it("memcached's client stores and counts", async () => {
-  const client = new Memcached(memcached);
+  const client = new Memcached(process.env.MEMCACHED);
   const ask = (name, ...all) => promisify(client[name]).call(client, ...all);
   expect(await ask("set", "m", { a: [1] }, 100)).toBe(true);
   expect(await ask("get", "m")).toEqual({ a: [1] });
@@ -116,9 +114,9 @@ it("memcached's client stores and counts", async () => {
 
 it("the cache handler for Next.js shares pages between servers, as it stands in docs/frameworks.md", async () => {
   const [, code] = readFileSync(process.env.FRAMEWORKS, "utf8").match(/^## Next\.js\n[^]*?```js\n([^]*?)```/m);
-  const [one, other] = process.env.API.split(" ").map((node) => {
+  const [one, other] = [0, 1].map(() => {
     const module = {};
-    const run = new Function("require", "module", code.replaceAll("hypercache:8080", node));
+    const run = new Function("require", "module", code.replaceAll("hypercache:8080", process.env.API));
     run(createRequire(import.meta.url), module);
     return new module.exports();
   });

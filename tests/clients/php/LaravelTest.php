@@ -12,24 +12,24 @@ use PHPUnit\Framework\TestCase;
 
 class LaravelTest extends TestCase
 {
-    /** The two stores of one application, each on two nodes. */
+    /** The two stores of one application, each on two connections. */
     public static function stores(): array
     {
-        $redis = function (int $node) {
-            [$host, $port] = explode(':', explode(' ', getenv('REDIS'))[$node]);
+        $redis = function () {
+            [$host, $port] = explode(':', getenv('REDIS'));
             $default = ['host' => $host, 'port' => $port, 'database' => 7];
 
             return new RedisStore(new RedisManager(null, 'phpredis', ['default' => $default]), 'laravel');
         };
-        $memcached = function (int $node) {
-            [$host, $port] = explode(':', explode(' ', getenv('MEMCACHED'))[$node]);
+        $memcached = function () {
+            [$host, $port] = explode(':', getenv('MEMCACHED'));
 
             return new MemcachedStore((new MemcachedConnector)->connect([['host' => $host, 'port' => $port, 'weight' => 1]]), 'laravel');
         };
 
         return [
-            'redis' => [new Repository($redis(0)), new Repository($redis(1))],
-            'memcached' => [new Repository($memcached(1)), new Repository($memcached(2))],
+            'redis' => [new Repository($redis()), new Repository($redis())],
+            'memcached' => [new Repository($memcached()), new Repository($memcached())],
         ];
     }
 

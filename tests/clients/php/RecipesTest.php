@@ -15,7 +15,7 @@ class RecipesTest extends TestCase
     {
         $text = file_get_contents(__DIR__.'/../../../docs/frameworks.md');
         self::assertSame(1, preg_match("/^## $framework\n.*?```php\n(.*?)```/ms", $text, $found));
-        $node = explode(' ', getenv('API'))[0];
+        $node = getenv('API');
         eval(str_replace('http://hypercache:8080', "http://$node", $found[1]));
     }
 

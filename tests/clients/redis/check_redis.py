@@ -20,21 +20,19 @@ from flask_caching import Cache
 from redis.exceptions import LockError, LockNotOwnedError, ResponseError
 
 from nodes import GUARD_S, REDIS, Cluster, until_known
+from service import PROXY, behind_proxy
 
 NODES = 3
-# Each read sees the write before it, whichever nodes are asked.
-LEVELS = {"HYPERCACHE_READ_CONSISTENCY": "QUORUM", "HYPERCACHE_WRITE_CONSISTENCY": "QUORUM"}
 
 
 def setUpModule():
     global work, cluster
     work = tempfile.TemporaryDirectory()
     unittest.addModuleCleanup(work.cleanup)
-    cluster = Cluster(os.environ["NODE"], work.name, [2] * NODES, **LEVELS)
-    unittest.enterModuleContext(cluster)
+    cluster = unittest.enterModuleContext(behind_proxy(os.environ["NODE"], work.name, NODES))
     django.conf.settings.configure(
         CACHES={
-            name: {"BACKEND": backend, "LOCATION": [url(1, database), url(2, database)]}
+            name: {"BACKEND": backend, "LOCATION": [url(PROXY, database)] * 2}
             for name, database, backend in [
                 ("default", 1, "django.core.cache.backends.redis.RedisCache"),
                 ("django_redis", 2, "django_redis.cache.RedisCache"),
@@ -253,7 +251,7 @@ class Frameworks(unittest.TestCase):
 
     def test_the_cache_of_flask(self):
         app = Flask("test")
-        cache = Cache(app, config={"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": url(3)})
+        cache = Cache(app, config={"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": url(PROXY)})
         with app.app_context():
             self.assertTrue(cache.set("flask", [1, 2]))
             self.assertEqual(cache.get("flask"), [1, 2])
@@ -266,7 +264,7 @@ class Frameworks(unittest.TestCase):
 
     def test_aiocache(self):
         async def use():
-            async with aiocache.RedisCache(endpoint=cluster.address(1, REDIS).split(":")[0], port=REDIS) as cache:
+            async with aiocache.RedisCache(endpoint=cluster.address(PROXY, REDIS).split(":")[0], port=REDIS) as cache:
                 await cache.set("aio", "value", ttl=50)
                 self.assertEqual(await cache.get("aio"), "value")
                 with self.assertRaises(ValueError):
@@ -284,7 +282,7 @@ class Frameworks(unittest.TestCase):
 
 class LocksAndCounters(unittest.TestCase):
     def test_limits(self):
-        counts = limits.storage.storage_from_string(url(2))
+        counts = limits.storage.storage_from_string(url(PROXY))
         limiter = limits.strategies.FixedWindowRateLimiter(counts)
         limit = limits.parse("3/minute")
         self.assertEqual([limiter.hit(limit, "user") for _ in range(5)], [True] * 3 + [False] * 2)
@@ -293,7 +291,7 @@ class LocksAndCounters(unittest.TestCase):
         self.assertTrue(limiter.hit(limit, "user"))
 
     def test_sherlock(self):
-        with redis.Redis.from_url(url(1)) as one, redis.Redis.from_url(url(3)) as other:
+        with redis.Redis.from_url(url(PROXY)) as one, redis.Redis.from_url(url(PROXY)) as other:
             mine = sherlock.RedisLock("sherlock", client=one, expire=10, timeout=0.1, retry_interval=0.05)
             theirs = sherlock.RedisLock("sherlock", client=other, expire=10, timeout=0.1, retry_interval=0.05)
             self.assertTrue(mine.acquire(blocking=False))

@@ -8,7 +8,9 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.IntStream;
+import net.spy.memcached.BinaryConnectionFactory;
 import net.spy.memcached.CASResponse;
+import net.spy.memcached.DefaultConnectionFactory;
 import net.spy.memcached.MemcachedClient;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -31,13 +33,13 @@ import org.springframework.data.redis.core.StringRedisTemplate;
 
 /** Spring's cache over both of its clients, and memcached's, on a cluster that they take for one server. */
 class CachesTest {
-    private static InetSocketAddress node(String protocol, int number) {
-        String[] address = System.getenv(protocol).split(" ")[number].split(":");
+    private static InetSocketAddress service(String protocol) {
+        String[] address = System.getenv(protocol).split(":");
         return new InetSocketAddress(address[0], Integer.parseInt(address[1]));
     }
 
-    private static RedisStandaloneConfiguration redis(int number) {
-        InetSocketAddress node = node("REDIS", number);
+    private static RedisStandaloneConfiguration redis() {
+        InetSocketAddress node = service("REDIS");
         RedisStandaloneConfiguration standalone = new RedisStandaloneConfiguration(node.getHostString(), node.getPort());
         standalone.setDatabase(1);
         return standalone;
@@ -99,7 +101,7 @@ class CachesTest {
     @ValueSource(booleans = {false, true})
     void whatOneInstanceHasCachedAllFind(boolean byJedis) {
         List<AnnotationConfigApplicationContext> instances = IntStream.range(0, 3).mapToObj(number -> start(
-            byJedis ? new JedisConnectionFactory(redis(number)) : new LettuceConnectionFactory(redis(number)))).toList();
+            byJedis ? new JedisConnectionFactory(redis()) : new LettuceConnectionFactory(redis()))).toList();
         List<Books> books = instances.stream().map(instance -> instance.getBean(Books.class)).toList();
         assertEquals("book a 1", books.get(0).find("a"));
         assertEquals("book a 1", books.get(1).find("a"));
@@ -117,7 +119,7 @@ class CachesTest {
 
     @Test
     void templatesCountAndLock() {
-        LettuceConnectionFactory connections = new LettuceConnectionFactory(redis(1));
+        LettuceConnectionFactory connections = new LettuceConnectionFactory(redis());
         connections.afterPropertiesSet();
         connections.start();
         StringRedisTemplate redis = new StringRedisTemplate(connections);
@@ -128,9 +130,11 @@ class CachesTest {
         connections.destroy();
     }
 
-    @Test
-    void spymemcachedStoresAndCounts() throws Exception {
-        MemcachedClient client = new MemcachedClient(node("MEMCACHED", 0), node("MEMCACHED", 1));
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void spymemcachedStoresAndCounts(boolean binary) throws Exception {
+        MemcachedClient client = new MemcachedClient(
+            binary ? new BinaryConnectionFactory() : new DefaultConnectionFactory(), List.of(service("MEMCACHED")));
         assertTrue(client.set("m", 100, List.of(1, 2)).get());
         assertEquals(Map.of("m", List.of(1, 2)), client.getBulk("m", "none"));
         assertEquals(false, client.add("m", 100, "other").get());
@@ -139,6 +143,7 @@ class CachesTest {
         assertEquals(8, client.incr("n", 1));
         assertTrue(client.delete("m").get());
         assertNull(client.get("m"));
+        assertTrue(client.delete("n").get());
         client.shutdown();
     }
 }
