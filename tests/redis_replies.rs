@@ -498,6 +498,13 @@ fn a_malformed_request_that_arrives_in_pieces_is_refused_without_waiting_for_its
 }
 
 #[test]
+fn scripts_in_one_millisecond_see_different_times() {
+    let record = "EVAL 'local now = redis.call(\"time\") assert(now[2] == redis.call(\"time\")[2]) \
+                  return redis.call(\"sadd\", KEYS[1], now[1] .. \".\" .. now[2])' 1 window";
+    converse_in_memory(&[(record, ":1"); 20]);
+}
+
+#[test]
 fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
     let count = "'local n = redis.call(\"incrby\", KEYS[1], ARGV[1]) if n > 10 then return redis.call(\"get\", \"other\") end return {n, ARGV[1], true, nil, 5}'";
     let hash = "79c191737678e81e342efe9a9fd9eff7a5258cfa";

@@ -1,5 +1,7 @@
 //! Counters by command, and those that only Redis's `INFO` and memcached's `stats` report.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use super::commands::{COMMANDS_MAX, CommandIndex};
 use super::counters::LocalCounter;
 
@@ -96,6 +98,17 @@ impl Events {
         self.refused.push(command);
         self.has_any = true;
     }
+}
+
+/// Scripts run inside a key's change, which cannot reach its core's counters.
+static STOPPED_SCRIPTS: AtomicU64 = AtomicU64::new(0);
+
+pub fn count_stopped_script() {
+    STOPPED_SCRIPTS.fetch_add(1, Ordering::Relaxed);
+}
+
+pub fn stopped_scripts() -> u64 {
+    STOPPED_SCRIPTS.load(Ordering::Relaxed)
 }
 
 /// The requests of one command.

@@ -10,6 +10,7 @@ use super::latency::Operation;
 use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
 use super::metric::{Kind, Labels, Metric, Point, Read, Unit, Value, label};
+use super::protocols;
 use super::snapshot::Snapshot;
 use super::work::{LONG, Work, WorkCells};
 use crate::cluster::membership::{Stage, State};
@@ -74,6 +75,7 @@ const OTHERS: &[Metric] = &[
     gauge("buffer_taken", "Memory that cores have reserved from the budget of requests and responses in flight", Node(|s| s.buffers().taken() as u64)).unit(Unit::BYTES),
     gauge("connection_buffer_max", "Memory that the requests and responses of one client connection may use", Node(|s| s.facts().connection_bytes_max)).unit(Unit::BYTES),
     counter("copies_refused", "Values not copied between cores because requests in flight were over the memory budget", Node(|s| s.buffers().grants_refused() as u64)),
+    counter("scripts_stopped", "Runs of Lua scripts that exceeded their CPU time or memory", Node(|_| protocols::stopped_scripts())),
     counter("log_lines_lost", "Log lines lost because standard error was read too slowly", Node(|_| logs::lost())),
     gauge("clock_offset", "Clock skew between this machine and most members", Node(|s| s.node.clock_offset_ms)).unit(Unit::MS),
     gauge("draining", "1 while this node drains before it leaves", Node(|s| s.node.draining.into())),

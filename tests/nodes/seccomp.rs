@@ -320,6 +320,17 @@ fn a_cluster_forms_of_confined_nodes_and_replicates() {
 }
 
 #[test]
+fn a_confined_node_runs_and_stops_scripts() {
+    let mut command = node::command(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
+    confine(&mut command);
+    let node = Node::spawn(command);
+    let mut client = Client::connect(node.serving["redis"].as_str().unwrap());
+    client.send("EVAL 'while true do pcall(error) end' 1 k\r\nEVAL 'return 1' 1 k\r\n");
+    assert!(client.line().contains("HYPERCACHE_SCRIPT_CPU_LIMIT"));
+    assert!(client.line().starts_with(":1"));
+}
+
+#[test]
 fn what_no_test_here_comes_to_is_allowed_too() {
     let allowed = allowed();
     for (who, names) in ELSEWHERE {

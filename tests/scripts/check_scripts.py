@@ -79,7 +79,8 @@ def state(client, key):
     """A key's type, content and whether it expires."""
     kind = client("TYPE", key)
     whole = {b"+list\r\n": ("LRANGE", key, 0, -1), b"+zset\r\n": ("ZRANGE", key, 0, -1, "WITHSCORES")}
-    whole |= {b"+hash\r\n": ("HGETALL", key), b"+set\r\n": ("SMEMBERS", key)}
+    sorted_members = "local members = redis.call('smembers', KEYS[1]) table.sort(members) return members"
+    whole |= {b"+hash\r\n": ("HGETALL", key), b"+set\r\n": ("EVAL", sorted_members, 1, key)}
     return kind, client(*whole.get(kind, ("GET", key))), client("PTTL", key).startswith(b":-")
 
 

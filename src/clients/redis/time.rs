@@ -39,12 +39,12 @@ impl Moment {
         }
     }
 
-    /// Writes the reply to TIME.
-    pub fn push_time(&self, out: &mut Vec<u8>) {
+    /// Writes the reply to TIME, with `micros` below 1000 added.
+    pub fn push_time(&self, micros: u64, out: &mut Vec<u8>) {
         let ms = self.calendar.shown(self.now).0.0;
         push_array(out, 2);
         push_bulk(out, (ms / 1000).to_string().as_bytes());
-        push_bulk(out, (ms % 1000 * 1000).to_string().as_bytes());
+        push_bulk(out, (ms % 1000 * 1000 + micros).to_string().as_bytes());
     }
 
     /// How many bytes one request may copy, replies included. That work blocks its core.

@@ -73,6 +73,21 @@ fn a_script_that_exceeds_a_limit_changes_nothing() {
         assert!(reply.contains(error), "{excess}: {reply}");
         assert_eq!(client.ask("GETEX k PERSIST"), "before");
     }
+    assert!(cluster.node(0).metric("scripts_stopped_total") >= 2);
+}
+
+#[test]
+fn other_clients_get_a_turn_between_the_runaway_scripts_of_one() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_CORES", "1")]);
+    let (mut client, mut other) = (Client::of(&node), Client::of(&node));
+    let runaway = "EVAL 'while true do end' 0\r\n";
+    // The lookup of a new script would end the pass over the pipeline by itself.
+    assert!(client.ask(runaway.trim_end()).starts_with("-ERR "));
+    // So would a pipeline that is too long for the first read.
+    client.send(format!("{}GET seen\r\n", runaway.repeat(60)));
+    assert!(client.reply().starts_with("-ERR "));
+    assert_eq!(other.ask("SET seen yes"), "OK");
+    assert_eq!((0..60).map(|_| client.reply()).last().unwrap(), "yes");
 }
 
 #[test]
@@ -110,6 +125,16 @@ fn each_request_draws_its_own_random_numbers() {
         .flat_map(str::parse::<u32>)
         .collect();
     assert_eq!(numbers.len(), 4, "{replies}");
+}
+
+#[test]
+fn the_scripts_of_a_watched_transaction_share_a_limit() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("WATCH k"), "OK");
+    let reply = client.transaction(&["EVAL 'while true do end' 1 k"; 100]);
+    assert!(reply.starts_with("-ERR the script "), "{reply}");
+    assert!(node.metric("scripts_stopped_total") < 30);
 }
 
 #[test]

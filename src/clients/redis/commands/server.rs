@@ -39,7 +39,8 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
 
 /// TIME
 pub fn time(call: Call<'_, '_>) -> Called {
-    call.moment().push_time(&mut call.pipeline.responses.bytes);
+    call.moment()
+        .push_time(0, &mut call.pipeline.responses.bytes);
     Ok(None)
 }
 

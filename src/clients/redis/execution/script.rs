@@ -43,7 +43,6 @@ use crate::clients::redis::time::Moment;
 use crate::clients::service::Step;
 use crate::clients::update::{self, Update};
 use crate::cluster::pubsub::Messages;
-use crate::commands::change::Decide;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -132,6 +131,7 @@ enum Stage {
     /// Running on the first key. If the script wants the others too, it goes on with them.
     Runs(Update<Invocation>, Option<several_keys::Keys>),
     RunsOnAll(Box<several_keys::Work>),
+    RunsWithoutKeys(Box<Invocation>),
     /// It has replied in the pipeline, and may have messages.
     Replied(Arc<Invocation>),
     /// It is committed and has replied. Its messages are sent last.
@@ -235,7 +235,16 @@ impl ToRun {
 
     /// Runs the script at once, if that needs no other core or node and overtakes no request.
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
+        if lua::last_cpu_time().is_some() {
+            // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
+            return Ok(job(self.stage(script)));
+        }
         let (pipeline, config) = (call.pipeline, call.cluster.config());
+        if self.key.is_none() {
+            let invocation = self.invocation(script);
+            invocation.run_without_keys(&mut pipeline.responses);
+            return Ok(Stage::after_reply(&invocation).and_then(job));
+        }
         let is_here = |key: &mut Box<[u8]>| {
             call.context.view.solo()
                 && self.several.is_none()
@@ -243,7 +252,7 @@ impl ToRun {
                 && KeyHash::of(key).partition().core(config.cores) == config.core
         };
         let Some(key) = self.key.take_if(is_here) else {
-            return Ok(self.stage(script, pipeline).and_then(job));
+            return Ok(job(self.stage(script)));
         };
         let format = RedisFormat {
             reply: Reply::Number,
@@ -264,17 +273,15 @@ impl ToRun {
         })
     }
 
-    /// The stage that runs the script. One without keys runs and replies here.
-    fn stage(mut self, script: Arc<Script>, pipeline: &mut Pipeline<RedisFormat>) -> Option<Stage> {
+    /// The stage that runs the script.
+    fn stage(mut self, script: Arc<Script>) -> Stage {
         let (key, several) = (self.key.take(), self.several.take());
         let invocation = self.invocation(script);
         let Some(key) = key else {
-            let _unchanged = invocation.decide(None);
-            invocation.answer(&mut pipeline.responses);
-            return Stage::after_reply(&invocation);
+            return Stage::RunsWithoutKeys(Box::new(invocation));
         };
         let invocation = invocation.going_on_if(several.is_some());
-        Some(Stage::Runs(Update::new(&key, invocation), several))
+        Stage::Runs(Update::new(&key, invocation), several)
     }
 }
 
@@ -286,6 +293,7 @@ impl Work {
                 2 * pending.to_run.args.held()
             }
             Stage::Runs(update, _) => update.decides.weight(),
+            Stage::RunsWithoutKeys(invocation) => invocation.weight(),
             Stage::Loads(script) => 2 * script.text.len(),
             Stage::RunsOnAll(_) | Stage::Replied(_) | Stage::Publishes(_) | Stage::Done => 0,
         }
@@ -332,6 +340,10 @@ impl Work {
                         return Ok(step);
                     }
                 },
+                (Stage::RunsWithoutKeys(invocation), _) => {
+                    invocation.run_without_keys(&mut pipeline.responses);
+                    Stage::Publishes(invocation.take_messages())
+                }
                 (stage, None) => {
                     self.asked = stage.ask(&mut pipeline.fanout);
                     self.stage = stage;
@@ -397,7 +409,7 @@ impl Stage {
         if failure.is_none() {
             pending.note.is_stored(&script);
         }
-        Ok(pending.to_run.stage(script, pipeline).unwrap_or(Self::Done))
+        Ok(pending.to_run.stage(script))
     }
 }
 

@@ -14,6 +14,7 @@ use super::values::{Writer, push_reply};
 use super::{Host, Input, lenient, library, numbers};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
+use crate::telemetry::protocols;
 
 /// How many compiled scripts a thread keeps. Beyond that it starts anew.
 const SCRIPTS_MAX: usize = 1000;
@@ -194,6 +195,9 @@ impl Interpreter {
                 Err(line) => Err(raised(stack, script, line)),
             };
         });
+        if meter::stopped().is_some() && refusal.is_none() {
+            protocols::count_stopped_script();
+        }
         match meter::stopped() {
             Some(Stop::CpuTime) => Err(meter::out_of_time(input.cpu_limit)),
             Some(Stop::Memory | Stop::Refused) => Err(refusal.unwrap_or_else(meter::out_of_memory)),

@@ -40,6 +40,8 @@ struct Clocks {
     deadline: Option<Duration>,
     /// How far commands may still move the deadline.
     for_commands: Duration,
+    /// The first and the last reading.
+    readings: Option<(Duration, Duration)>,
 }
 
 thread_local! {
@@ -57,6 +59,7 @@ pub fn start(limit: Duration) {
         next_reading: Instant::now() + INTERVAL,
         deadline: None,
         for_commands: limit * COMMANDS_FACTOR,
+        readings: None,
     }));
 }
 
@@ -68,6 +71,12 @@ pub fn stop(reason: Stop) {
 
 pub fn stopped() -> Option<Stop> {
     STOP.get()
+}
+
+/// The CPU time of this thread's last run, roughly. `None` if it was too short to be measured.
+pub fn last_cpu_time() -> Option<Duration> {
+    let (first, last) = CLOCKS.get()?.readings?;
+    Some(last - first + INTERVAL)
 }
 
 /// Makes the next step read the clock, after work that may have been long.
@@ -95,6 +104,7 @@ fn check() -> bool {
         if used > *clocks.deadline.get_or_insert(used + clocks.limit) {
             stop(Stop::CpuTime);
         }
+        clocks.readings = Some((clocks.readings.map_or(used, |(first, _)| first), used));
         clocks.next_reading = now + INTERVAL;
         CLOCKS.set(Some(clocks));
     }

@@ -1,5 +1,8 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
+use std::cell::Cell;
+
+use super::fresh_seed;
 use crate::clients::redis::execution::across::{self, Drafts, Procedure};
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
@@ -10,7 +13,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
 };
-use crate::clients::redis::time::Moment;
+use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::settings::Scripts;
 
@@ -38,6 +41,8 @@ pub struct Commands<'a, 'd> {
     current: usize,
     may_write: bool,
     publisher: &'a Publisher,
+    /// See [`micros_within`]. Set by the first TIME.
+    micros: Option<u64>,
     effects: &'a mut Effects,
 }
 
@@ -62,13 +67,19 @@ pub fn runs_without_key(command: &Command) -> bool {
     )
 }
 
-/// Appends the reply to such a command.
-fn reply_without_key(command: &Command, args: Args<'_>, moment: &Moment, reply: &mut Vec<u8>) {
-    match (command.name, args.len()) {
-        ("time", _) => moment.push_time(reply),
-        (_, 1) => push_word(reply, "PONG"),
-        _ => push_bulk(reply, args.get(1)),
+/// The microseconds that TIME adds to a request's millisecond. Sliding windows name their entries by
+/// the time, and would count the requests of one millisecond as one.
+fn micros_within(now: UnixMs) -> u64 {
+    thread_local! {
+        static LAST: Cell<(UnixMs, u64)> = const { Cell::new((UnixMs(0), 0)) };
     }
+    let micros = match LAST.get() {
+        (last, micros) if last == now => (micros + 1) % 1000,
+        // Other nodes most likely start elsewhere. Half of the range is left for counting up.
+        _ => fresh_seed() % 500,
+    };
+    LAST.set((now, micros));
+    micros
 }
 
 impl<'a, 'd> Commands<'a, 'd> {
@@ -87,6 +98,7 @@ impl<'a, 'd> Commands<'a, 'd> {
             current: 0,
             may_write,
             publisher,
+            micros: None,
             effects,
         }
     }
@@ -127,9 +139,15 @@ impl<'a, 'd> Commands<'a, 'd> {
         let name = args.get(0);
         if let Some(command) = command {
             check(command, args)?;
-            match command.writes() {
-                true => self.publish(command, args, reply)?,
-                false => reply_without_key(command, args, &self.drafts[0].moment(), reply),
+            match (command.name, args.len()) {
+                _ if command.writes() => self.publish(command, args, reply)?,
+                ("time", _) => {
+                    let moment = self.drafts[0].moment();
+                    let micros = self.micros.get_or_insert_with(|| micros_within(moment.now));
+                    moment.push_time(*micros, reply);
+                }
+                (_, 1) => push_word(reply, "PONG"),
+                _ => push_bulk(reply, args.get(1)),
             }
         } else {
             let name = name[..name.len().min(64)].escape_ascii();

@@ -25,6 +25,9 @@ use crate::store::ValueView;
 /// Room for the usual reply, so that it is allocated once.
 const REPLY_BYTES: usize = 64;
 
+/// The scripts in one write of a transaction may together take this many times the limit for one.
+const RUNS_PER_WRITE: u32 = 10;
+
 /// A request for a script, without its arguments.
 #[derive(Debug)]
 pub struct Request {
@@ -48,7 +51,7 @@ pub fn fresh_seed() -> u64 {
 }
 
 impl Request {
-    /// Runs the script on a draft of its first key, and appends its reply. `args` is the whole request.
+    /// Runs the script as a part of a transaction, and appends its reply. `args` is the whole request.
     /// Returns the messages to publish once the draft is committed.
     ///
     /// # Errors
@@ -61,8 +64,14 @@ impl Request {
         reply: &mut Vec<u8>,
     ) -> Result<Messages, Error> {
         let mut effects = Effects::default();
-        self.run_on_first(args, draft, &mut effects, reply)?;
-        Ok(effects.messages)
+        let ran = self.run_on_first(args, draft, &mut effects, reply);
+        if let Some(took) = lua::last_cpu_time() {
+            let moment = draft.moment();
+            let share = took.div_duration_f64(moment.script_cpu_limit * RUNS_PER_WRITE);
+            // If this uses up the budget, the next request fails to begin, and goes in another write.
+            let _ = draft.charge((share * moment.work_bytes_max() as f64) as usize);
+        }
+        ran.map(|()| effects.messages)
     }
 
     fn run_on_first(
@@ -161,8 +170,14 @@ impl Invocation {
         }
     }
 
+    /// Runs a script that declares no key, and writes its reply.
+    pub fn run_without_keys(&self, responses: &mut Responses) {
+        let _unchanged = self.decide(None);
+        self.answer(responses);
+    }
+
     /// Writes the reply of the last run.
-    pub fn answer(&self, responses: &mut Responses) {
+    fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
             Ended::Replied(reply, _) => responses.bytes.extend_from_slice(reply),
             Ended::Failed(error) => error.answer(responses),

@@ -252,9 +252,17 @@ impl Work {
                 self.ask_to_write(Stage::FirstWrite, fanout);
             }
             Stage::FirstWrite => {
-                if let Some(error) = Error::of(&outcome(fanout, asked[0]), false) {
-                    return Err(error);
+                let outcome = outcome(fanout, asked[0]);
+                if matches!(outcome, Outcome::Unknown) && self.writes.len() > 1 {
+                    let first = self.writes[0].position + 1;
+                    return Err(Error::coded(
+                        "UNKNOWN",
+                        format!(
+                            "the script's result may be partial: KEYS[{first}] may have been written, and its other keys were not"
+                        ),
+                    ));
                 }
+                Error::of(&outcome, false).map_or(Ok(()), Err)?;
                 let verdict = self.writes[0].verdict.get().clone();
                 match verdict {
                     Verdict::Unchanged => self.ask_to_write(Stage::OtherWrites, fanout),
