@@ -1,5 +1,6 @@
 //! One owner that is slow or frozen delays no request through another node for long, and serves no old values after that. Times are simulated.
 
+use hypercache_data::clock::Version;
 use hypercache_data::cluster::message::{FORMAT, PeerOp};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::{Action, Consistency, LeaseAsk, Refresh};
@@ -16,8 +17,12 @@ const KEYS: usize = 40;
 const SLOW: usize = 4;
 
 fn start() -> World {
+    start_with_replicas(3)
+}
+
+fn start_with_replicas(replication: usize) -> World {
     let settings = WorldSettings {
-        replication: 3,
+        replication,
         keys: KEYS,
         ..SETTINGS
     };
@@ -346,4 +351,19 @@ fn a_grantor_that_a_stampede_makes_late_still_grants_the_only_lease() {
     }
     time_until(&mut world, |world| world.told.iter().all(Option::is_some));
     assert_eq!(told_to_compute(&world), (1, SLOW));
+}
+
+#[test]
+fn a_lease_is_not_lost_by_giving_up_on_the_only_owner() {
+    let mut world = start_with_replicas(1);
+    world.request(0, 0, Kind::Delete, Consistency::All);
+    run(&mut world, 20);
+    world.nodes[SLOW].slow_ms = 90;
+    // A conditional write that changes nothing leaves the owner behind.
+    world.attempt(0, 0, Ask::Remove(Version::ZERO, String::new()));
+    run(&mut world, 600);
+    assert!(left_behind(&world) > 0);
+    world.command(0, 0, LEASE, Consistency::One);
+    time_until(&mut world, |world| world.told.iter().all(Option::is_some));
+    assert_eq!(told_to_compute(&world), (1, 0));
 }

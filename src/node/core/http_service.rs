@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
+use super::listing::Awaited;
 use super::other_cores::ConnectionState;
 use super::{Core, spans};
 use crate::auth::Scope;
@@ -333,7 +334,9 @@ impl Core {
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Done {
         let (started, now) = self.meter.now();
-        let (scans, silent) = self.list_everywhere(state, &request.scan).await;
+        let (scans, silent) = self
+            .list_everywhere(state, &request.scan, Awaited::All)
+            .await;
         let piece = self.meter.begin(Work::Jobs);
         self.with_context(now, |context| {
             let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);

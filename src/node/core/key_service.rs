@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::listing::Awaited;
 use super::other_cores::ConnectionState;
 use super::sampling::Source;
 use super::{Core, spans};
@@ -104,7 +105,8 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
                     furthest = furthest.max(pipeline.fanout.furthest(core.id));
                 }
                 Step::Keys(request) => {
-                    let (scans, silent) = core.list_everywhere(state, &request).await;
+                    let (scans, silent) =
+                        core.list_everywhere(state, &request, Awaited::Quorum).await;
                     let (found, truncated) = request.merge(scans);
                     answer = Some(Answer::Keys(Keys {
                         keys: found,

@@ -1,7 +1,7 @@
 //! Gathers the keys of all nodes.
 //!
 //! Every acknowledged write is on a quorum of its owners, so a listing is complete without a
-//! minority of them. It uses that to go on without slow nodes.
+//! minority of them. Redis listings use that to go on without slow nodes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,6 +23,16 @@ const GRACE_MIN: Duration = Duration::from_millis(20);
 
 /// How long a listing goes without any answer before it asks a slow node too.
 const STALL: Duration = Duration::from_millis(50);
+
+/// The nodes that a listing waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaited {
+    /// All that are not dead. HTTP listings name each node that has not answered, and programs
+    /// take that for a failure.
+    All,
+    /// Enough to include a quorum of every key's owners.
+    Quorum,
+}
 
 /// The answers of other nodes to one listing.
 #[derive(Default)]
@@ -58,10 +68,14 @@ impl Core {
         &self,
         state: &ConnectionState,
         request: &Request,
+        awaited: Awaited,
     ) -> (Vec<KeyScan>, Vec<String>) {
         self.listings.acquire().await;
         let (view, began) = (self.view(), Instant::now());
-        let spare = spare_nodes(&view);
+        let spare = match awaited {
+            Awaited::All => 0,
+            Awaited::Quorum => spare_nodes(&view),
+        };
         let gathered = Rc::new(Gathered::default());
         let others = view
             .nodes()

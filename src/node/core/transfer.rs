@@ -2,6 +2,7 @@
 
 use super::Core;
 use super::http_service::Done;
+use super::listing::Awaited;
 use super::other_cores::ConnectionState;
 use crate::clients::http::{HttpFormat, scan, transfer};
 use crate::server::http::Form;
@@ -18,7 +19,9 @@ impl Core {
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Done {
         let (started, now) = self.meter.now();
-        let (scans, silent) = self.list_everywhere(state, &request.scan).await;
+        let (scans, silent) = self
+            .list_everywhere(state, &request.scan, Awaited::All)
+            .await;
         let piece = self.meter.begin(Work::Jobs);
         self.with_context(now, |context| {
             let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);

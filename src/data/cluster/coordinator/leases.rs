@@ -12,6 +12,7 @@
 //! A hit costs nothing extra, and a miss one message. If an owner fails or is behind, the next is
 //! tried. While any node lacks lease support, these reads are served as plain reads.
 
+use super::operations::Pending;
 use super::reads::{NOBODY, visible};
 use super::{Coordinator, Lane, Targets, Work, found};
 use crate::clock::{SteadyMs, UnixMs};
@@ -201,15 +202,22 @@ impl Coordinator {
 
     /// Asks the next owner if the one that a slot waits for has been left behind.
     pub(super) fn pass_over_grantor(&mut self, slot: usize, now: UnixMs) {
-        let pending = &mut self.operations.pending[slot];
-        if let Work::Lease(work) = &mut pending.work
-            && !self.peers.links[work.grantor.index()].lag.is_awaited()
-            && !work.insists
-        {
-            work.met_behind = true;
-            self.operations.renew_call(slot);
-            self.lease_failed(slot, now);
+        let Pending { place, work, .. } = &self.operations.pending[slot];
+        let (Work::Lease(work), Some(held)) = (work, &self.operations.batches[place.0]) else {
+            return;
+        };
+        let owners = Targets::of(&self.view, held.batch.command(place.1).hash.partition());
+        // Asked again, the same owner would say that the lease is taken: by the abandoned request.
+        let has_other = (owners.among(owners.reading & !work.tried))
+            .any(|(_, owner)| self.is_preferred_grantor(owner));
+        if self.waits_for(work.grantor) || !has_other {
+            return;
         }
+        if let Work::Lease(work) = &mut self.operations.pending[slot].work {
+            work.met_behind = true;
+        }
+        self.operations.renew_call(slot);
+        self.lease_failed(slot, now);
     }
 
     /// Requests the lease after a read found the value missing or stale.
