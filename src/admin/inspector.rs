@@ -1,5 +1,7 @@
 //! `/debug/key`: one item, read as a client would read it.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -33,6 +35,7 @@ impl Request {
     pub fn parse(
         query: Option<&[u8]>,
         session: &Session,
+        from: IpAddr,
         security: &Security,
         settings: &Settings,
     ) -> Result<Self, ApiError> {
@@ -46,7 +49,7 @@ impl Request {
             stored: keys::stored(&namespace, &key)?.into(),
             namespace,
             key: key.into(),
-            withheld: withheld(session, security, settings),
+            withheld: withheld(session, from, security, settings),
         })
     }
 
@@ -99,7 +102,21 @@ fn describe_element(element: &Element) -> Value {
 }
 
 /// The management port must not hand out values on easier terms than the client port does.
-fn withheld(session: &Session, security: &Security, settings: &Settings) -> Option<&'static str> {
+fn withheld(
+    session: &Session,
+    from: IpAddr,
+    security: &Security,
+    settings: &Settings,
+) -> Option<&'static str> {
+    // Network policies often open this port to monitors that may not reach the client port. Other
+    // loopback addresses do not count: a sidecar forwards remote connections from one.
+    let from = from.to_canonical();
+    let is_local = from == Ipv4Addr::LOCALHOST || from == Ipv6Addr::LOCALHOST;
+    if session.caller().identity().is_none() && !is_local {
+        return Some(
+            "this connection is neither authenticated nor from localhost, as a port-forward is",
+        );
+    }
     let tls = settings.security.api_tls.as_ref()?;
     if !session.is_encrypted() {
         return Some("the client port uses TLS, and this connection does not");

@@ -19,6 +19,7 @@ pub mod status;
 mod usage;
 
 use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -117,10 +118,10 @@ pub async fn run(
     });
     runtime::spawn(Rc::clone(&admin).tick());
     let (connections, counters) = (admin.control.connections(), &admin.node.security_counters);
-    server::accept(listener, "management", async |stream, _| {
+    server::accept(listener, "management", async |stream, from| {
         let room = server::make_room(connections, CONNECTIONS_MAX, &stream).await;
         match room {
-            Some(watch) => runtime::spawn(Rc::clone(&admin).serve(stream, watch)),
+            Some(watch) => runtime::spawn(Rc::clone(&admin).serve(stream, from.ip(), watch)),
             None => counters.management_connections_refused.count(),
         }
     })
@@ -137,18 +138,18 @@ impl Admin {
         }
     }
 
-    async fn serve(self: Rc<Self>, stream: Stream, watch: Watch) {
+    async fn serve(self: Rc<Self>, stream: Stream, from: IpAddr, watch: Watch) {
         let kind = ListenerKind::Management;
         let security = self.control.access().security();
         match security.tls(kind) {
             None => {
                 let session = Session::in_the_clear(kind);
-                self.serve_http(session, stream, watch).await;
+                self.serve_http(session, from, stream, watch).await;
             }
             Some(tls) => match tls::accept(stream, tls, &self.handshakes, &watch).await {
                 Ok(stream) => {
                     let session = Session::over_tls(kind, &stream, &security);
-                    self.serve_http(session, stream, watch).await;
+                    self.serve_http(session, from, stream, watch).await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a handshake on the management listener failed");
@@ -160,6 +161,7 @@ impl Admin {
     fn serve_http(
         self: Rc<Self>,
         session: Session,
+        from: IpAddr,
         stream: impl Transport,
         watch: Watch,
     ) -> impl Future<Output = ()> {
@@ -167,6 +169,7 @@ impl Admin {
             view_changes: self.control.watch(),
             last_members: RefCell::default(),
             session,
+            from,
             heartbeat: Cell::new(Instant::now()),
         };
         let shared = Rc::clone(&self.shared);
@@ -299,7 +302,7 @@ impl Admin {
     /// Responds to a request, or returns the job that it takes.
     fn answer(
         &self,
-        session: &Session,
+        state: &ConnectionState,
         head: &Head<'_>,
         route: Route<'_>,
         writer: &mut ResponseWriter<'_>,
@@ -319,7 +322,13 @@ impl Admin {
             Operation::ClusterDebug => return Ok(Some(Job::Reports(Topic::Debug))),
             Operation::Inspect => {
                 let (security, settings) = (self.control.access().security(), &self.node.settings);
-                let request = inspector::Request::parse(head.query, session, &security, settings)?;
+                let request = inspector::Request::parse(
+                    head.query,
+                    &state.session,
+                    state.from,
+                    &security,
+                    settings,
+                )?;
                 return Ok(Some(Job::Inspect(request)));
             }
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
@@ -420,6 +429,7 @@ pub enum Job {
 
 pub struct ConnectionState {
     session: Session,
+    from: IpAddr,
     view_changes: Rc<Alarm>,
     /// The last `members` event. Views change more often than the members in it.
     last_members: RefCell<Vec<u8>>,
@@ -534,7 +544,7 @@ impl HttpService for Admin {
             head, route, form, ..
         } = request;
         let answered = self.respond(pipeline, form, |writer| {
-            self.answer(&state.session, head, route, writer)
+            self.answer(state, head, route, writer)
         });
         answered.flatten().map(|job| (job, form))
     }

@@ -1,9 +1,12 @@
 //! What the dashboard asks of a node: the reports of all members, and one key. tests/dashboard
 //! uses the page itself.
 
+use std::net::{SocketAddr, TcpStream};
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use socket2::{Domain, Socket, Type};
 
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
@@ -100,6 +103,21 @@ fn the_inspector_finds_a_key_on_any_core_with_its_metadata() {
         assert!((3_000_000..=3_600_000).contains(&item["ttl_ms"].as_u64().unwrap()));
     }
     assert!(management.get("/debug/key?key=none").json()["item"].is_null());
+}
+
+#[test]
+fn the_inspector_shows_no_value_to_an_anonymous_caller_on_another_host() {
+    let node = Node::start(&[]);
+    node.connect().put("/v1/cache/k", b"secret");
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    let from: SocketAddr = "127.0.0.6:0".parse().unwrap();
+    let to: SocketAddr = node.serving["mgmt"].as_str().unwrap().parse().unwrap();
+    socket.bind(&from.into()).unwrap();
+    socket.connect(&to.into()).unwrap();
+    let mut management = Client::over(TcpStream::from(socket));
+    let found = management.get("/debug/key?key=k").json();
+    assert_eq!(found["item"]["bytes"], 6);
+    assert_eq!(found["item"].get("value_base64"), None);
 }
 
 #[test]
