@@ -11,6 +11,7 @@ use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Responses};
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::protocols::REDIS_ERROR_CODES;
 
 /// How the outcome of a command is written.
 #[derive(Clone, Copy, Debug)]
@@ -63,30 +64,15 @@ const ITEM_OVERHEAD: usize = 30;
 
 impl Format for RedisFormat {
     fn error_code(reply: &[u8]) -> Option<&'static str> {
-        const CODES: &[&str] = &[
-            "ERR",
-            "EXECABORT",
-            "LOADING",
-            "NOAUTH",
-            "NOPERM",
-            "NOPROTO",
-            "NOREPLICAS",
-            "NOSCRIPT",
-            "OOM",
-            "TRYAGAIN",
-            "UNKNOWN",
-            "WRONGPASS",
-            "WRONGTYPE",
-        ];
         let word = reply
             .strip_prefix(b"-")?
             .split(u8::is_ascii_whitespace)
             .next()?;
+        let mut codes = REDIS_ERROR_CODES.into_iter();
         Some(
-            CODES
-                .iter()
+            codes
                 .find(|code| code.as_bytes() == word)
-                .unwrap_or(&"_OTHER"),
+                .unwrap_or("_OTHER"),
         )
     }
 
@@ -297,4 +283,20 @@ fn part(bytes: &[u8], first: i32, last: i32) -> &[u8] {
     let (first, last) = (place(first), place(last).min(length - 1));
     let part = bytes.get(first as usize..(last + 1) as usize);
     part.unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_span_names_each_error_code_that_is_counted() {
+        for code in REDIS_ERROR_CODES {
+            let mut reply = Vec::new();
+            Error::coded(code, "why").write_with_code(&mut reply);
+            assert_eq!(RedisFormat::error_code(&reply), Some(code));
+        }
+        assert_eq!(RedisFormat::error_code(b"-user:7 no\r\n"), Some("_OTHER"));
+        assert_eq!(RedisFormat::error_code(b"+OK\r\n"), None);
+    }
 }
