@@ -33,8 +33,8 @@ pub struct Options {
     servers: Vec<Peer>,
     #[arg(long, value_delimiter = ',', default_value = "get,get-p16,put,put-p16")]
     scenarios: Vec<Load>,
-    /// How many requests to count, on one connection
-    #[arg(long, default_value_t = 16_000)]
+    /// How many requests to count
+    #[arg(long, default_value_t = 16_384)]
     requests: usize,
     /// Count this build of the node instead
     #[arg(long)]

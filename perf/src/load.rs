@@ -277,28 +277,37 @@ impl Load {
         Ok(outcome)
     }
 
-    /// Sends about so many requests on one connection, a pipeline at a time, after a warm-up and a
-    /// call of `warmed_up`. Returns their number.
+    /// Sends about so many requests, after a warm-up and a call of `warmed_up`. Returns their number.
     pub fn send(
         &self,
         requests: usize,
         warmed_up: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<usize> {
-        let (keys, mut pipeline) = (Vec::from_iter(self.keys.clone()), self.open()?);
-        let zipf = Zipf::new(self.zipf, keys.len());
-        let alone = self.variant("", |load| load.connections = 1);
-        let drawn = alone.draw(pipeline.stream, 0, &keys, &zipf);
-        pipeline.stream = drawn.stream;
-        let ends = Vec::from_iter(drawn.places.into_iter().step_by(self.pipeline));
-        let mut pipelines = ends.windows(2).cycle();
-        let mut send = |count: usize| {
-            let mut next = pipelines.by_ref().take(count);
-            next.try_for_each(|ends| pipeline.ask(&drawn.bytes[ends[0]..ends[1]], self.pipeline))
+        let (mut connections, mut chunk) = (self.connect()?, vec![0; READ_BYTES]);
+        for connection in &connections {
+            connection.stream.tcp.set_nonblocking(false)?;
+            connection.stream.tcp.set_read_timeout(Some(PATIENCE))?;
+        }
+        // In lockstep, so that the server finds the same work in each turn whatever its speed.
+        let mut round = |_| {
+            for connection in &mut connections {
+                connection.send(self.pipeline)?;
+            }
+            for connection in &mut connections {
+                while connection.outstanding > 0 {
+                    let began = Instant::now();
+                    if connection.receive(&mut chunk)? == 0 && began.elapsed() >= PATIENCE {
+                        return fail("no answer");
+                    }
+                }
+            }
+            Ok(())
         };
-        let count = requests.div_ceil(self.pipeline);
-        send(count.div_ceil(10))?;
+        let per_round = self.connections * self.pipeline;
+        let rounds = requests.div_ceil(per_round);
+        (0..rounds.div_ceil(10)).try_for_each(&mut round)?;
         warmed_up()?;
-        send(count).map(|()| count * self.pipeline)
+        (0..rounds).try_for_each(round).map(|()| rounds * per_round)
     }
 
     /// Opens all connections and draws their requests.

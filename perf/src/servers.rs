@@ -13,7 +13,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, set_parent_process_death_signal, waitid,
+};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::fail;
@@ -207,6 +209,9 @@ impl Cluster {
         for (node, addresses) in self.addresses.iter().enumerate() {
             let what = format!("{} sees all nodes alive", id(node));
             await_that(&what, || {
+                if self.pids().into_iter().any(has_ended) {
+                    return fail(format!("a node ended before {what}"));
+                }
                 let members = ask(&addresses.management, "GET", "/cluster/members");
                 let alive = |members: String| members.matches("\"alive\"").count();
                 Ok(members.is_ok_and(|members| alive(members) == self.nodes.len()))
@@ -277,6 +282,13 @@ pub fn claim_network() -> io::Result<(String, TcpListener)> {
             Some((network, claim))
         })
         .ok_or_else(|| io::Error::other("no loopback addresses are free"))
+}
+
+/// Whether a child process has ended. It can still be waited for afterwards.
+fn has_ended(pid: u32) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    let status = Pid::from_raw(pid as i32).map(|pid| waitid(WaitId::Pid(pid), options));
+    matches!(status, Some(Ok(Some(_))))
 }
 
 /// Waits until something holds.
