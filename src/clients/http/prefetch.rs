@@ -7,24 +7,31 @@ use memchr::memmem::Finder;
 
 /// Guesses the keys of the pipelined requests in `received`. Skips percent-encoded keys.
 pub fn pipelined_keys(received: &[u8]) -> impl Iterator<Item = &[u8]> {
-    static KEYS: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b" /v1/cache/"));
+    const BEFORE_KEY: &[u8] = b" /v1/cache/";
+    static KEYS: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(BEFORE_KEY));
     /// Enough for a few dozen requests.
     const AHEAD_BYTES_MAX: usize = 4 << 10;
-    let received = &received[..received.len().min(AHEAD_BYTES_MAX)];
-    let starts = KEYS.find_iter(received).map(|at| at + KEYS.needle().len());
-    let keys = starts.map_while(|start| until_target_ends(&received[start..]));
-    keys.filter(is_plain)
+    let mut rest = &received[..received.len().min(AHEAD_BYTES_MAX)];
+    let mut gap = 0;
+    let keys = std::iter::from_fn(move || {
+        // Requests mostly differ only in their keys, so the gap between two keys repeats.
+        if !rest
+            .get(gap..)
+            .is_some_and(|next| next.starts_with(BEFORE_KEY))
+        {
+            gap = KEYS.find(rest)?;
+        }
+        let key;
+        (key, rest) = split_key(&rest[gap + BEFORE_KEY.len()..])?;
+        Some((!rest.starts_with(b"%")).then_some(key))
+    });
+    keys.flatten()
 }
 
-/// The rest of the path of a request line, if its end has been received.
-fn until_target_ends(rest: &[u8]) -> Option<&[u8]> {
-    let end = memchr::memchr2(b' ', b'?', rest)?;
-    Some(&rest[..end])
-}
-
-/// Whether a key has no percent escapes, so that it can be hashed without decoding.
-fn is_plain(key: &&[u8]) -> bool {
-    !key.contains(&b'%')
+/// Splits at the end of a key or at its first percent escape, if that has been received.
+#[inline]
+fn split_key(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    Some(bytes.split_at(memchr::memchr3(b' ', b'?', b'%', bytes)?))
 }
 
 /// Guesses the key of the first request, unless it is percent-encoded.
@@ -35,7 +42,8 @@ pub fn first_key(received: &[u8]) -> Option<&[u8]> {
         .iter()
         .filter_map(|method| received.strip_prefix(*method));
     let rest = targets.next()?.strip_prefix(b"/v1/cache/")?;
-    until_target_ends(rest).filter(is_plain)
+    let (key, rest) = split_key(rest)?;
+    (!rest.starts_with(b"%")).then_some(key)
 }
 
 #[cfg(test)]
