@@ -260,6 +260,35 @@ impl Parser {
     /// [`Malformed`]. Framing is then lost, and parsing cannot continue.
     #[inline]
     pub fn parse(&mut self, bytes: &[u8], bytes_max: usize) -> Result<Parsed, Malformed> {
+        if self.at == 0
+            && self.rest.is_none()
+            && let Some(length) = self.parse_whole(&bytes[..bytes.len().min(bytes_max)])
+        {
+            return Ok(Parsed::Whole(length));
+        }
+        self.parse_in_steps(bytes, bytes_max)
+    }
+
+    /// The common case: an array that has arrived whole and is within all limits. Returns its
+    /// length. Anything else is left to [`Parser::parse_in_steps`].
+    fn parse_whole(&mut self, bytes: &[u8]) -> Option<usize> {
+        let (count, mut rest) = short_length(b'*', bytes)?;
+        self.spans.clear();
+        for index in 0..count {
+            let (argument, behind) = bulk_string(rest)?;
+            if index == 0 && argument.len() > NAME_BYTES_MAX {
+                return None;
+            }
+            let end = bytes.len() - behind.len() - 2;
+            self.add(end - argument.len(), end);
+            rest = behind;
+        }
+        Some(bytes.len() - rest.len())
+    }
+
+    /// Parses any request, as far as it has arrived.
+    #[inline(never)]
+    fn parse_in_steps(&mut self, bytes: &[u8], bytes_max: usize) -> Result<Parsed, Malformed> {
         if self.at == 0 {
             if self.rest.is_some() {
                 return self.parse_rest(bytes);
@@ -431,27 +460,48 @@ impl Parser {
 
 /// For speed only: guesses the first key of each request in `bytes`.
 pub fn keys_to_prefetch(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let (mut at, mut unread) = (0, 0);
+    let (mut rest, mut unread) = (bytes, 0);
     std::iter::from_fn(move || {
-        let argument = |at: usize| {
-            let (length, start) = number(bytes, at + 1).ok()??;
-            let argument = bytes.get(start..start + usize::try_from(length).ok()?)?;
-            Some((argument, start + argument.len() + 2))
-        };
         // The rest of a request is skipped only when the next key is wanted: an MGET is long.
-        while unread > 0 {
-            at = argument(at)?.1;
-            unread -= 1;
+        for _ in 0..unread {
+            rest = bulk_string(rest)?.1;
         }
-        let (arguments, start) = match bytes.get(at)? {
-            b'*' => number(bytes, at + 1).ok()??,
-            _ => return None,
-        };
-        let (_, start) = argument(start)?;
-        let (key, start) = argument(start)?;
-        (at, unread) = (start, arguments - 2);
+        let (arguments, behind) = short_length(b'*', rest)?;
+        let (_name, behind) = bulk_string(behind)?;
+        let (key, behind) = bulk_string(behind)?;
+        (rest, unread) = (behind, arguments.saturating_sub(2));
         Some(key)
     })
+}
+
+/// Splits off a whole bulk string of up to 9,999 bytes.
+#[inline(always)]
+fn bulk_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = short_length(b'$', bytes)?;
+    let (string, rest) = rest.split_at_checked(length)?;
+    Some((string, rest.strip_prefix(b"\r\n")?))
+}
+
+/// Splits off a line with the type `kind` and a length of up to four digits. `bytes` must be as long
+/// as the longest such line, which spares further bounds checks.
+#[inline(always)]
+fn short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let line = bytes.first_chunk::<7>()?;
+    if line[0] != kind {
+        return None;
+    }
+    let mut length = 0;
+    for at in 1..5 {
+        let digit = line[at].wrapping_sub(b'0');
+        if digit > 9 {
+            return None;
+        }
+        length = 10 * length + usize::from(digit);
+        if line[at + 1..at + 3] == *b"\r\n" {
+            return Some((length, &bytes[at + 3..]));
+        }
+    }
+    None
 }
 
 /// A malformed length prefix.
@@ -459,20 +509,7 @@ struct NoNumber;
 
 /// Parses a number and CRLF at `start`. Returns the number and the offset of the next line, or
 /// `None` if the line is incomplete.
-#[inline(always)]
 fn number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
-    // Fast path: the lengths of most names and keys have one or two digits.
-    match *bytes.get(start..).unwrap_or_default() {
-        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some(((ones - b'0').into(), start + 3))),
-        [tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((
-            (10 * (tens - b'0') + (ones - b'0')).into(),
-            start + 4,
-        ))),
-        _ => any_number(bytes, start),
-    }
-}
-
-fn any_number(bytes: &[u8], start: usize) -> Result<Option<(i64, usize)>, NoNumber> {
     let is_negative = bytes.get(start) == Some(&b'-');
     let digits = start + usize::from(is_negative);
     let mut number = 0;
@@ -544,6 +581,41 @@ mod tests {
         let parsed = parser.parse(whole, BYTES_MAX);
         assert_eq!(parsed, Ok(Parsed::Whole(whole.len())));
         assert_eq!(parser.args(whole).get(2), b"0123456789");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_common_case_is_parsed_as_any_other(
+            lengths in proptest::collection::vec(proptest::prop_oneof![0..70_usize, 95..105_usize, 9_995..10_005_usize], 0..4),
+            damage in proptest::option::of((0..80_usize, proptest::sample::select(&b"*$-019\r\nx"[..]))),
+            cut in 0..8_usize,
+            slack in -8..8_isize,
+        ) {
+            let strings = lengths.iter().map(|&length| format!("${length}\r\n{}\r\n", "1".repeat(length)));
+            let mut bytes = format!("*{}\r\n{}", lengths.len(), String::from_iter(strings)).into_bytes();
+            let bytes_max = bytes.len().saturating_add_signed(slack);
+            bytes.extend_from_slice(b"*1\r\n");
+            bytes.truncate(bytes.len() - cut);
+            if let Some((at, byte)) = damage && at < bytes.len() {
+                bytes[at] = byte;
+            }
+            let (mut parser, mut reference) = (Parser::default(), Parser::default());
+            assert_eq!(parser.parse(&bytes, bytes_max), reference.parse_in_steps(&bytes, bytes_max));
+            assert_eq!(format!("{parser:?}"), format!("{reference:?}"));
+        }
+    }
+
+    #[test]
+    fn the_keys_of_pipelined_requests_are_guessed() {
+        let set = format!(
+            "*3\r\n$3\r\nSET\r\n$3\r\none\r\n$100\r\n{}\r\n",
+            "v".repeat(100)
+        );
+        let requests = set + "*2\r\n$3\r\nGET\r\n$3\r\ntwo\r\n*2\r\n$3\r\nGET\r\n$3\r\ncu";
+        assert_eq!(
+            Vec::from_iter(keys_to_prefetch(requests.as_bytes())),
+            [b"one", b"two"]
+        );
     }
 
     #[test]
