@@ -372,35 +372,34 @@ const COMMANDS: &[Command] = &[
         "Stores the result of ZUNION.").needs(Write, OneAndCounted).returns(Always),
 ];
 
-/// The names packed into integers, for a fast binary search.
-const WORDS: [u128; COMMANDS.len()] = {
-    let mut words = [0; COMMANDS.len()];
-    let mut index = 0;
-    while index < words.len() {
-        words[index] = word(COMMANDS[index].name.as_bytes());
-        assert!(index == 0 || words[index - 1] < words[index], "sorted");
-        index += 1;
+/// A hash table with linear probing: the positions in [`COMMANDS`], by the [`bucket`] of their names.
+static POSITIONS: [u16; BUCKETS] = {
+    let mut positions = [VACANT; BUCKETS];
+    let mut position = 0;
+    while position < COMMANDS.len() {
+        let mut at = bucket(COMMANDS[position].name.as_bytes());
+        while positions[at] != VACANT {
+            at = (at + 1) % BUCKETS;
+        }
+        positions[at] = position as u16;
+        position += 1;
     }
-    words
+    positions
 };
 
-/// The longest name that fits in a `u128`.
-const NAME_BYTES_MAX: usize = 16;
+/// Most stay vacant, so that a search ends soon.
+const BUCKETS: usize = 4 * REDIS_COMMANDS_MAX;
+const VACANT: u16 = u16::MAX;
 
-/// Packs a lowercased name into an integer, preserving sort order. Returns 0 if it is too long.
+/// Hashes a name by its length and three of its letters, ignoring case.
 #[inline]
-const fn word(name: &[u8]) -> u128 {
-    let mut word = 0;
-    let mut index = 0;
-    if name.len() > NAME_BYTES_MAX {
+const fn bucket(name: &[u8]) -> usize {
+    let [first, second, .., last] = *name else {
         return 0;
-    }
-    while index < name.len() {
-        let letter = name[index].to_ascii_lowercase() as u128;
-        word |= letter << (8 * (NAME_BYTES_MAX - 1 - index));
-        index += 1;
-    }
-    word
+    };
+    let sample = u32::from_le_bytes([first, second, last, 0]) | 0x0020_2020;
+    let mixed = (sample | (name.len() as u32) << 24).wrapping_mul(0x9e37_79b1);
+    (mixed >> 20) as usize % BUCKETS
 }
 
 /// Looks up a command by name, ignoring case.
@@ -410,11 +409,16 @@ const fn word(name: &[u8]) -> u128 {
 /// If the command is unknown.
 #[inline]
 pub fn find(name: &[u8]) -> Result<&'static Command, Error> {
-    match WORDS.binary_search(&word(name)) {
-        // Trailing zero bytes do not change the packed name, so compare the length too.
-        Ok(index) if COMMANDS[index].name.len() == name.len() => Ok(&TABLE.commands[index]),
-        _ => Err(unknown(name)),
+    let mut at = bucket(name);
+    while let Some(command) = TABLE.commands.get(usize::from(POSITIONS[at])) {
+        let known = command.name.as_bytes();
+        let is_same = |(known, letter): (&u8, &u8)| *known == letter.to_ascii_lowercase();
+        if known.len() == name.len() && known.iter().zip(name).all(is_same) {
+            return Ok(command);
+        }
+        at = (at + 1) % BUCKETS;
     }
+    Err(unknown(name))
 }
 
 /// The position in the table of a command that [`find`] returned.
@@ -439,6 +443,17 @@ fn unknown(name: &[u8]) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commands_are_sorted_and_listed_once() {
+        assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
+    }
+
+    #[test]
+    fn a_name_in_the_bucket_of_a_command_is_not_taken_for_it() {
+        assert_eq!(bucket(b"inxr"), bucket(b"incr"));
+        assert!(find(b"inxr").is_err());
+    }
 
     #[test]
     fn commands_are_found_in_either_case_and_others_are_named() {
