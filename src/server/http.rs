@@ -123,7 +123,9 @@ impl<S: HttpService> Protocol<S> for Http {
             if handled == self.limits.pipeline_depth || pipeline.is_full() {
                 return Next::Write;
             }
-            if let Some(next) = self.receive_chunks(input, budget) {
+            if self.chunked.is_some()
+                && let Some(next) = self.receive_chunks(input, budget)
+            {
                 return next;
             }
             let parsed = self
@@ -189,7 +191,7 @@ impl<S: HttpService> Protocol<S> for Http {
             input.consume(consumed);
             self.continued = false;
             if let Some(job) = job {
-                return Next::Run(job);
+                return Next::Run(Box::new(job));
             }
             if pipeline.closes {
                 return Next::Read;

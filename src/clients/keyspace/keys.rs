@@ -48,7 +48,7 @@ pub fn check_right(
 /// # Errors
 ///
 /// As [`check`].
-#[inline]
+#[inline(always)]
 pub fn stored<'k>(namespace: &Namespace, key: &'k [u8]) -> Result<Cow<'k, [u8]>, ApiError> {
     check(namespace, key)?;
     Ok(namespace.stored(key))

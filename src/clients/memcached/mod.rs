@@ -226,7 +226,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         self.parser.go_on(parsed.rest);
         match job {
             None => Handled::Done(whole),
-            Some(job) => Handled::Job(whole, job),
+            Some(job) => Handled::Job(whole, Box::new(job)),
         }
     }
 

@@ -142,22 +142,32 @@ impl Connection {
         if args.len() == 0 {
             return Handled::Done(length);
         }
-        let mut handled = command_of(args.get(0), args.len(), length).and_then(|command| {
-            let request = Request {
-                command,
-                args,
-                length,
-            };
-            run(service, state, request, session, budget, pipeline)
-        });
-        if let Ok(Handled::Job(length, Job::Publish(batch))) = &mut handled {
-            *length += pushing::gather(service, state, session, batch, &bytes[*length..]);
-            self.is_in_pipeline = *length < bytes.len();
-        }
-        handled.unwrap_or_else(|error| {
-            refuse(args.get(0), &error, session, pipeline);
-            Handled::Done(length)
-        })
+        // Not `and_then`: a closure would get a stack frame of its own, and its result be copied.
+        let error = match command_of(args.get(0), args.len(), length) {
+            Ok(command) => {
+                let request = Request {
+                    command,
+                    args,
+                    length,
+                };
+                match run(service, state, request, session, budget, pipeline) {
+                    Ok(Handled::Done(length)) => return Handled::Done(length),
+                    Ok(Handled::Job(mut length, mut job)) => {
+                        if let Job::Publish(batch) = &mut *job {
+                            let behind = &bytes[length..];
+                            length += pushing::gather(service, state, session, batch, behind);
+                            self.is_in_pipeline = length < bytes.len();
+                        }
+                        return Handled::Job(length, job);
+                    }
+                    Ok(handled) => return handled,
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        refuse(args.get(0), &error, session, pipeline);
+        Handled::Done(length)
     }
 
     /// Rejects a partially received request, or waits for the rest.
@@ -240,7 +250,7 @@ struct Request<'a> {
 }
 
 /// Authorizes a request. Returns the step to take before trying again, if there is one.
-#[inline]
+#[inline(always)]
 fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
@@ -260,10 +270,12 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
                     .all(|(other, key)| caller.may(scope, &other, key))
         })
     };
-    match admit(command.scope)? {
-        None if command.also_reads(args) => admit(Some(Scope::Read)),
-        None if command.is_admin_request(args) => admit(Some(Scope::Admin)),
-        next => Ok(next),
+    // Without `?`, which would copy the large result for every request.
+    match admit(command.scope) {
+        Ok(None) if command.also_reads(args) => admit(Some(Scope::Read)),
+        Ok(None) if command.is_admin_request(args) => admit(Some(Scope::Admin)),
+        Ok(None) => Ok(None),
+        not_admitted => not_admitted,
     }
 }
 
@@ -274,7 +286,7 @@ fn traced(session: &Session, name: &'static str) -> trace::Request {
 }
 
 /// Authorizes a request, then runs or queues it. An error means that it did neither.
-#[inline]
+#[inline(always)]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
@@ -288,8 +300,10 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Result<Handled<Job>, Error> {
     service.begin_span(pipeline, || traced(session, command.name));
-    if let Some(next) = authorize(service, state, command, args, session)? {
-        return Ok(Handled::Not(next));
+    match authorize(service, state, command, args, session) {
+        Ok(None) => {}
+        Ok(Some(next)) => return Ok(Handled::Not(next)),
+        Err(error) => return Err(error.into()),
     }
     // EXEC authorizes the queued requests again, because the policy may have changed.
     for &scope in session.scopes_to_run(command) {
@@ -351,7 +365,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             endpoint: &|| service.endpoint(state),
             counters: service.counters(),
         };
-        call.answer()
+        call.answer().map(|job| job.map(Box::new))
     });
     if let Some((counters, weight, began)) = timed {
         let took = service.uptime().saturating_sub(began);
@@ -431,11 +445,11 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         Turn::Run(mut commit) => {
             commit.is_tracked = session.is_tracked();
             service.begin_span(pipeline, || traced(session, "batch"));
-            return Handled::Job(0, Job::Transaction(commit));
+            return Handled::Job(0, Box::new(Job::Transaction(commit)));
         }
         // Counts the request.
         Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
-        Turn::Publish(messages) => return Handled::Job(0, script::publish(messages)),
+        Turn::Publish(messages) => return Handled::Job(0, Box::new(script::publish(messages))),
         Turn::Done => session.exec = None,
     }
     Handled::Done(0)

@@ -122,7 +122,8 @@ impl Format for RedisFormat {
 }
 
 /// Writes a value as a bulk string. This is the hot path.
-#[inline]
+// Inlined, it lies behind so many branches that the compiler takes it for cold and inlines nothing.
+#[inline(never)]
 fn value(responses: &mut Responses, value: ValueView<'_>) {
     if let ValueView::Bytes(bytes) = value
         && !responses.has_room_for(bytes.len())

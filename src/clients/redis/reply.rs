@@ -180,9 +180,16 @@ impl From<ApiError> for Error {
 }
 
 /// Writes a header: the type byte `kind`, then `length`.
-#[inline(always)]
+#[inline]
 pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
-    push_line(out, &[kind], length as u64, b"\r\n");
+    let digit = |unit: usize| b'0' + (length / unit % 10) as u8;
+    // Most lengths are short, and take a third of the instructions this way.
+    match length {
+        ..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+        10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+        100..1000 => out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+        _ => push_line(out, &[kind], length as u64, b"\r\n"),
+    }
 }
 
 #[inline]
@@ -242,4 +249,18 @@ pub fn push_word(out: &mut Vec<u8>, word: &str) {
     out.push(b'+');
     out.extend_from_slice(word.as_bytes());
     out.extend_from_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lengths_are_written_in_decimal() {
+        for length in (0..1_100).chain([usize::MAX]) {
+            let mut out = Vec::new();
+            push_length(&mut out, b'$', length);
+            assert_eq!(out, format!("${length}\r\n").as_bytes());
+        }
+    }
 }

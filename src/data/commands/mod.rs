@@ -36,7 +36,7 @@ pub struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    #[inline]
+    #[inline(always)]
     pub fn new(key: &'a [u8], action: Action<'a>, consistency: Consistency) -> Self {
         Self {
             hash: KeyHash::of(key),

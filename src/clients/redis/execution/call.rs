@@ -88,10 +88,12 @@ impl Call<'_, '_> {
                 multi_key::combined(self, translate)
             }
             Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
-                match translate(self.args, &self.moment())? {
-                    Effect::Action(action, reply) => self.run(action, reply),
-                    Effect::Decided(_) => self.read_modify_write(),
-                    Effect::Queried(reply) => query::run(self, reply),
+                match translate(self.args, &self.moment()) {
+                    Ok(Effect::Action(Action::Get, reply)) => self.read(reply),
+                    Ok(Effect::Action(action, reply)) => self.run(action, reply),
+                    Ok(Effect::Decided(_)) => self.read_modify_write(),
+                    Ok(Effect::Queried(reply)) => query::run(self, reply),
+                    Err(error) => Err(error),
                 }
             }
         }
@@ -140,7 +142,7 @@ impl Call<'_, '_> {
     /// # Errors
     ///
     /// For a write to a key that cannot exist.
-    #[inline]
+    #[inline(always)]
     pub fn run(self, action: Action<'_>, reply: Reply) -> Called {
         let key = match self.session.stored(self.command.key(self.args)) {
             Ok(key) => key,
@@ -151,6 +153,20 @@ impl Call<'_, '_> {
             false => self.write_level(),
         };
         let command = KeyCommand::new(&key, action, consistency);
+        let resp = self.session.resp;
+        let format = RedisFormat { reply, resp };
+        execute(&command, format, self.cluster, self.pipeline, self.context);
+        Ok(None)
+    }
+
+    /// [`Call::run`] for a plain read. With a constant action, none is copied or examined.
+    #[inline(always)]
+    fn read(self, reply: Reply) -> Called {
+        let key = match self.session.stored(self.command.key(self.args)) {
+            Ok(key) => key,
+            Err(error) => return self.miss(error),
+        };
+        let command = KeyCommand::new(&key, Action::Get, self.read_level());
         let resp = self.session.resp;
         let format = RedisFormat { reply, resp };
         execute(&command, format, self.cluster, self.pipeline, self.context);

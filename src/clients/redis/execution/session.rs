@@ -52,7 +52,7 @@ impl Session {
     /// # Errors
     ///
     /// If the key is empty or too long.
-    #[inline]
+    #[inline(always)]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
         Ok(keys::stored(&self.database, key)?)
     }
