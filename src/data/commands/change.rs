@@ -67,6 +67,12 @@ pub trait Decide: fmt::Debug + Send + Sync {
     fn needs_version(&self) -> bool {
         true
     }
+
+    /// Whether the decision that has just been made took long. The changes queued behind it then
+    /// wait for another write, so that the core can serve others in between.
+    fn was_slow(&self) -> bool {
+        false
+    }
 }
 
 /// An increment or decrement of a decimal value.
@@ -200,6 +206,11 @@ impl<V> Change<V> {
             (Self::Decided(decides), _) => decides.needs_version(),
             _ => false,
         }
+    }
+
+    /// See [`Decide::was_slow`].
+    pub fn was_slow(&self) -> bool {
+        matches!(self, Self::Decided(decides) if decides.was_slow())
     }
 
     /// Converts the values to another representation.

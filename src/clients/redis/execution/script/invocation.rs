@@ -191,6 +191,10 @@ impl Decide for Invocation {
         false
     }
 
+    fn was_slow(&self) -> bool {
+        lua::last_cpu_time().is_some()
+    }
+
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let mut draft = Draft::new(present, self.moment, self.request.resp);
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));

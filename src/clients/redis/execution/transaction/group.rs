@@ -260,6 +260,10 @@ impl Decide for Group {
         matches!(self.access, Access::Watched(_))
     }
 
+    fn was_slow(&self) -> bool {
+        crate::clients::redis::lua::last_cpu_time().is_some()
+    }
+
     fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
         let progress = &mut *self.progress.get();
         progress.decided.clear();

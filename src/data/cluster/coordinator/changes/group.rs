@@ -10,6 +10,7 @@
 //! - If the first change finds its condition unmet, so may its followers, on the same proven item.
 //!   They must have been queued before the owners were asked.
 //! - A change that depends on the item's version ends the group: that version is not known yet.
+//!   So does a slow script.
 
 use std::ops::Deref;
 
@@ -117,7 +118,7 @@ impl Coordinator {
             return made;
         };
         let mut outcomes = vec![change.outcome(version, made.number)];
-        let mut worked_bytes = 0;
+        let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
         for position in 0..*size {
             let Some(&next) = versions.peek() else { break };
             made.expires_at = self.end_of(first.key, made.expires_at, now);
@@ -125,12 +126,14 @@ impl Coordinator {
             worked_bytes += present.map_or(0, |present| present.value.len());
             let follower = self.follower(first, position);
             let Some(Action::Change(condition, change)) = follower
-                .filter(|_| worked_bytes <= WORKED_BYTES_MAX)
+                .filter(|_| worked_bytes <= WORKED_BYTES_MAX && !was_slow)
                 .map(|command| command.action)
             else {
                 break;
             };
-            let (mut after, outcome) = match change.make(condition, present) {
+            let after = change.make(condition, present);
+            was_slow = change.was_slow();
+            let (mut after, outcome) = match after {
                 Ok(after) => {
                     let outcome = change.outcome(next, after.number);
                     (after.into_owned(), outcome)
@@ -178,9 +181,12 @@ impl Coordinator {
             true => self.changes.turns.followers(work.hash) * usize::from(work.queued),
             false => work.group.size,
         };
+        let mut goes_on = !was_slow(first);
         let followers = (0..size).map_while(|position| {
-            let follower = self.follower(first, position)?;
-            self.make(&follower, newest, now)?.err()
+            let follower = self.follower(first, position).filter(|_| goes_on)?;
+            let unchanged = self.make(&follower, newest, now)?.err();
+            goes_on = !was_slow(&follower);
+            unchanged
         });
         let all = std::iter::once(unchanged).chain(followers);
         work.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
@@ -217,6 +223,10 @@ impl Coordinator {
         }
         batches
     }
+}
+
+fn was_slow(command: &Command<'_>) -> bool {
+    matches!(&command.action, Action::Change(_, change) if change.was_slow())
 }
 
 /// A value's metadata, if it is kept from eviction.

@@ -1,7 +1,9 @@
 //! Conditional writes among nodes that answer at once.
 
 use super::*;
-use crate::commands::change::{Addition, Beyond, Change, Condition};
+use crate::commands::change::{
+    Addition, Beyond, Change, Condition, Decide, Made, Present, Unchanged,
+};
 
 pub(super) struct Nodes {
     pub(super) nodes: Vec<Coordinator>,
@@ -538,4 +540,33 @@ fn increments_whose_write_got_no_answer_are_all_unknown_and_not_repeated() {
         }
     });
     assert_eq!(outcomes, vec![Err("Unknown".to_owned()); 3]);
+}
+
+#[derive(Debug)]
+struct SlowScript;
+
+impl Decide for SlowScript {
+    fn decide(&self, _: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+        Ok(Made::default())
+    }
+
+    fn needs_version(&self) -> bool {
+        false
+    }
+
+    fn was_slow(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn slow_scripts_do_not_share_a_write() {
+    let mut trio = Nodes::new();
+    let before = trio.nodes[0].sent().1;
+    for _ in 0..4 {
+        let script = Action::Change(Condition::Any, Change::Decided(Arc::new(SlowScript)));
+        start_at(&mut trio.nodes[0], script, Consistency::Quorum, trio.now);
+    }
+    trio.carry();
+    assert_eq!(trio.nodes[0].sent().1 - before, 4 * 2);
 }
