@@ -112,7 +112,8 @@ fn withheld(
     // loopback addresses do not count: a sidecar forwards remote connections from one.
     let from = from.to_canonical();
     let is_local = from == Ipv4Addr::LOCALHOST || from == Ipv6Addr::LOCALHOST;
-    if session.caller().identity().is_none() && !is_local {
+    let caller = session.caller().identity();
+    if caller.is_none_or(|caller| caller.is_anonymous()) && !is_local {
         return Some(
             "this connection is neither authenticated nor from localhost, as a port-forward is",
         );

@@ -104,6 +104,8 @@ pub struct Identity {
     pub partial: Arc<[PartialScope]>,
 }
 
+const ANONYMOUS: &str = "anonymous";
+
 impl Identity {
     pub fn new(id: Arc<str>, scopes: Scopes) -> Self {
         Self {
@@ -131,7 +133,11 @@ impl Identity {
 
     /// A caller without credentials, where none are needed: it has every scope.
     pub fn anonymous() -> Self {
-        Self::new(Arc::from("anonymous"), Scopes::ALL)
+        Self::new(Arc::from(ANONYMOUS), Scopes::ALL)
+    }
+
+    pub fn is_anonymous(&self) -> bool {
+        *self.id == *ANONYMOUS
     }
 }
 
