@@ -11,11 +11,9 @@ import tempfile
 from nodes import API, MEMCACHED, REDIS, Cluster
 
 NODES = 3
-# Each read sees the write before it, whichever nodes are asked.
-LEVELS = {"HYPERCACHE_READ_CONSISTENCY": "QUORUM", "HYPERCACHE_WRITE_CONSISTENCY": "QUORUM"}
 
 node, *command = sys.argv[1:]
-with tempfile.TemporaryDirectory() as work, Cluster(node, work, [2] * NODES, **LEVELS) as cluster:
+with tempfile.TemporaryDirectory() as work, Cluster(node, work, [2] * NODES) as cluster:
     ports = {"API": API, "REDIS": REDIS, "MEMCACHED": MEMCACHED}
     addresses = {
         name: " ".join(cluster.address(number, port) for number in range(1, NODES + 1)) for name, port in ports.items()
