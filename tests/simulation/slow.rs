@@ -1,6 +1,5 @@
 //! One owner that is slow or frozen delays no request through another node for long, and serves no old values after that. Times are simulated.
 
-use hypercache_data::clock::Version;
 use hypercache_data::cluster::message::{FORMAT, PeerOp};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::{Action, Consistency, LeaseAsk, Refresh};
@@ -358,9 +357,11 @@ fn a_lease_is_not_lost_by_giving_up_on_the_only_owner() {
     let mut world = start_with_replicas(1);
     world.request(0, 0, Kind::Delete, Consistency::All);
     run(&mut world, 20);
+    // The answer to a write is too late, which leaves the owner behind.
+    world.nodes[SLOW].slow_ms = 210;
+    world.request(0, 0, Kind::Delete, Consistency::Quorum);
+    run(&mut world, 5);
     world.nodes[SLOW].slow_ms = 90;
-    // A conditional write that changes nothing leaves the owner behind.
-    world.attempt(0, 0, Ask::Remove(Version::ZERO, String::new()));
     run(&mut world, 600);
     assert!(left_behind(&world) > 0);
     world.command(0, 0, LEASE, Consistency::One);

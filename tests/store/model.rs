@@ -16,7 +16,8 @@ use crate::support::*;
 
 /// Lengths on both sides of what the store treats differently.
 const LENS: [usize; 8] = [0, 1, 100, 3000, 16_383, 16_384, 100_000, 400_000];
-const BYTES_MAX: usize = 1 << 20;
+/// A mebibyte beside the floors. In less, the largest value can displace a kept one.
+const BYTES_MAX: usize = (1 << 20) + (96 << 10);
 
 /// A write whose content follows from its key, version and origin, as in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
