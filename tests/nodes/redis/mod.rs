@@ -11,6 +11,5 @@ mod pipelines;
 mod pubsub;
 mod scripts;
 mod scripts_on_several_keys;
-mod slow_node;
 mod tracking;
 mod transactions;
