@@ -12,7 +12,7 @@
 //!    [stored](crate::namespace::Namespace::stored) form of the key. Reject unsupported features by
 //!    name instead of ignoring them. See [`http::router`] and [`http::key_requests`].
 //! 3. **Renderer.** Implement [`Format`] to serialize a command's
-//!    [`Outcome`](crate::commands::Outcome). Keep it small: it is stored while the command waits
+//!    [`Outcome`]. Keep it small: it is stored while the command waits
 //!    for another core. See [`http::render`].
 //! 4. **Execute.** Call [`execute`] with the command and the format. It responds immediately or
 //!    forwards the command to the key's core, and keeps responses in request order.

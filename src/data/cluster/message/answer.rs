@@ -316,7 +316,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Appends the answer to a [`PeerOp::Write`]. Unless it is a refusal, it ends with the owner's
+    /// Appends the answer to a [`WriteOp`]. Unless it is a refusal, it ends with the owner's
     /// configuration, which older releases skip.
     pub fn encode_with(&self, configuration: Configuration, out: &mut Vec<u8>) {
         let start = out.len();

@@ -180,7 +180,7 @@ pub struct ExchangeOp<'a> {
 /// One operation of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerOp<'a> {
-    /// Stores a write that the sender has just stamped. Only [`Answer::Stored`] confirms that it is
+    /// Stores a write that the sender has just stamped. Only [`super::Answer::Stored`] confirms that it is
     /// newer than the receiver's item.
     Write(WriteOp<'a>),
     /// Stores a hint or repair if it is newer by version, then origin.
@@ -232,14 +232,14 @@ pub enum PeerOp<'a> {
     /// Reads a key's item, and requests its lease if the value needs recomputing.
     Lease(LeaseOp<'a>),
     /// Nothing was written under this ballot, and nothing will be. Version zero means that the sender
-    /// no longer waits for its turn. Answered [`Answer::Stored`].
+    /// no longer waits for its turn. Answered [`super::Answer::Stored`].
     Withdraw {
         /// The key.
         key: &'a [u8],
         /// The ballot to withdraw.
         ballot: (Version, Origin),
     },
-    /// The sender has served reads of these keys. Answered [`Answer::Stored`].
+    /// The sender has served reads of these keys. Answered [`super::Answer::Stored`].
     Touch {
         /// The hashes of the keys, in any partitions.
         hashes: Hashes<'a>,
@@ -252,7 +252,7 @@ pub enum PeerOp<'a> {
     },
     /// `Prepare` and `Accept` in one.
     Propose(ProposeOp<'a>),
-    /// The sender acknowledges writes without waiting for the receiver. Answered [`Answer::Stored`].
+    /// The sender acknowledges writes without waiting for the receiver. Answered [`super::Answer::Stored`].
     Behind,
 }
 
