@@ -368,3 +368,17 @@ fn a_lease_is_not_lost_by_giving_up_on_the_only_owner() {
     time_until(&mut world, |world| world.told.iter().all(Option::is_some));
     assert_eq!(told_to_compute(&world), (1, 0));
 }
+
+/// On busy machines, healthy peers are late now and then too.
+#[test]
+fn reads_avoid_a_frozen_owner_although_the_others_were_late_once() {
+    let mut world = start();
+    for node in 1..SLOW {
+        world.nodes[node].slow_ms = 30;
+        longest_wait_ms(&mut world);
+        world.nodes[node].slow_ms = 0;
+    }
+    world.pause(SLOW);
+    let onset = longest_wait_ms(&mut world);
+    assert!(onset <= 50, "{onset} ms");
+}

@@ -23,6 +23,8 @@ pub(super) struct Latency {
     /// The moving average in milliseconds, times [`SMOOTHING`]; `None` before the first answer.
     average: Option<u64>,
     slow_until: SteadyMs,
+    /// Whether the frame in flight is late.
+    is_stalled: bool,
 }
 
 impl Latency {
@@ -33,6 +35,7 @@ impl Latency {
     /// Records the answer to the frame in flight, or its failure.
     pub(super) fn ended(&mut self, now: SteadyMs, late_ms: u64) {
         self.check(now, late_ms);
+        self.is_stalled = false;
         if let Some(sent) = self.sent.take() {
             let took = now.since(sent);
             let average = self.average.unwrap_or(took * SMOOTHING);
@@ -43,10 +46,15 @@ impl Latency {
     /// Marks the peer as slow if its frame in flight is late. Returns whether it is.
     pub(super) fn check(&mut self, now: SteadyMs, late_ms: u64) -> bool {
         let is_late = self.sent.is_some_and(|sent| now.since(sent) > late_ms);
+        self.is_stalled = is_late;
         if is_late {
             self.note_late(now);
         }
         is_late
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     pub(super) fn note_late(&mut self, now: SteadyMs) {

@@ -10,7 +10,7 @@ use crate::commands::{Command, Outcome};
 use crate::store::ValueView;
 
 /// The turn of owners that a forwarded read tries only after all others.
-pub(super) const LAST_TURN: usize = 2;
+pub(super) const LAST_TURN: usize = 3;
 
 /// A read that any one owner may answer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +48,7 @@ impl Coordinator {
         Some(NOBODY)
     }
 
-    /// Asks the next owner: same zone first; slow, suspect or draining last. False if none is left.
+    /// Asks the next owner: same zone first, then slow ones; stalled, suspect or draining last. False if none is left.
     pub(super) fn forward(
         &mut self,
         command: &Command<'_>,
@@ -57,7 +57,8 @@ impl Coordinator {
     ) -> bool {
         let owners = Targets::of(&self.view, command.hash.partition());
         let (me, key) = (self.view.me(), command.key);
-        for turn in 0..=LAST_TURN {
+        // Once an owner has declined, a quorum answers sooner than a stalled owner.
+        for turn in 0..=LAST_TURN - usize::from(work.met_behind) {
             for (position, &owner) in owners.readers().iter().enumerate() {
                 if owner == me || work.tried & 1 << position != 0 || self.turn_of(owner) != turn {
                     continue;
@@ -77,21 +78,17 @@ impl Coordinator {
     }
 
     /// An owner's place in the order of [`Coordinator::forward`].
-    pub(super) fn turn_of(&self, owner: NodeIx) -> usize {
-        match self.view.node(owner) {
-            Some(node)
-                if node.state == State::Alive
-                    && !node.draining
-                    && !self.is_slow(owner)
-                    && self.waits_for(owner) =>
-            {
-                usize::from(!self.view.is_near(owner))
-            }
-            _ => LAST_TURN,
+    fn turn_of(&self, owner: NodeIx) -> usize {
+        let node = self.view.node(owner);
+        let is_well = node.is_some_and(|node| node.state == State::Alive && !node.draining);
+        match is_well && !self.is_stalled(owner) {
+            false => LAST_TURN,
+            true if self.is_slow(owner) => LAST_TURN - 1,
+            true => usize::from(!self.view.is_near(owner)),
         }
     }
 
-    /// Asks a prompt owner too if a forwarded read waits for a slow one. Returns whether it did.
+    /// Asks another owner too if a forwarded read waits for a stalled one. Returns whether it did.
     pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
         let Work::Forward(work) = &self.operations.pending[slot].work else {
             return false;
@@ -103,7 +100,7 @@ impl Coordinator {
             let owners = Targets::of(&this.view, command.hash.partition());
             let mut untried = owners.among(owners.reading & !work.tried);
             let is_prompt = |owner| owner != this.view.me() && this.turn_of(owner) < LAST_TURN;
-            this.is_slow(work.last)
+            this.is_stalled(work.last)
                 && untried.any(|(_, owner)| is_prompt(owner))
                 && this.forward(&command, &mut work, call)
         });
@@ -138,7 +135,7 @@ impl Coordinator {
         let knows = !asked && self.knows(&command, &work);
         self.operations.batches[batch] = Some(held);
         self.operations.pending[slot].work = Work::Forward(work);
-        if work.open > 0 {
+        if asked || work.open > 0 && !work.met_behind {
             return;
         }
         if work.met_behind {

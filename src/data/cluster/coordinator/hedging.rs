@@ -1,8 +1,8 @@
 //! Keeps one slow owner from delaying reads that the other owners can serve.
 //!
 //! A forwarded read chooses an owner that is not slow ([`crate::cluster::latency`]). If its owner
-//! turns slow meanwhile, the next tick *hedges*: it asks a prompt owner too, and the first answer
-//! counts. A read asks no owner twice, and hedges only to prompt ones. That bounds the extra load.
+//! turns slow meanwhile, the next tick *hedges*: it asks another owner too, and the first answer
+//! counts. A read asks no owner twice, and hedges only to ones that are not stalled. That bounds the extra load.
 //!
 //! A conditional write that another owner has refused retries without waiting for a slow one. Its
 //! first owner is passed over only once it is behind (`lagging`), which all nodes agree on.
@@ -34,6 +34,13 @@ impl Coordinator {
     pub fn is_slow(&self, node: NodeIx) -> bool {
         let link = self.peers.links.get(node.index());
         link.is_some_and(|link| link.latency.is_slow(self.steady.now()))
+    }
+
+    /// Whether a peer is late right now, or is behind. On busy machines every peer is slow now and
+    /// then, and this tells the worst from the rest.
+    pub(super) fn is_stalled(&self, node: NodeIx) -> bool {
+        let link = self.peers.links.get(node.index());
+        link.is_some_and(|link| link.latency.is_stalled() || !link.lag.is_awaited())
     }
 
     /// Bitmask of the slow owners among `whom`.

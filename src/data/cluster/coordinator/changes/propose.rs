@@ -111,8 +111,14 @@ impl Coordinator {
         let targets = work.targets;
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
-        let prompt = peers & self.in_reach(&targets) & !self.slow_among(&targets, peers);
-        let whom = if prompt == 0 { peers } else { prompt };
+        let in_reach = peers & self.in_reach(&targets);
+        let prompt = in_reach & !self.slow_among(&targets, peers);
+        let running = targets
+            .among(in_reach)
+            .filter(|&(_, owner)| !self.is_stalled(owner));
+        let running = running.fold(0, |bits, (bit, _)| bits | bit);
+        let whom = [prompt, running].into_iter().find(|&owners| owners != 0);
+        let whom = whom.unwrap_or(peers);
         let call = self.operations.call(slot);
         for (bit, owner) in targets.among(whom) {
             if self.push(owner, Lane::Data, call, &PeerOp::Propose(*op)) {
