@@ -36,51 +36,56 @@
 //! items gone, tables and slab shrink to less than the last quarter.
 
 mod changes;
+mod clearing;
 mod forgetting;
+mod lending;
+mod prefetch;
 mod quotas;
 mod recency;
 mod resize;
+mod room;
+#[cfg(test)]
+mod tests;
 mod usage;
 
-use std::fmt;
-use std::mem::size_of;
-use std::sync::Arc;
-
 use super::accounts::Accounts;
-use super::attributes::Attributes;
-use super::block::Block;
 use super::change_log::ChangeLog;
 use super::curve::Curve;
 use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
 use super::floors::Floors;
-use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS, Shortage};
-use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem, ValueView};
+use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
+use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
 use super::kept::{Kept, Tiers};
 use super::list::List;
-use super::marks::{Fate, Mark, Marks, Name};
+use super::marks::{Fate, Marks};
 use super::partition::Partitions;
-use super::permit::{CopyPermit, CopyPermits};
-use super::pool::{Pool, SHARD_BYTES_MAX, Size};
+use super::permit::CopyPermits;
+use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::slab::Slab;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
+use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
+use clearing::Rounds;
 use forgetting::Overdue;
+pub use prefetch::PREFETCHED_MAX;
+pub(super) use prefetch::look_at;
 pub use quotas::QUOTAS_MAX;
+use std::fmt;
+use std::mem::size_of;
+use std::sync::Arc;
 
 /// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
 const FIXED_SHARE: usize = 4;
+
 /// One item may use 1/N of a shard.
 const ITEM_SHARE: usize = 2;
+
 /// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
-
-/// Maximum keys per [`Shard::prefetch`]: a few more than the loads a CPU core can have in flight.
-pub const PREFETCHED_MAX: usize = 16;
 
 /// How many items a scan prefetches at a time.
 const FETCHED_AT_ONCE: usize = 64;
@@ -149,50 +154,6 @@ pub struct ShardStats {
     pub too_large: u64,
 }
 
-/// The pause after a round, as a multiple of its duration. Bounds the cost of frequent marks.
-const REST_PER_ROUND: u64 = 16;
-/// The longest pause between rounds.
-const REST_MS_MAX: u64 = 60_000;
-
-/// Background passes over all partitions that apply clears and marks.
-#[derive(Debug, Default)]
-struct Rounds {
-    next: PartitionId,
-    /// Partitions remaining in the current round.
-    left: usize,
-    /// When the current or last round began.
-    began: UnixMs,
-    /// The earliest start of the next round.
-    rests_until: UnixMs,
-    /// Arrival time of the oldest clear or mark that the current round applies.
-    covers: Option<UnixMs>,
-    /// Arrival time of the oldest clear or mark waiting for the next round.
-    waits: Option<UnixMs>,
-}
-
-impl Rounds {
-    fn is_due(&self, now: UnixMs) -> bool {
-        self.left == 0 && self.waits.is_some() && now >= self.rests_until
-    }
-
-    fn begin_if_due(&mut self, now: UnixMs) {
-        if self.is_due(now) {
-            (self.left, self.began) = (PARTITION_COUNT, now);
-            self.covers = self.waits.take();
-        }
-    }
-
-    fn go_on(&mut self, now: UnixMs) {
-        self.next = PartitionId::new(self.next.index() + 1).unwrap_or(PartitionId::FIRST);
-        self.left -= 1;
-        if self.left == 0 {
-            self.covers = None;
-            let took_ms = now.0.saturating_sub(self.began.0);
-            self.rests_until = UnixMs(now.0 + REST_MS_MAX.min(REST_PER_ROUND * took_ms));
-        }
-    }
-}
-
 /// What a new item replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replaces {
@@ -200,30 +161,6 @@ enum Replaces {
     Another,
     /// The same write, with different attributes.
     Itself,
-}
-
-/// The size of a CPU cache line.
-const LINE_BYTES: usize = 64;
-
-/// How many leading cache lines to touch, plus the last. The hardware prefetcher loads the rest.
-const LINES_MAX: usize = 8;
-
-/// Touches a key and its value to load them into the CPU cache.
-#[inline]
-pub(super) fn look_at(key: &[u8], value: ValueView<'_>) -> u64 {
-    u64::from(key.first().unwrap_or(&0) ^ look_at_lines(value.bytes()))
-}
-
-#[inline]
-fn look_at_lines(bytes: &[u8]) -> u8 {
-    let mut seen = *bytes.last().unwrap_or(&0);
-    for line in 0..LINES_MAX {
-        match bytes.get(line * LINE_BYTES) {
-            Some(byte) => seen ^= byte,
-            None => break,
-        }
-    }
-    seen
 }
 
 /// Everything one core stores. See the module's comment.
@@ -389,42 +326,6 @@ impl Shard {
         Some((id, item.is_kept()))
     }
 
-    /// Loads the items of these keys into the CPU cache ahead of their lookups. Changes nothing.
-    ///
-    /// A lookup is a chain of dependent loads that may each miss the cache: table, slot, page,
-    /// item. Sequential lookups stall on each miss in turn. Running many chains back to back lets
-    /// the CPU overlap them (Chen, Ailamaki, Gibbons and Mowry, "Improving hash join performance
-    /// through prefetching", 2004). Plain loads suffice; no prefetch instructions are needed.
-    ///
-    /// Ignores keys beyond the first [`PREFETCHED_MAX`].
-    pub fn prefetch(&self, hashes: &[KeyHash]) {
-        let mut ids = [None; PREFETCHED_MAX];
-        for (id, hash) in ids.iter_mut().zip(hashes) {
-            *id = self.partitions.guess(*hash);
-        }
-        self.fetch(ids.into_iter().flatten());
-    }
-
-    /// Loads these items into the CPU cache. No load depends on an item's header.
-    #[inline]
-    fn fetch(&self, ids: impl Iterator<Item = ItemId>) {
-        let mut seen = 0;
-        for id in ids {
-            seen ^= look_at_lines(self.slab[id].bytes());
-        }
-        std::hint::black_box(seen);
-    }
-
-    /// Flags the key's item as stale if a soft mark covers it. [`Shard::peek`] does not do this.
-    pub fn heed_soft_marks(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
-        if self.all_marks().into_iter().any(Marks::has_soft)
-            && let Some((id, item)) = self.partitions.find(&self.slab, hash, key)
-            && self.fate_of(&item) == Fate::Stale
-        {
-            self.make_stale(id, now);
-        }
-    }
-
     /// Reads a key without updating the stats or the eviction policy.
     pub fn peek(&self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         let item = self.slab.item(self.find(hash, key)?);
@@ -443,78 +344,11 @@ impl Shard {
         self.stored(id)
     }
 
-    /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
-    /// `None` if the item is not visible or the permit limit is reached.
-    pub fn lend(
-        &mut self,
-        hash: KeyHash,
-        key: &[u8],
-        any_level: bool,
-        now: UnixMs,
-    ) -> Option<CopyPermit> {
-        let id = self.find(hash, key)?;
-        self.slab[id].is_visible(now).then_some(())?;
-        self.permits.give(id, any_level)
-    }
-
-    /// Revokes all permits. Call it when the set of reads this core may serve changes.
-    pub fn revoke_permits(&mut self) {
-        self.permits.revoke_all();
-    }
-
-    /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
-    /// that was read and its number of sampled reads.
-    pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
-        let mut hits = Vec::new();
-        self.permits.sweep(|id, uses| {
-            let item = &self.slab[id];
-            hits.push((item.hash(), id));
-            used(item.hash(), item.key(), uses);
-        });
-        for (hash, id) in hits {
-            self.touch_item(hash, id);
-            self.note_hit(hash);
-        }
-    }
-
-    /// The number of outstanding permits, and the total revoked.
-    pub fn permits(&self) -> (usize, u64) {
-        (self.permits.len(), self.permits.revoked())
-    }
-
     /// Finds the key's item, unless a clear or a hard mark hides it.
     #[inline]
     fn find(&self, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
         let (id, item) = self.partitions.find(&self.slab, hash, key)?;
         self.fate_of(&item).is_shown().then_some(id)
-    }
-
-    #[inline]
-    fn fate_of(&self, item: &Block) -> Fate {
-        if item.version() >= self.all_kept_from {
-            return Fate::Kept;
-        }
-        self.fate_by_marks(item)
-    }
-
-    fn fate_by_marks(&self, item: &Block) -> Fate {
-        match self.fate(item.key(), item.version(), item.attributes()) {
-            Fate::Stale if item.is_tombstone() => Fate::Kept,
-            fate => fate,
-        }
-    }
-
-    /// The effect of clears and marks on a value with this key, version and attributes.
-    pub fn fate(&self, key: &[u8], version: Version, attributes: Attributes<'_>) -> Fate {
-        match version {
-            _ if version >= self.all_kept_from => Fate::Kept,
-            _ if version < self.kept_from => Fate::Forgotten,
-            _ => {
-                let fates = self.all_marks();
-                let [fate, own] = fates.map(|marks| marks.fate(key, version, attributes));
-                fate.max(own)
-            }
-        }
     }
 
     /// The item as replicas should see it; `None` if it is forgotten.
@@ -526,37 +360,6 @@ impl Shard {
             Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None, self.heat(id))),
             Fate::Deleted(until) => Some(StoredItem::new(item, Some(until), Heat::UNKNOWN)),
             Fate::Forgotten => None,
-        }
-    }
-
-    /// Whether the key can be stored at this version, given clears and marks.
-    pub fn keeps(&self, key: &[u8], version: Version) -> bool {
-        version >= self.all_kept_from || version >= self.kept_from(key)
-    }
-
-    fn all_marks(&self) -> [&Marks; 2] {
-        [&self.marks, &self.own_marks]
-    }
-
-    /// The lowest version at which the key can be stored.
-    pub fn kept_from(&self, key: &[u8]) -> Version {
-        let [from, own] = self.all_marks().map(|marks| marks.kept_from(key));
-        self.kept_from.max(from).max(own)
-    }
-
-    /// The lowest version of this key and attributes that no clear or mark, hard or soft, covers.
-    pub fn unmarked_from(&self, key: &[u8], attributes: Attributes<'_>) -> Version {
-        let marks = self.all_marks();
-        let [from, own] = marks.map(|marks| marks.unmarked_from(key, attributes));
-        self.kept_from.max(from).max(own)
-    }
-
-    /// The first version after all partial marks: tag marks and soft marks.
-    pub fn after_partial_marks(&self) -> Version {
-        let [newest, own] = self.all_marks().map(Marks::newest_partial);
-        match newest.max(own) {
-            Version::ZERO => Version::ZERO,
-            newest => newest.next(),
         }
     }
 
@@ -643,30 +446,6 @@ impl Shard {
         }
     }
 
-    /// Flags an item as stale, keeping its version, origin and eviction position.
-    fn make_stale(&mut self, id: ItemId, now: UnixMs) -> ItemId {
-        let item = self.slab.item(id);
-        let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
-        let attributes = item.attributes().made_stale();
-        let copied;
-        let noted = NewItem {
-            key: &key,
-            version: known.version,
-            origin: known.origin,
-            expires_at: known.expires_at,
-            attributes: attributes.get(),
-            kept: item.is_kept(),
-            body: match item.value() {
-                ValueView::Shared(value) => Body::Shared(Arc::clone(value)),
-                ValueView::Bytes(value) => {
-                    copied = value.to_vec();
-                    Body::Inline(&copied)
-                }
-            },
-        };
-        self.replace(id, hash, &noted, Replaces::Itself, now)
-    }
-
     /// Checks a write against the size limits.
     ///
     /// # Errors
@@ -720,140 +499,6 @@ impl Shard {
     /// When the tombstone of a delete at `now` expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
         UnixMs(now.0.saturating_add(self.tombstone_ttl_ms))
-    }
-
-    /// Inserts a tombstone for a removed item.
-    fn bury(&mut self, key: &[u8], item: Resident, expires_at: UnixMs, kept: bool, now: UnixMs) {
-        let hash = KeyHash::of(key);
-        let write = Write {
-            hash,
-            key,
-            version: item.version,
-            origin: item.origin,
-            content: Content::Tombstone { expires_at, kept },
-        };
-        self.insert(hash, &write.item(kept), now);
-    }
-
-    /// Whether [`Shard::clear_step`] has work at `now`.
-    pub fn is_clearing(&self, now: UnixMs) -> bool {
-        self.rounds.left > 0 || self.rounds.is_due(now)
-    }
-
-    /// Arrival time of the oldest clear or mark that is not yet applied to every item.
-    pub fn removing_since(&self) -> Option<UnixMs> {
-        self.rounds.covers.or(self.rounds.waits)
-    }
-
-    /// Evicts up to `count` values, never kept ones. Returns the number evicted.
-    pub fn evict(&mut self, count: usize) -> usize {
-        let evicted = (0..count)
-            .take_while(|_| self.evict_one(Shortage::Items))
-            .count();
-        self.make_room(self.items_max, &mut ItemId::default());
-        self.tidy(evicted);
-        evicted
-    }
-
-    /// Clears all writes up to `version`. They become invisible at once, [`Shard::clear_step`]
-    /// frees them, and late arrivals are rejected as stale.
-    pub fn clear(&mut self, version: Version, now: UnixMs) {
-        let kept_from = version.next();
-        if kept_from > self.kept_from {
-            self.kept_from = kept_from;
-            self.rounds.rests_until = UnixMs(0);
-            self.curve.clear(None);
-            self.begin_clearing(now);
-        }
-    }
-
-    /// Like [`Shard::clear`], for items covered by `marks`, which must be the full set. A mark
-    /// leaves the set only once this shard has applied it ([`Shard::removing_since`]) or everything
-    /// is cleared.
-    pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
-        if *marks != self.marks {
-            self.marks = Arc::clone(marks);
-            let kept_from = self.kept_from;
-            self.own_marks.retain(|name, own| {
-                let known = marks.get(name).unwrap_or_default();
-                own.version > known.version && own.version >= kept_from
-            });
-            self.begin_clearing(now);
-        }
-    }
-
-    /// Marks these names locally, ahead of the cluster. Older marks in flight do not undo this.
-    pub fn mark(&mut self, names: &[Name], mark: Mark, now: UnixMs) {
-        if !names.is_empty() {
-            for name in names {
-                self.own_marks.add(name.clone(), mark);
-            }
-            self.begin_clearing(now);
-        }
-    }
-
-    fn begin_clearing(&mut self, now: UnixMs) {
-        self.permits.revoke_all();
-        self.log_everything();
-        let marks = self.all_marks().into_iter();
-        let marks = marks.filter(|marks| !marks.is_empty());
-        let newest = marks.map(|marks| marks.newest().next()).max();
-        self.all_kept_from = self.kept_from.max(newest.unwrap_or_default());
-        self.rounds.waits.get_or_insert(now);
-    }
-
-    /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
-    /// as many, give or take a partition.
-    ///
-    /// Returns whether there is more to do.
-    pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
-        self.rounds.begin_if_due(now);
-        let mut left = steps_max;
-        while self.rounds.left > 0 && left > 0 {
-            let partition = self.rounds.next;
-            let ids = self.partitions.ids(partition);
-            let fates = ids.map(|id| (id, self.fate_of(&self.slab[id])));
-            let marked = fates.filter(|(_, fate)| *fate != Fate::Kept && !is_left_out(*fate));
-            let marked: Vec<_> = marked.take(left).collect();
-            let (mut deleted, mut stale) = (Vec::new(), Vec::new());
-            for &(id, fate) in &marked {
-                let item = self.slab.item(id);
-                match fate {
-                    Fate::Stale => {
-                        stale.push(item.key().to_vec());
-                        continue;
-                    }
-                    Fate::Deleted(until) => {
-                        let known = (item.resident(), until, item.is_kept());
-                        deleted.push((item.key().to_vec(), known));
-                    }
-                    Fate::Kept | Fate::Forgotten => {}
-                }
-                if self.curve.keys() > 0 && self.curve.samples(item.hash()) {
-                    self.curve.remove(item.hash());
-                }
-                self.remove(id);
-            }
-            for (key, (item, until, kept)) in deleted {
-                // Without floors, do not purge another tombstone to make room for this one.
-                if kept || self.floors.enabled || self.tombstones.len() < self.tombstones_max {
-                    self.bury(&key, item, until, kept, now);
-                }
-            }
-            // By key, not id: making room for one item may move or evict another.
-            for key in stale {
-                self.heed_soft_marks(KeyHash::of(&key), &key, now);
-            }
-            self.tidy(marked.len());
-            // The partition may have more marked items, so the next step revisits it.
-            if marked.len() == left {
-                return true;
-            }
-            let looked_at = marked.len() + self.partitions.len(partition);
-            self.rounds.go_on(now);
-            left = left.saturating_sub(looked_at);
-        }
-        self.rounds.left > 0
     }
 
     /// Removes up to `steps_max` items of a partition, tombstones included. Returns how many.
@@ -1036,108 +681,6 @@ impl Shard {
         self.make_room_and_link(id, now)
     }
 
-    /// Makes room for an unlisted item, then links it into its list and the wheel.
-    fn make_room_and_link(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
-        let item = self.slab.item(id);
-        let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
-        match (is_kept, is_tombstone) {
-            (true, true) => {
-                let charge = item.charge();
-                while let Some(surplus) = self.kept.surplus(charge) {
-                    self.retire_tombstone(surplus);
-                }
-            }
-            (false, true) => {
-                while self.tombstones.len() >= self.tombstones_max
-                    && let Some(oldest) = self.tombstones.front()
-                {
-                    self.retire_tombstone(oldest);
-                }
-            }
-            (false, false) => self.make_room_in_quota(id),
-            (true, false) => {}
-        }
-        self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
-        if !is_tombstone {
-            self.count_value(id);
-        }
-        let group = self.group_of(id);
-        match (is_kept, is_tombstone) {
-            (true, _) => self.kept.insert(&mut self.slab, id),
-            (_, true) => self.tombstones.push_back(&mut self.slab, id),
-            _ => self.groups[group].policy.insert(&mut self.slab, id),
-        }
-        self.wheel.insert(&mut self.slab, id, now);
-        id
-    }
-
-    /// Evicts until at most `len_max` values are listed and the byte bound holds.
-    fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
-        while self.len > len_max || self.bytes() > self.bytes_max {
-            // If only bytes are over the limit, try compaction before eviction.
-            if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
-                continue;
-            }
-            let shortage = match self.len > len_max {
-                true => Shortage::Items,
-                false => Shortage::Bytes,
-            };
-            if !self.drop_one(shortage) {
-                break;
-            }
-        }
-        debug_assert!(
-            self.bytes() <= self.bytes_max,
-            "an item that was let in does not fit"
-        );
-    }
-
-    /// Evicts a value or, if there is none, purges whatever is least needed.
-    fn drop_one(&mut self, shortage: Shortage) -> bool {
-        self.evict_one(shortage) || self.purge_overdue(true) || self.purge_oldest()
-    }
-
-    fn evict_one(&mut self, shortage: Shortage) -> bool {
-        let victim = self.take_victim(self.groups.to_evict_from(shortage));
-        victim.inspect(|&id| self.retire_evicted(id)).is_some()
-    }
-
-    /// Takes a group's next victim out of its list and the wheel, and counts its eviction.
-    fn take_victim(&mut self, group: GroupId) -> Option<ItemId> {
-        let id = self.groups[group].policy.evict(&mut self.slab)?;
-        self.accounts.of(self.slab[id].key()).usage.evictions += 1;
-        self.uncount_value(id);
-        self.wheel.remove(&mut self.slab, id);
-        self.stats.evicted_items += 1;
-        self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
-        Some(id)
-    }
-
-    /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
-    /// only for a value of nearly half the size of a small shard.
-    fn purge_oldest(&mut self) -> bool {
-        let oldest = self.tombstones.front().or_else(|| self.kept.oldest());
-        oldest.inspect(|&id| self.purge(id)).is_some()
-    }
-
-    fn purge(&mut self, id: ItemId) {
-        match self.slab[id].is_tombstone() {
-            true => self.stats.tombstones_purged += 1,
-            false => self.stats.unkept += 1,
-        }
-        self.unschedule(id);
-        self.unlist(id);
-        self.forget_for_good(self.slab[id].hash(), id);
-    }
-
-    /// Takes a tombstone out of its queue, which is at its limit.
-    fn retire_tombstone(&mut self, id: ItemId) {
-        self.stats.tombstones_purged += 1;
-        self.unschedule(id);
-        self.unlist(id);
-        self.retire(id);
-    }
-
     /// Takes an item out of its list and the wheel, and frees it without raising its floor.
     fn remove(&mut self, id: ItemId) {
         self.unschedule(id);
@@ -1178,84 +721,6 @@ impl Shard {
             self.let_go(value);
         }
     }
-
-    /// Compacts fragmented size classes: at most one page for each item `removed`.
-    #[inline]
-    fn tidy(&mut self, removed: usize) {
-        for _ in 0..removed {
-            match self.slab.pool.wasteful() {
-                Some(size) => self.evacuate(size, None),
-                None => break,
-            }
-        }
-    }
-
-    /// Releases unused memory, moving at most one page of items. Returns whether there was any.
-    fn shrink(&mut self, unlisted: &mut ItemId) -> bool {
-        if self.slab.pool.give_back_spare() {
-            return true;
-        }
-        let size = self.slab.pool.sparse();
-        size.inspect(|&size| self.evacuate(size, Some(unlisted)))
-            .is_some()
-    }
-
-    /// Moves the items of one page to other pages. `unlisted` is the item being written, which is
-    /// only in its table so far; it is updated if that item moves.
-    #[cold]
-    fn evacuate(&mut self, size: Size, mut unlisted: Option<&mut ItemId>) {
-        let evacuation = self.slab.pool.begin_evacuation(size);
-        for &from in &evacuation.used {
-            self.permits.revoke(from);
-            let to = self.slab.pool.copy(from);
-            let item = &self.slab[to];
-            self.partitions.moved(item.hash(), from, to);
-            if let Some(id) = unlisted.take_if(|id| **id == from) {
-                *id = to;
-                continue;
-            }
-            if Overdue::contains(&self.slab, to) {
-                self.overdue.moved(&mut self.slab, to);
-                continue;
-            }
-            let group = self.group_of(to);
-            match (item.is_kept(), item.is_tombstone()) {
-                (true, _) => self.kept.moved(&mut self.slab, to),
-                (_, true) => self.tombstones.moved(&mut self.slab, to),
-                _ => self.groups[group].policy.moved(&mut self.slab, from, to),
-            }
-            self.wheel.moved(&mut self.slab, to);
-        }
-        self.slab.pool.end_evacuation(evacuation);
-    }
-
-    /// Drops a shared value, or tracks it as lent if readers still reference it.
-    fn let_go(&mut self, value: Arc<[u8]>) {
-        if Arc::strong_count(&value) > 1 {
-            self.lent_bytes += value.len();
-            self.lent.push(value);
-        }
-    }
-
-    /// Bytes of removed values that readers still reference. An overestimate until the next
-    /// [`Shard::collect_lent`].
-    pub fn lent_bytes(&self) -> usize {
-        self.lent_bytes
-    }
-
-    /// Frees lent values that no reader references any more.
-    pub fn collect_lent(&mut self) {
-        self.lent.retain(|value| Arc::strong_count(value) > 1);
-        self.lent_bytes = self.lent.iter().map(|value| value.len()).sum();
-        if self.lent.is_empty() {
-            self.lent = Vec::new();
-        }
-    }
-}
-
-/// Whether a planted fault makes the rounds skip items with this fate.
-fn is_left_out(fate: Fate) -> bool {
-    fate == Fate::Stale && planted(Mutation::FreshenStale)
 }
 
 impl fmt::Debug for Shard {
@@ -1266,72 +731,5 @@ impl fmt::Debug for Shard {
             .field("bytes", &self.bytes())
             .field("stats", &self.stats)
             .finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::attributes::Attributes;
-    use super::super::write::{SHARED_VALUE_BYTES, ValueIn};
-    use super::*;
-
-    /// Covers every item state, and is small enough for Miri.
-    #[test]
-    fn a_short_busy_life_under_every_policy() {
-        for eviction in EvictionPolicy::ALL {
-            let mut shard = Shard::new(ShardConfig {
-                cores: CoreCount::ONE,
-                core: CoreId::new(0),
-                items_max: 8,
-                bytes_max: 1 << 20,
-                value_bytes_max: 1 << 18,
-                tombstones_max: 4,
-                tombstone_ttl_ms: 1_000,
-                eviction,
-            })
-            .unwrap();
-            let large = vec![7; SHARED_VALUE_BYTES];
-            for step in 0..200_u64 {
-                let key = (step * 7 % 23).to_le_bytes();
-                let hash = KeyHash::of(&key);
-                let now = UnixMs(step * 100);
-                let soon = UnixMs(now.0 + 1000);
-                let value = ValueIn::Bytes(if step % 3 == 0 { &large } else { &key });
-                let content = match step % 5 {
-                    0 => Content::Tombstone {
-                        expires_at: soon,
-                        kept: false,
-                    },
-                    1 | 2 => Content::Value {
-                        value,
-                        attributes: Attributes::of(&key),
-                        expires_at: Some(soon),
-                    },
-                    _ => Content::Value {
-                        value,
-                        attributes: Attributes::NONE,
-                        expires_at: None,
-                    },
-                };
-                let version = Version::new(step).unwrap();
-                let write = Write {
-                    hash,
-                    key: &key,
-                    version,
-                    origin: Origin(1),
-                    content,
-                };
-                assert_eq!(shard.apply(write, now), Ok(Applied::Stored));
-                let item = shard.get(hash, &key, now);
-                assert_eq!(item.is_some(), step % 5 != 0, "{eviction}, step {step}");
-                shard.reap(now, 2);
-                assert!(shard.len() <= 8 && shard.tombstones() <= 4);
-            }
-            shard.clear(Version::MAX, UnixMs(0));
-            while shard.clear_step(3, UnixMs(0)) {}
-            while shard.slab.pool.give_back_spare() {}
-            assert_eq!(shard.page_bytes(), 0);
-            assert!(shard.slab.bytes() - shard.slab.pool.bytes() < SHARED_VALUE_BYTES);
-        }
     }
 }

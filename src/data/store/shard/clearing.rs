@@ -1,0 +1,289 @@
+//! Clears and marks ([`super::super::marks`]): what they hide at once, and the rounds that free it.
+
+use std::sync::Arc;
+
+use super::super::attributes::Attributes;
+use super::super::block::Block;
+use super::super::item::{Body, ItemId, NewItem, Resident, ValueView};
+use super::super::marks::{Fate, Mark, Marks, Name};
+use super::super::write::{Content, Write};
+use super::{Replaces, Shard};
+use crate::clock::{UnixMs, Version};
+use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
+use crate::mutation::{Mutation, planted};
+
+/// The pause after a round, as a multiple of its duration. Bounds the cost of frequent marks.
+pub(super) const REST_PER_ROUND: u64 = 16;
+
+/// The longest pause between rounds.
+pub(super) const REST_MS_MAX: u64 = 60_000;
+
+/// Background passes over all partitions that apply clears and marks.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    pub(super) next: PartitionId,
+    /// Partitions remaining in the current round.
+    pub(super) left: usize,
+    /// When the current or last round began.
+    pub(super) began: UnixMs,
+    /// The earliest start of the next round.
+    pub(super) rests_until: UnixMs,
+    /// Arrival time of the oldest clear or mark that the current round applies.
+    pub(super) covers: Option<UnixMs>,
+    /// Arrival time of the oldest clear or mark waiting for the next round.
+    pub(super) waits: Option<UnixMs>,
+}
+
+impl Rounds {
+    pub(super) fn is_due(&self, now: UnixMs) -> bool {
+        self.left == 0 && self.waits.is_some() && now >= self.rests_until
+    }
+
+    pub(super) fn begin_if_due(&mut self, now: UnixMs) {
+        if self.is_due(now) {
+            (self.left, self.began) = (PARTITION_COUNT, now);
+            self.covers = self.waits.take();
+        }
+    }
+
+    pub(super) fn go_on(&mut self, now: UnixMs) {
+        self.next = PartitionId::new(self.next.index() + 1).unwrap_or(PartitionId::FIRST);
+        self.left -= 1;
+        if self.left == 0 {
+            self.covers = None;
+            let took_ms = now.0.saturating_sub(self.began.0);
+            self.rests_until = UnixMs(now.0 + REST_MS_MAX.min(REST_PER_ROUND * took_ms));
+        }
+    }
+}
+
+/// Whether a planted fault makes the rounds skip items with this fate.
+pub(super) fn is_left_out(fate: Fate) -> bool {
+    fate == Fate::Stale && planted(Mutation::FreshenStale)
+}
+
+impl Shard {
+    /// Flags the key's item as stale if a soft mark covers it. [`Shard::peek`] does not do this.
+    pub fn heed_soft_marks(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
+        if self.all_marks().into_iter().any(Marks::has_soft)
+            && let Some((id, item)) = self.partitions.find(&self.slab, hash, key)
+            && self.fate_of(&item) == Fate::Stale
+        {
+            self.make_stale(id, now);
+        }
+    }
+
+    #[inline]
+    pub(super) fn fate_of(&self, item: &Block) -> Fate {
+        if item.version() >= self.all_kept_from {
+            return Fate::Kept;
+        }
+        self.fate_by_marks(item)
+    }
+
+    pub(super) fn fate_by_marks(&self, item: &Block) -> Fate {
+        match self.fate(item.key(), item.version(), item.attributes()) {
+            Fate::Stale if item.is_tombstone() => Fate::Kept,
+            fate => fate,
+        }
+    }
+
+    /// The effect of clears and marks on a value with this key, version and attributes.
+    pub fn fate(&self, key: &[u8], version: Version, attributes: Attributes<'_>) -> Fate {
+        match version {
+            _ if version >= self.all_kept_from => Fate::Kept,
+            _ if version < self.kept_from => Fate::Forgotten,
+            _ => {
+                let fates = self.all_marks();
+                let [fate, own] = fates.map(|marks| marks.fate(key, version, attributes));
+                fate.max(own)
+            }
+        }
+    }
+
+    /// Whether the key can be stored at this version, given clears and marks.
+    pub fn keeps(&self, key: &[u8], version: Version) -> bool {
+        version >= self.all_kept_from || version >= self.kept_from(key)
+    }
+
+    pub(super) fn all_marks(&self) -> [&Marks; 2] {
+        [&self.marks, &self.own_marks]
+    }
+
+    /// The lowest version at which the key can be stored.
+    pub fn kept_from(&self, key: &[u8]) -> Version {
+        let [from, own] = self.all_marks().map(|marks| marks.kept_from(key));
+        self.kept_from.max(from).max(own)
+    }
+
+    /// The lowest version of this key and attributes that no clear or mark, hard or soft, covers.
+    pub fn unmarked_from(&self, key: &[u8], attributes: Attributes<'_>) -> Version {
+        let marks = self.all_marks();
+        let [from, own] = marks.map(|marks| marks.unmarked_from(key, attributes));
+        self.kept_from.max(from).max(own)
+    }
+
+    /// The first version after all partial marks: tag marks and soft marks.
+    pub fn after_partial_marks(&self) -> Version {
+        let [newest, own] = self.all_marks().map(Marks::newest_partial);
+        match newest.max(own) {
+            Version::ZERO => Version::ZERO,
+            newest => newest.next(),
+        }
+    }
+
+    /// Flags an item as stale, keeping its version, origin and eviction position.
+    pub(super) fn make_stale(&mut self, id: ItemId, now: UnixMs) -> ItemId {
+        let item = self.slab.item(id);
+        let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
+        let attributes = item.attributes().made_stale();
+        let copied;
+        let noted = NewItem {
+            key: &key,
+            version: known.version,
+            origin: known.origin,
+            expires_at: known.expires_at,
+            attributes: attributes.get(),
+            kept: item.is_kept(),
+            body: match item.value() {
+                ValueView::Shared(value) => Body::Shared(Arc::clone(value)),
+                ValueView::Bytes(value) => {
+                    copied = value.to_vec();
+                    Body::Inline(&copied)
+                }
+            },
+        };
+        self.replace(id, hash, &noted, Replaces::Itself, now)
+    }
+
+    /// Inserts a tombstone for a removed item.
+    pub(super) fn bury(
+        &mut self,
+        key: &[u8],
+        item: Resident,
+        expires_at: UnixMs,
+        kept: bool,
+        now: UnixMs,
+    ) {
+        let hash = KeyHash::of(key);
+        let write = Write {
+            hash,
+            key,
+            version: item.version,
+            origin: item.origin,
+            content: Content::Tombstone { expires_at, kept },
+        };
+        self.insert(hash, &write.item(kept), now);
+    }
+
+    /// Whether [`Shard::clear_step`] has work at `now`.
+    pub fn is_clearing(&self, now: UnixMs) -> bool {
+        self.rounds.left > 0 || self.rounds.is_due(now)
+    }
+
+    /// Arrival time of the oldest clear or mark that is not yet applied to every item.
+    pub fn removing_since(&self) -> Option<UnixMs> {
+        self.rounds.covers.or(self.rounds.waits)
+    }
+
+    /// Clears all writes up to `version`. They become invisible at once, [`Shard::clear_step`]
+    /// frees them, and late arrivals are rejected as stale.
+    pub fn clear(&mut self, version: Version, now: UnixMs) {
+        let kept_from = version.next();
+        if kept_from > self.kept_from {
+            self.kept_from = kept_from;
+            self.rounds.rests_until = UnixMs(0);
+            self.curve.clear(None);
+            self.begin_clearing(now);
+        }
+    }
+
+    /// Like [`Shard::clear`], for items covered by `marks`, which must be the full set. A mark
+    /// leaves the set only once this shard has applied it ([`Shard::removing_since`]) or everything
+    /// is cleared.
+    pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
+        if *marks != self.marks {
+            self.marks = Arc::clone(marks);
+            let kept_from = self.kept_from;
+            self.own_marks.retain(|name, own| {
+                let known = marks.get(name).unwrap_or_default();
+                own.version > known.version && own.version >= kept_from
+            });
+            self.begin_clearing(now);
+        }
+    }
+
+    /// Marks these names locally, ahead of the cluster. Older marks in flight do not undo this.
+    pub fn mark(&mut self, names: &[Name], mark: Mark, now: UnixMs) {
+        if !names.is_empty() {
+            for name in names {
+                self.own_marks.add(name.clone(), mark);
+            }
+            self.begin_clearing(now);
+        }
+    }
+
+    pub(super) fn begin_clearing(&mut self, now: UnixMs) {
+        self.permits.revoke_all();
+        self.log_everything();
+        let marks = self.all_marks().into_iter();
+        let marks = marks.filter(|marks| !marks.is_empty());
+        let newest = marks.map(|marks| marks.newest().next()).max();
+        self.all_kept_from = self.kept_from.max(newest.unwrap_or_default());
+        self.rounds.waits.get_or_insert(now);
+    }
+
+    /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
+    /// as many, give or take a partition.
+    ///
+    /// Returns whether there is more to do.
+    pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
+        self.rounds.begin_if_due(now);
+        let mut left = steps_max;
+        while self.rounds.left > 0 && left > 0 {
+            let partition = self.rounds.next;
+            let ids = self.partitions.ids(partition);
+            let fates = ids.map(|id| (id, self.fate_of(&self.slab[id])));
+            let marked = fates.filter(|(_, fate)| *fate != Fate::Kept && !is_left_out(*fate));
+            let marked: Vec<_> = marked.take(left).collect();
+            let (mut deleted, mut stale) = (Vec::new(), Vec::new());
+            for &(id, fate) in &marked {
+                let item = self.slab.item(id);
+                match fate {
+                    Fate::Stale => {
+                        stale.push(item.key().to_vec());
+                        continue;
+                    }
+                    Fate::Deleted(until) => {
+                        let known = (item.resident(), until, item.is_kept());
+                        deleted.push((item.key().to_vec(), known));
+                    }
+                    Fate::Kept | Fate::Forgotten => {}
+                }
+                if self.curve.keys() > 0 && self.curve.samples(item.hash()) {
+                    self.curve.remove(item.hash());
+                }
+                self.remove(id);
+            }
+            for (key, (item, until, kept)) in deleted {
+                // Without floors, do not purge another tombstone to make room for this one.
+                if kept || self.floors.enabled || self.tombstones.len() < self.tombstones_max {
+                    self.bury(&key, item, until, kept, now);
+                }
+            }
+            // By key, not id: making room for one item may move or evict another.
+            for key in stale {
+                self.heed_soft_marks(KeyHash::of(&key), &key, now);
+            }
+            self.tidy(marked.len());
+            // The partition may have more marked items, so the next step revisits it.
+            if marked.len() == left {
+                return true;
+            }
+            let looked_at = marked.len() + self.partitions.len(partition);
+            self.rounds.go_on(now);
+            left = left.saturating_sub(looked_at);
+        }
+        self.rounds.left > 0
+    }
+}

@@ -1,0 +1,73 @@
+//! What a shard lends: permits to copy an item ([`super::super::permit`]), and removed values that
+//! readers still hold.
+
+use std::sync::Arc;
+
+use super::super::permit::CopyPermit;
+use super::Shard;
+use crate::clock::UnixMs;
+use crate::hash::KeyHash;
+
+impl Shard {
+    /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
+    /// `None` if the item is not visible or the permit limit is reached.
+    pub fn lend(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        any_level: bool,
+        now: UnixMs,
+    ) -> Option<CopyPermit> {
+        let id = self.find(hash, key)?;
+        self.slab[id].is_visible(now).then_some(())?;
+        self.permits.give(id, any_level)
+    }
+
+    /// Revokes all permits. Call it when the set of reads this core may serve changes.
+    pub fn revoke_permits(&mut self) {
+        self.permits.revoke_all();
+    }
+
+    /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
+    /// that was read and its number of sampled reads.
+    pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {
+        let mut hits = Vec::new();
+        self.permits.sweep(|id, uses| {
+            let item = &self.slab[id];
+            hits.push((item.hash(), id));
+            used(item.hash(), item.key(), uses);
+        });
+        for (hash, id) in hits {
+            self.touch_item(hash, id);
+            self.note_hit(hash);
+        }
+    }
+
+    /// The number of outstanding permits, and the total revoked.
+    pub fn permits(&self) -> (usize, u64) {
+        (self.permits.len(), self.permits.revoked())
+    }
+
+    /// Drops a shared value, or tracks it as lent if readers still reference it.
+    pub(super) fn let_go(&mut self, value: Arc<[u8]>) {
+        if Arc::strong_count(&value) > 1 {
+            self.lent_bytes += value.len();
+            self.lent.push(value);
+        }
+    }
+
+    /// Bytes of removed values that readers still reference. An overestimate until the next
+    /// [`Shard::collect_lent`].
+    pub fn lent_bytes(&self) -> usize {
+        self.lent_bytes
+    }
+
+    /// Frees lent values that no reader references any more.
+    pub fn collect_lent(&mut self) {
+        self.lent.retain(|value| Arc::strong_count(value) > 1);
+        self.lent_bytes = self.lent.iter().map(|value| value.len()).sum();
+        if self.lent.is_empty() {
+            self.lent = Vec::new();
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Makes room within a shard's limits: eviction, the purging of tombstones, and compaction.
+
+use super::super::eviction::Policy;
+use super::super::groups::{GroupId, Shortage};
+use super::super::item::ItemId;
+use super::super::pool::Size;
+use super::{Overdue, Shard};
+use crate::clock::UnixMs;
+
+impl Shard {
+    /// Evicts up to `count` values, never kept ones. Returns the number evicted.
+    pub fn evict(&mut self, count: usize) -> usize {
+        let evicted = (0..count)
+            .take_while(|_| self.evict_one(Shortage::Items))
+            .count();
+        self.make_room(self.items_max, &mut ItemId::default());
+        self.tidy(evicted);
+        evicted
+    }
+
+    /// Makes room for an unlisted item, then links it into its list and the wheel.
+    pub(super) fn make_room_and_link(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
+        let item = self.slab.item(id);
+        let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
+        match (is_kept, is_tombstone) {
+            (true, true) => {
+                let charge = item.charge();
+                while let Some(surplus) = self.kept.surplus(charge) {
+                    self.retire_tombstone(surplus);
+                }
+            }
+            (false, true) => {
+                while self.tombstones.len() >= self.tombstones_max
+                    && let Some(oldest) = self.tombstones.front()
+                {
+                    self.retire_tombstone(oldest);
+                }
+            }
+            (false, false) => self.make_room_in_quota(id),
+            (true, false) => {}
+        }
+        self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
+        if !is_tombstone {
+            self.count_value(id);
+        }
+        let group = self.group_of(id);
+        match (is_kept, is_tombstone) {
+            (true, _) => self.kept.insert(&mut self.slab, id),
+            (_, true) => self.tombstones.push_back(&mut self.slab, id),
+            _ => self.groups[group].policy.insert(&mut self.slab, id),
+        }
+        self.wheel.insert(&mut self.slab, id, now);
+        id
+    }
+
+    /// Evicts until at most `len_max` values are listed and the byte bound holds.
+    pub(super) fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
+        while self.len > len_max || self.bytes() > self.bytes_max {
+            // If only bytes are over the limit, try compaction before eviction.
+            if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
+                continue;
+            }
+            let shortage = match self.len > len_max {
+                true => Shortage::Items,
+                false => Shortage::Bytes,
+            };
+            if !self.drop_one(shortage) {
+                break;
+            }
+        }
+        debug_assert!(
+            self.bytes() <= self.bytes_max,
+            "an item that was let in does not fit"
+        );
+    }
+
+    /// Evicts a value or, if there is none, purges whatever is least needed.
+    pub(super) fn drop_one(&mut self, shortage: Shortage) -> bool {
+        self.evict_one(shortage) || self.purge_overdue(true) || self.purge_oldest()
+    }
+
+    pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {
+        let victim = self.take_victim(self.groups.to_evict_from(shortage));
+        victim.inspect(|&id| self.retire_evicted(id)).is_some()
+    }
+
+    /// Takes a group's next victim out of its list and the wheel, and counts its eviction.
+    pub(super) fn take_victim(&mut self, group: GroupId) -> Option<ItemId> {
+        let id = self.groups[group].policy.evict(&mut self.slab)?;
+        self.accounts.of(self.slab[id].key()).usage.evictions += 1;
+        self.uncount_value(id);
+        self.wheel.remove(&mut self.slab, id);
+        self.stats.evicted_items += 1;
+        self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
+        Some(id)
+    }
+
+    /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
+    /// only for a value of nearly half the size of a small shard.
+    pub(super) fn purge_oldest(&mut self) -> bool {
+        let oldest = self.tombstones.front().or_else(|| self.kept.oldest());
+        oldest.inspect(|&id| self.purge(id)).is_some()
+    }
+
+    pub(super) fn purge(&mut self, id: ItemId) {
+        match self.slab[id].is_tombstone() {
+            true => self.stats.tombstones_purged += 1,
+            false => self.stats.unkept += 1,
+        }
+        self.unschedule(id);
+        self.unlist(id);
+        self.forget_for_good(self.slab[id].hash(), id);
+    }
+
+    /// Takes a tombstone out of its queue, which is at its limit.
+    pub(super) fn retire_tombstone(&mut self, id: ItemId) {
+        self.stats.tombstones_purged += 1;
+        self.unschedule(id);
+        self.unlist(id);
+        self.retire(id);
+    }
+
+    /// Compacts fragmented size classes: at most one page for each item `removed`.
+    #[inline]
+    pub(super) fn tidy(&mut self, removed: usize) {
+        for _ in 0..removed {
+            match self.slab.pool.wasteful() {
+                Some(size) => self.evacuate(size, None),
+                None => break,
+            }
+        }
+    }
+
+    /// Releases unused memory, moving at most one page of items. Returns whether there was any.
+    pub(super) fn shrink(&mut self, unlisted: &mut ItemId) -> bool {
+        if self.slab.pool.give_back_spare() {
+            return true;
+        }
+        let size = self.slab.pool.sparse();
+        size.inspect(|&size| self.evacuate(size, Some(unlisted)))
+            .is_some()
+    }
+
+    /// Moves the items of one page to other pages. `unlisted` is the item being written, which is
+    /// only in its table so far; it is updated if that item moves.
+    #[cold]
+    pub(super) fn evacuate(&mut self, size: Size, mut unlisted: Option<&mut ItemId>) {
+        let evacuation = self.slab.pool.begin_evacuation(size);
+        for &from in &evacuation.used {
+            self.permits.revoke(from);
+            let to = self.slab.pool.copy(from);
+            let item = &self.slab[to];
+            self.partitions.moved(item.hash(), from, to);
+            if let Some(id) = unlisted.take_if(|id| **id == from) {
+                *id = to;
+                continue;
+            }
+            if Overdue::contains(&self.slab, to) {
+                self.overdue.moved(&mut self.slab, to);
+                continue;
+            }
+            let group = self.group_of(to);
+            match (item.is_kept(), item.is_tombstone()) {
+                (true, _) => self.kept.moved(&mut self.slab, to),
+                (_, true) => self.tombstones.moved(&mut self.slab, to),
+                _ => self.groups[group].policy.moved(&mut self.slab, from, to),
+            }
+            self.wheel.moved(&mut self.slab, to);
+        }
+        self.slab.pool.end_evacuation(evacuation);
+    }
+}
