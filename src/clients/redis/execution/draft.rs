@@ -46,17 +46,11 @@ impl<'a> Draft<'a> {
 
     /// The item as modified so far.
     fn present(&self) -> Option<Present<'_>> {
-        let Some(made) = &self.made else {
-            return self.present;
-        };
-        let has_expired = made.expires_at.is_some_and(|at| at <= self.moment.now);
-        Some(Present {
-            // A placeholder: no reply includes the version.
-            version: Version::ZERO,
-            value: made.value.as_deref().filter(|_| !has_expired)?,
-            attributes: Attributes::of(&made.attributes),
-            expires_at: made.expires_at,
-        })
+        match &self.made {
+            // The version is a placeholder: no reply includes it.
+            Some(made) => made.present(Version::ZERO, self.moment.now),
+            None => self.present,
+        }
     }
 
     /// Charges `bytes` to the copy budget.
