@@ -10,7 +10,8 @@
 //! error if a core or the control thread stops unexpectedly. It also does so if another process has
 //! its node ID, because the two would keep replacing each other.
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -75,18 +76,26 @@ pub(super) fn run_until_stopped(
                     node.settings.node_id
                 )));
             }
-            Ok(Event::Outdated) => {
-                return Err(StartError(
-                    "this node was unreachable for too long and may have missed invalidations \
-                     (HYPERCACHE_TOMBSTONE_TTL): exiting so that it restarts empty"
-                        .to_owned(),
-                ));
-            }
+            Ok(Event::Outdated) => return Err(restart_empty()),
             Ok(Event::Ended(thread, problem)) => return Ok(died(thread, problem)),
             Ok(Event::Ready(..) | Event::Drained(_) | Event::HandedOver) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(ExitCode::FAILURE),
         }
     }
+}
+
+/// Replaces this process with a new node, so that no supervisor is needed. Returns only if that fails.
+fn restart_empty() -> StartError {
+    const WHY: &str = "this node was unreachable for too long and may have missed invalidations";
+    tracing::error!("{WHY}: restarting empty");
+    logs::flush();
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    };
+    StartError(format!("{WHY}, and cannot restart itself: {error}"))
 }
 
 /// Unpins the cores if the process was given other CPUs, or if others use them, unless the settings
