@@ -70,6 +70,14 @@ pub enum Mutation {
     SkipRepeat,
     /// A node keeps its items after an absence longer than the lifetime of marks.
     KeepForgotten,
+    /// A node advances past a batch of the tag log that it lacks.
+    SkipLogGap,
+    /// A node confirms a batch of the tag log that it could not take.
+    ConfirmOverGap,
+    /// A node does not tell that it has retired batches of the tag log.
+    RetireBatchesSilently,
+    /// A release without the tag log gets no marks in its place.
+    NoStandIns,
     /// Soft-marked items become fresh again when the mark expires.
     FreshenStale,
     /// A node rejoins with items older than the other nodes' tombstone retention.

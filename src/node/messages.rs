@@ -25,6 +25,7 @@ use crate::cluster::{Forget, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::CoreId;
 use crate::runtime::{self, oneshot};
+use crate::store::TagMarks;
 
 /// Work that one core has another one do.
 #[derive(Debug)]
@@ -50,15 +51,16 @@ pub enum CoreMessage {
     /// Serve this connection: another core has accepted it.
     Adopt(ClientProtocol, std::net::TcpStream),
     /// The cluster has changed. The `Arc<()>` counts such messages that wait here.
-    View(Arc<View>, Arc<()>),
+    View(Box<(Arc<View>, TagMarks)>, Arc<()>),
     /// Credentials, certificates or policy have changed. Counted as views are.
     Security(Arc<Security>, Arc<()>),
     Admin(AdminRequest),
     /// Forget this, and return the version up to which it is forgotten. The control thread sends
     /// one of these, or of the next, at a time.
     Forget(Arc<Forget>, oneshot::Sender<Version>),
-    /// Confirm that all earlier messages were taken in, with the newest version on this core.
-    Reached(oneshot::Sender<Version>),
+    /// Apply these marks, and confirm that all earlier messages were taken in, with the newest
+    /// version that this core had before.
+    Reached(Box<TagMarks>, oneshot::Sender<Version>),
     /// Accept nothing more, and close connections as they become idle.
     Stop,
     /// End now.

@@ -85,7 +85,11 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let boot_ms = runtime::boot_ms();
     let now = membership.time_at(boot_ms);
     let clock = runtime::ClusterClock::at(boot_ms, now);
-    let coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
+    let mut coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
+    for coordinator in &mut coordinators {
+        let restored = membership.tag_log().marks().clone();
+        coordinator.local_mut().follow_tag_marks(restored, now);
+    }
     let (node, inboxes) =
         LocalNode::new(settings, cores, clock, tracing, events).map_err(threads::not_started)?;
     memory.publish(&node.memory);

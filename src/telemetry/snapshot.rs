@@ -49,6 +49,8 @@ pub struct MemoryLimits {
 pub struct NodeState {
     pub view: Arc<View>,
     pub membership: Counters,
+    pub logged_tags: u64,
+    pub tag_log_bytes: u64,
     pub draining: bool,
     /// Whether this node lacks data that it owns.
     pub bootstrapping: bool,
@@ -62,6 +64,8 @@ impl NodeState {
         Self {
             view,
             membership: Counters::default(),
+            logged_tags: 0,
+            tag_log_bytes: 0,
             draining: false,
             bootstrapping: false,
             clock_offset_ms: 0,

@@ -94,6 +94,8 @@ const OTHERS: &[Metric] = &[
     gauge("dist.roster.epoch", "Epoch of partition ownership, which increases with each rebalance", Node(|s| s.node.view.epoch())).field("RosterEpoch"),
     gauge("dist.roster.changing", "1 while a rebalance is in progress", Node(|s| (s.node.view.stage() != Stage::Settled).into())).field("RosterChanging"),
     gauge("dist.marks", "Invalidated namespaces, prefixes and tags currently tracked", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
+    gauge("dist.tag_log.tags", "Invalidated tags currently tracked in the tag log", Node(|s| s.node.logged_tags)),
+    gauge("dist.tag_log.size", "Memory used by the tag log", Node(|s| s.node.tag_log_bytes)).unit(Unit::BYTES),
     counter("dist.marks.refused", "Invalidation requests refused because their namespace, or the cluster, tracks too many names", Node(|s| s.node.membership.marks_refused)),
     counter("dist.clears.refused", "Invalidations from other nodes rejected because their version was in the future, or there were too many", Node(|s| s.node.membership.clears_refused)),
     gauge("dist.majority_lost", "1 while half or more of the owners are dead, so that the cluster cannot replace them", Node(|s| s.node.view.majority_lost().into())),

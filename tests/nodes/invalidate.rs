@@ -301,7 +301,7 @@ fn tags_that_would_be_ignored_are_refused() {
     let node = Node::start(&[]);
     let mut client = node.connect();
     let tags = "X-Cache-Tags: a\r\n";
-    let many = (0..11)
+    let many = (0..33)
         .map(|number| number.to_string())
         .collect::<Vec<_>>()
         .join(",");
@@ -454,6 +454,9 @@ fn invalidate_tags(client: &mut Client, namespace: &str, numbers: std::ops::Rang
     client.post("/v1/invalidate", &body.to_string()).status
 }
 
+/// As when the log is full.
+const NO_TAG_LOG: (&str, &str) = ("HYPERCACHE_TAG_LOG", "0");
+
 fn use_up_room(client: &mut Client, namespace: &str) {
     for from in (0..4096).step_by(128) {
         assert_eq!(invalidate_tags(client, namespace, from..from + 128), 200);
@@ -464,6 +467,7 @@ fn use_up_room(client: &mut Client, namespace: &str) {
 #[test]
 fn flushes_work_in_a_namespace_that_has_no_room_for_tags() {
     let node = Node::start(&[
+        NO_TAG_LOG,
         ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
         ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
     ]);
@@ -487,7 +491,7 @@ fn flushes_work_in_a_namespace_that_has_no_room_for_tags() {
 #[test]
 #[ignore = "slow"]
 fn each_namespace_has_its_own_room_on_every_node() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[NO_TAG_LOG]);
     use_up_room(&mut cluster.connect(0), "greedy");
     // It learns the marks from a full list, the others from announcements.
     cluster.kill(2);

@@ -43,6 +43,7 @@ mod reports;
 mod seccomp;
 mod settings;
 mod snapshot;
+mod tag_log;
 mod tls;
 mod transfer;
 mod twins;

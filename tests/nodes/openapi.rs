@@ -464,7 +464,8 @@ fn check_transfers(client: &mut Client, checker: &mut Checker) {
 fn real_answers_are_as_documented() {
     let node = Node::start(&[
         ("HYPERCACHE_BATCH_LIMIT", "5"),
-        ("HYPERCACHE_MARKS", "130"),
+        ("HYPERCACHE_MARKS", "129"),
+        ("HYPERCACHE_TAG_LOG", "0"),
         ("HYPERCACHE_VALUE_LIMIT", "1000"),
     ]);
     let mut client = node.connect();

@@ -27,10 +27,11 @@ const SETTINGS: WorldSettings = WorldSettings {
 };
 
 /// Again and again one node is cut off or hangs for a while, and meanwhile others are asked to forget what is tagged, or to
-/// make it stale. Says how many nodes had to start over.
+/// make it stale. Odd seeds use the tag log. Says how many nodes had to start over.
 fn marks_end_while_nodes_are_away(seed: u64, what: What) -> Result<usize, Broken> {
     let mut rng = Rng::new(seed);
     let mut world = World::new(SETTINGS, Rng::new(rng.next_u64()));
+    world.logs_tags = seed % 2 == 1;
     settle(&mut world, 20_000)?;
     for turn in 0..6 {
         let away = rng.below(5);
@@ -56,7 +57,8 @@ fn marks_end_while_nodes_are_away(seed: u64, what: What) -> Result<usize, Broken
     is_as_marked(&world, what)?;
     let left: Vec<_> = world
         .up()
-        .map(|node| world.nodes[node].membership.marks().len())
+        .map(|node| &world.nodes[node].membership)
+        .map(|known| known.marks().len() + known.tag_log().marks().len())
         .collect();
     match left == [0; 5] {
         true => Ok(world.started_over),
@@ -112,6 +114,7 @@ fn a_mark_that_is_forgotten_is_found() {
         // A hard mark leaves tombstones, through which anti-entropy would hide this fault.
         (Mutation::TellClearsOnce, What::TaggedSoftly),
         (Mutation::FreshenStale, What::TaggedSoftly),
+        (Mutation::RetireBatchesSilently, What::TaggedSoftly),
     ] {
         plant(Some(mutation));
         let found = (0..SEEDS).any(|seed| marks_end_while_nodes_are_away(seed, what).is_err());

@@ -20,6 +20,7 @@ mod register;
 mod scenarios;
 mod slow;
 mod stops;
+mod tag_log;
 mod tracking;
 mod world;
 mod zones;
@@ -413,6 +414,7 @@ impl Driver {
                 ],
             };
             if world.takes_writes(node) && world.nodes[node].view.joined() {
+                world.logs_tags = world.clears.len() % 2 == 1;
                 world.clear(node, whats[self.rng.below(whats.len())]);
             }
             return;

@@ -291,7 +291,10 @@ impl Clear {
             .name()
             .and_then(|name| node.view.marks().get(&name));
         let known = known.unwrap_or_default().version;
-        node.view.cleared().max(known) >= self.version
+        let tag = self.what.name().and_then(|name| name.as_tag());
+        let log = node.membership.tag_log().marks();
+        let logged = tag.and_then(|(tag, is_soft)| log.get(tag, is_soft));
+        node.view.cleared().max(known) >= self.version || logged >= Some(self.version)
     }
 }
 
@@ -310,6 +313,8 @@ pub struct World {
     /// What became of commands that belong to neither.
     pub told: Vec<Option<Told>>,
     pub clears: Vec<Clear>,
+    /// Whether tags go to the tag log, and not among the marks.
+    pub logs_tags: bool,
     /// How many nodes had been away for so long that they started empty.
     pub started_over: usize,
     /// Nodes of a release that knows no zones.
@@ -522,6 +527,7 @@ impl World {
             attempts: Vec::new(),
             told: Vec::new(),
             clears: Vec::new(),
+            logs_tags: false,
             started_over: 0,
             older: Default::default(),
             keeps_items: false,
@@ -697,7 +703,7 @@ impl World {
     }
 
     /// What the boot clock of a node's machine reads.
-    fn boot_ms(&self, node: usize) -> u64 {
+    pub fn boot_ms(&self, node: usize) -> u64 {
         self.nodes[node].clocks.boot_ms(self.now)
     }
 
@@ -965,9 +971,17 @@ impl World {
         let cores = node.cores.iter_mut();
         let versions = cores.map(|core| core.local_mut().forget(&forget, now));
         let version = versions.max().unwrap();
-        match everything {
-            true => node.membership.clear(boot_ms, version),
-            false => node.membership.mark(boot_ms, names, version),
+        match names.first().and_then(Name::as_tag) {
+            _ if everything => node.membership.clear(boot_ms, version),
+            Some((tag, is_soft)) if self.logs_tags => {
+                let logged = vec![membership::Tags {
+                    namespace: Namespace::DEFAULT,
+                    is_soft,
+                    tags: [tag].into(),
+                }];
+                (node.membership).mark_and_log(boot_ms, Vec::new(), logged, version)
+            }
+            _ => node.membership.mark(boot_ms, names, version),
         };
         self.clears.push(Clear {
             what,
@@ -1029,6 +1043,10 @@ impl World {
     fn renew_view(&mut self, index: usize) {
         let now = self.time_of(index);
         let node = &mut self.nodes[index];
+        for core in &mut node.cores {
+            let marks = node.membership.tag_log().marks().clone();
+            core.local_mut().follow_tag_marks(marks, now);
+        }
         if node.view.version() == node.membership.version()
             && node.view.joined() == node.membership.joined()
         {

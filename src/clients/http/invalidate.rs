@@ -24,13 +24,16 @@ struct Body {
     soft: Option<bool>,
 }
 
-/// Parses the body into the names of the marks to create.
+/// Parses the body into its namespace and the names of the marks to create.
 ///
 /// # Errors
 ///
 /// 400 for a malformed or ambiguous body, 403 unless the caller may write all affected keys, 413
 /// for too many tags.
-pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, ApiError> {
+pub fn names(
+    mut body: Vec<u8>,
+    caller: Option<&Identity>,
+) -> Result<(Namespace, Vec<Name>), ApiError> {
     let body: Body = parse(&mut body, 1, EXPECTED)?;
     let namespace = match &body.namespace {
         None => Namespace::DEFAULT,
@@ -70,13 +73,14 @@ pub fn names(mut body: Vec<u8>, caller: Option<&Identity>) -> Result<Vec<Name>, 
         )),
         _ => Err(ApiError::bad_request(format!("expected one of {EXPECTED}"))),
     };
-    match body.soft {
+    let names = match body.soft {
         Some(true) => {
             let soft: Option<Vec<_>> = names?.iter().map(Name::soft).collect();
             soft.ok_or_else(too_long)
         }
         _ => names,
-    }
+    };
+    Ok((namespace, names?))
 }
 
 #[cfg(test)]
@@ -84,7 +88,7 @@ mod tests {
     use super::*;
 
     fn asked(body: &str) -> Result<Vec<Name>, ApiError> {
-        names(body.as_bytes().to_vec(), None)
+        names(body.as_bytes().to_vec(), None).map(|(_, names)| names)
     }
 
     #[test]

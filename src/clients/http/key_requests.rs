@@ -128,9 +128,6 @@ fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, 
             names.map(|name| fields(raw_head, [name]).ok().and_then(|[value]| value))
         }
     };
-    if let Some(tags) = tags {
-        attributes = tags::with_header(attributes, namespace, tags)?;
-    }
     if let Some(content_type) = content_type
         && says_type(content_type)
     {
@@ -145,6 +142,10 @@ fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, 
         attributes = attributes
             .with_content_encoding(encoding)
             .unwrap_or(attributes);
+    }
+    // Last, so that too many are refused and displace nothing.
+    if let Some(tags) = tags {
+        attributes = tags::with_header(attributes, namespace, tags)?;
     }
     Ok(attributes)
 }

@@ -83,7 +83,7 @@ pub enum Job {
     /// An export or an import.
     Transfer(Box<transfer::Request>),
     /// A cluster-wide invalidation of these tags, prefixes or namespaces.
-    Invalidate(Vec<Name>),
+    Invalidate(Box<(Namespace, Vec<Name>)>),
     /// A read that waits for a value.
     Lease(Box<leases::Request>),
 }
@@ -96,7 +96,7 @@ impl Job {
             Self::List(request) => request.scan.weight(),
             Self::Scan(request) => request.scan.weight(),
             Self::Transfer(request) => request.weight(batch_items_max),
-            Self::Invalidate(names) => names.len() * NAME_BYTES_MAX,
+            Self::Invalidate(named) => named.1.len() * NAME_BYTES_MAX,
             Self::Lease(request) => request.key.len(),
         }
     }
@@ -277,8 +277,8 @@ fn respond_otherwise(
             return Ok(Some(Job::Transfer(Box::new(request))));
         }
         Operation::Invalidate => {
-            let names = invalidate::names(request.body.into_owned(), caller)?;
-            return Ok(Some(Job::Invalidate(names)));
+            let named = invalidate::names(request.body.into_owned(), caller)?;
+            return Ok(Some(Job::Invalidate(Box::new(named))));
         }
         Operation::Owners => {
             let key = key_requests::decode(raw_key)?;

@@ -784,7 +784,7 @@ components:
     Tags:
       name: X-Cache-Tags
       in: header
-      description: Up to 10 tags of 1 to 256 bytes each, which may be percent-encoded. Invalidating any of them invalidates the item.
+      description: Up to 32 tags of 1 to 256 bytes each, which may be percent-encoded; fewer beside a long Content-Type. Invalidating any of them invalidates the item.
       schema: { type: string, pattern: '^[^, \t]([^,]*[^, \t])?([ \t]*,[ \t]*[^, \t]([^,]*[^, \t])?){0,9}$', examples: [ "user:42, page" ] }
     IfNoneMatch:
       name: If-None-Match
@@ -987,7 +987,7 @@ components:
         ttl_ms: { type: integer, format: int64, description: TTL in ms; omit or use 0 for no expiry. }
         if_version: { type: integer, format: int64, description: Write only if the key has this version. }
         if_absent: { type: boolean, description: Write only if the key is missing. }
-        tags: { type: array, maxItems: 10, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags on PUT." }
+        tags: { type: array, maxItems: 32, items: { $ref: "#/components/schemas/Tag" }, description: "As X-Cache-Tags on PUT." }
         keep: { type: boolean, description: As for PUT. }
     Tag: { type: string, minLength: 1, maxLength: 256, pattern: '^[^ \t\n\f\r]([\s\S]*[^ \t\n\f\r])?$', description: "Up to 256 bytes in UTF-8, with no leading or trailing spaces.", examples: [ "user:42" ] }
     InvalidateRequest:

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use crate::http::percent_decode;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
-use crate::store::{NewAttributes, TAGS_MAX, Tag};
+use crate::store::{NewAttributes, TAGS_ALWAYS, TAGS_MAX, Tag};
 
 /// The maximum tag length. Items store only part of a tag's hash.
 const TAG_BYTES_MAX: usize = 256;
@@ -40,7 +40,7 @@ pub fn with_header(
             None => tags.push(tag(namespace, &written)?),
         }
     }
-    encoded.truncate(TAGS_MAX.saturating_sub(tags.len()));
+    encoded.truncate(TAGS_ALWAYS.saturating_sub(tags.len()));
     with_all(attributes, &[tags, encoded].concat())
 }
 
@@ -72,8 +72,13 @@ pub fn to_invalidate(namespace: &Namespace, text: &str) -> Result<Vec<Tag>, ApiE
 }
 
 fn with_all(attributes: NewAttributes, tags: &[Tag]) -> Result<NewAttributes, ApiError> {
-    attributes.with_tags(tags).map_err(|_| {
-        ApiError::bad_request(format!("too many tags: the limit is {TAGS_MAX} per item"))
+    attributes.with_tags(tags).map_err(|refused| {
+        ApiError::bad_request(match refused.bytes_max / Tag::BYTES {
+            TAGS_MAX => format!("too many tags: the limit is {TAGS_MAX} per item"),
+            fewer => format!(
+                "too many tags: the limit is {fewer} beside this Content-Type and Content-Encoding"
+            ),
+        })
     })
 }
 

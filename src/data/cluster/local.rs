@@ -8,8 +8,8 @@ use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{
-    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Name, Resident, Shard, TooLarge,
-    ValueIn, Write,
+    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Name, Resident, Shard, TagMarks,
+    TooLarge, ValueIn, Write,
 };
 
 /// A clear or invalidation that a node's cores apply before its peers learn of it.
@@ -190,6 +190,12 @@ impl LocalStore {
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
         self.clock.observe(marks.newest());
         self.shard.follow_marks(marks, now);
+    }
+
+    /// Applies the marks of the cluster's tag log.
+    pub fn follow_tag_marks(&mut self, marks: TagMarks, now: UnixMs) {
+        self.clock.observe(marks.newest());
+        self.shard.follow_tag_marks(marks, now);
     }
 
     /// Reads a key.

@@ -93,18 +93,22 @@ mod clearing;
 mod confirmation;
 mod founding;
 mod incompatible;
+mod logged_tags;
 mod message;
 mod news;
 mod placing;
 mod probing;
 mod recovery;
 mod returning;
+mod tag_log;
+mod tag_log_fields;
 mod time;
 mod twins;
 
 use clearing::Cleared;
 pub use clearing::{CoresKnow, knows_mark};
 pub use confirmation::Confirmation;
+pub use logged_tags::{KNOWS_TAG_LOG, TAG_LOG_BYTES_MAX};
 pub use message::{Kind, Malformed, Message, Update};
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Roster, RosterId, Stage, Standing, Terms};
@@ -112,6 +116,7 @@ use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
 pub use returning::Checkpoint;
 use returning::Remembered;
+pub use tag_log::{BATCH_TAGS_MAX, Position, TagBatch, TagLog, Tags};
 use time::Clocks;
 use twins::Rival;
 
@@ -262,7 +267,7 @@ pub enum Action {
         /// Its observed source IP.
         ip: Option<IpAddr>,
     },
-    /// This node was away longer than marks are retained and may have invalidated items: exit and
+    /// This node was away longer than marks are retained and may have invalidated items: stop and
     /// restart empty. The state machine has stopped.
     StartOver,
 }
@@ -625,31 +630,38 @@ impl Membership {
         if self.me.state != State::Alive {
             // A leaving node may still serve reads, so it must apply clears.
             self.hear_cleared(&message);
+            self.hear_batches(&message);
             // Nodes that still ask missed the goodbye.
             let asks = matches!(kind, Kind::Ping | Kind::Gossip | Kind::PingRequest { .. });
-            return asks.then(|| self.compose(self.goodbye(), &[]));
+            return (asks || self.has_gap_before(&message))
+                .then(|| self.compose(self.goodbye(), &[]));
         }
         if message.from.id == self.me.identity.id {
             return self.meet_twin(&message, rng);
         }
         let heard = self.hear(&message, rng);
         let clears_differ = heard && self.hear_cleared(&message);
+        let may_lack_marks = heard && self.hear_batches(&message) || clears_differ;
         for update in message.updates.iter().take(UPDATES_MAX) {
             self.learn(update.clone(), rng);
         }
         let tells_all = matches!(kind, Kind::Gossip | Kind::GossipReply);
         let may_join = self.joined || !self.asks_rival();
-        if heard && tells_all && may_join && (self.joined || !clears_differ) {
+        if heard && tells_all && may_join && (self.joined || !may_lack_marks) {
             self.adopt(&message);
         }
         let knows_the_same = message.digest == self.digest();
-        if heard && (tells_all || knows_the_same) && may_join && !clears_differ {
+        if heard && (tells_all || knows_the_same) && may_join && !may_lack_marks {
             self.heard_all(&message, knows_the_same);
         }
         if message.joined && !tells_all && may_join {
             self.ask_for_cluster(&message);
         }
         self.review(rng);
+        if self.has_gap_before(&message) {
+            return Some(self.compose(Kind::Ack, &[&message.from.id]));
+        }
+        let (sender, batches) = (Arc::clone(&message.from.id), self.page_for(&message));
         let Message { from, kind, .. } = message;
         if clears_differ && matches!(kind, Kind::Ack | Kind::GossipReply) {
             self.list_marks_to(&from.id);
@@ -657,11 +669,11 @@ impl Membership {
         match kind {
             Kind::Ping => {
                 let answer = self.compose(Kind::Ack, &[&from.id]);
-                return Some(self.with_marks(clears_differ, answer));
+                return Some(self.with_marks(clears_differ, Message { batches, ..answer }));
             }
             Kind::Gossip => {
                 let answer = self.compose_everything(Kind::GossipReply);
-                return Some(self.with_marks(clears_differ, answer));
+                return Some(self.with_marks(clears_differ, Message { batches, ..answer }));
             }
             Kind::Ack if heard => self.take_ack(&from.id, message.incarnation),
             Kind::PingRequest { target } => self.relay_ping(target, from.id),
@@ -673,6 +685,7 @@ impl Membership {
             }
             Kind::Ack | Kind::GossipReply | Kind::News | Kind::Leave | Kind::Away => {}
         }
+        self.send_page(&sender, batches);
         None
     }
 

@@ -22,8 +22,8 @@ pub enum NotCleared {
     TableFull,
     /// The namespace has as many marks as it may.
     #[error(
-        "nothing was invalidated: this namespace has as many recently invalidated tags and prefixes as \
-         HYPERCACHE_MARKS allows; try again later, or invalidate the whole namespace"
+        "nothing was invalidated: this namespace has as many recently invalidated tags or prefixes as \
+         HYPERCACHE_MARKS and HYPERCACHE_TAG_LOG allow; try again later, or invalidate the whole namespace"
     )]
     TooMany,
 }

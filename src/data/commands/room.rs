@@ -1,13 +1,13 @@
 //! Decides whether the table of [marks](Marks) has room for a client's request.
 //!
-//! Each namespace may have `HYPERCACHE_MARKS` tags and prefixes. Clients create namespaces at will,
+//! Each namespace may have `HYPERCACHE_MARKS` tags, and as many prefixes. Clients create namespaces at will,
 //! so the table has bounds too. They are staggered, so that busy namespaces cannot shut out quiet
 //! ones, and no number of tags can shut out a flush:
 //!
 //! | the table has fewer marks than | room for |
 //! |---|---|
 //! | [`FULL_NAMESPACES`] × `HYPERCACHE_MARKS`, at most [`SHARED_MAX`] | anything within a namespace's limit |
-//! | [`QUIET_RESERVE`] more | namespaces with up to [`QUIET_MARKS`] tags and prefixes |
+//! | [`QUIET_RESERVE`] more | namespaces with up to [`QUIET_MARKS`] tags or prefixes |
 //! | [`FLUSHES_MAX`] | whole namespaces |
 //! | no bound | the default namespace and the Redis databases as a whole, which are few |
 //!
@@ -30,22 +30,30 @@ const FLUSHES_MAX: usize = 2 * MARKS_MAX - 4096;
 /// How many databases Redis clients can select.
 const DATABASES: u32 = 16;
 
+/// A namespace, and whether its tags are meant or its prefixes. Tags have the tag log besides, and
+/// must not shut out prefixes.
+type Account = (NamespaceId, bool);
+
+fn account_of(name: &Name) -> Option<Account> {
+    Some((name.counted_in()?, name.as_tag().is_some()))
+}
+
 /// The room left in a table of marks, as requests take it.
 #[derive(Debug)]
 pub struct Room<'m> {
     marks: &'m Marks,
     namespace_max: usize,
     /// Tags and prefixes by namespace, including `taken`.
-    counts: BTreeMap<NamespaceId, usize>,
+    counts: BTreeMap<Account, usize>,
     /// The new names of accepted requests.
     taken: BTreeSet<Name>,
 }
 
 impl<'m> Room<'m> {
-    /// Counts the table's marks. Each namespace may have `namespace_max` tags and prefixes.
+    /// Counts the table's marks. Each namespace may have `namespace_max` tags and as many prefixes.
     pub fn of(marks: &'m Marks, namespace_max: usize) -> Self {
         let mut counts = BTreeMap::new();
-        for namespace in marks.iter().filter_map(|(name, _)| name.counted_in()) {
+        for namespace in marks.iter().filter_map(|(name, _)| account_of(name)) {
             *counts.entry(namespace).or_default() += 1;
         }
         Self {
@@ -67,7 +75,7 @@ impl<'m> Room<'m> {
         let total = self.marks.len() + self.taken.len() + new.len();
         let mut counts = BTreeMap::new();
         for name in &new {
-            let Some(namespace) = name.counted_in() else {
+            let Some(namespace) = account_of(name) else {
                 if total > FLUSHES_MAX && !is_database(name) {
                     return Err(NotCleared::TableFull);
                 }
@@ -83,7 +91,14 @@ impl<'m> Room<'m> {
         Ok(())
     }
 
-    /// Whether a namespace may have `count` tags and prefixes in a table of `total` marks.
+    /// Whether these names of one namespace would exceed its limit if all were new.
+    pub fn is_tight_for(&self, names: &[Name]) -> bool {
+        let namespace = names.first().and_then(account_of);
+        let count = namespace.and_then(|namespace| self.counts.get(&namespace));
+        count.unwrap_or(&0) + names.len() > self.namespace_max
+    }
+
+    /// Whether a namespace may have `count` tags or prefixes in a table of `total` marks.
     fn check(&self, count: usize, total: usize) -> Result<(), NotCleared> {
         if count > self.namespace_max {
             return Err(NotCleared::TooMany);
@@ -139,10 +154,14 @@ mod tests {
             let tag = tags(namespace, 0..1).remove(0);
             let prefix = Name::prefix(&namespace, b"p").unwrap();
             let marks = marked([tag.soft().unwrap(), prefix.soft().unwrap(), tag, prefix]);
-            let mut room = Room::of(&marks, 4);
-            assert_eq!(room.take(&tags(namespace, 1..2)), Err(NotCleared::TooMany));
+            let other = |text: &str| [Name::prefix(&namespace, text.as_bytes()).unwrap()];
+            let mut room = Room::of(&marks, 3);
+            assert_eq!(room.take(&tags(namespace, 1..2)), Ok(()));
+            assert_eq!(room.take(&tags(namespace, 2..3)), Err(NotCleared::TooMany));
+            assert_eq!(room.take(&other("q")), Ok(()), "tags leave it room");
+            assert_eq!(room.take(&other("r")), Err(NotCleared::TooMany));
             assert_eq!(room.take(&tags(namespace, 0..1)), Ok(()), "it is not new");
-            assert_eq!(room.take(&tags(tenant(2), 0..4)), Ok(()));
+            assert_eq!(room.take(&tags(tenant(2), 0..3)), Ok(()));
             let whole = Name::namespace(&namespace);
             assert_eq!(room.take(&[whole.soft().unwrap(), whole]), Ok(()));
         }

@@ -9,8 +9,8 @@
 //!  tag (1 byte), length (1 byte), bytes │ tag, length, bytes │ …
 //! ```
 //!
-//! Limits: [`ATTRIBUTES_BYTES_MAX`] per item. The per-attribute limits add up to less, which leaves
-//! room for future attributes.
+//! Limits: [`ATTRIBUTES_BYTES_MAX`] per item. What a client gives always leaves room for what a node
+//! must note.
 
 use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
@@ -40,27 +40,23 @@ const COLLECTION: u8 = 9;
 /// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
 
-/// How many tags an item can have.
-pub const TAGS_MAX: usize = 10;
+/// How many tags an item can have, if its content type and encoding leave room.
+pub const TAGS_MAX: usize = 32;
+
+/// How many tags fit beside any content type and encoding.
+pub const TAGS_ALWAYS: usize = 10;
 
 /// A tag and a length.
 const HEAD_BYTES: usize = 2;
 
+/// What the content type, the encoding and the tags may take together. The rest is for the client
+/// flags, the freshness deadline, the type of a collection and two flags.
+const DESCRIPTION_BYTES_MAX: usize =
+    ATTRIBUTES_BYTES_MAX - 5 * HEAD_BYTES - size_of::<u32>() - size_of::<u64>() - size_of::<u8>();
+
 const _: () = assert!(
-    HEAD_BYTES
-        + size_of::<u32>()
-        + HEAD_BYTES
-        + CONTENT_TYPE_BYTES_MAX
-        + HEAD_BYTES
-        + CONTENT_ENCODING_BYTES_MAX
-        + HEAD_BYTES
-        + TAGS_MAX * Tag::BYTES
-        + HEAD_BYTES
-        + size_of::<u64>()
-        + HEAD_BYTES
-        + HEAD_BYTES
-        + size_of::<u8>()
-        <= ATTRIBUTES_BYTES_MAX
+    3 * HEAD_BYTES + CONTENT_TYPE_BYTES_MAX + CONTENT_ENCODING_BYTES_MAX + TAGS_ALWAYS * Tag::BYTES
+        <= DESCRIPTION_BYTES_MAX
 );
 
 /// The attributes of an item; most have none.
@@ -109,7 +105,15 @@ impl<'a> Attributes<'a> {
             seen |= 1 << tag;
             length += HEAD_BYTES + value.len();
         }
-        (length == bytes.len()).then_some(attributes)
+        let fits = attributes.description_bytes() <= DESCRIPTION_BYTES_MAX;
+        (length == bytes.len() && fits).then_some(attributes)
+    }
+
+    /// What the content type, the encoding and the tags take.
+    fn description_bytes(self) -> usize {
+        let describes = |(tag, _): &(u8, _)| [CONTENT_TYPE, CONTENT_ENCODING, TAGS].contains(tag);
+        let parts = self.each().filter(describes);
+        parts.map(|(_, value)| HEAD_BYTES + value.len()).sum()
     }
 
     /// A copy for another clock; `None` if there is no time to move.
@@ -385,7 +389,7 @@ impl NewAttributes {
     ///
     /// # Errors
     ///
-    /// [`TooLarge`] beyond [`TAGS_MAX`].
+    /// [`TooLarge`] beyond [`TAGS_MAX`], or beyond what the content type and encoding leave.
     pub fn with_tags(self, tags: &[Tag]) -> Result<Self, TooLarge> {
         let bytes: Vec<u8> = tags.iter().flat_map(|tag| tag.0).collect();
         match tags {
@@ -395,7 +399,9 @@ impl NewAttributes {
     }
 
     fn with(mut self, tag: u8, value: &[u8], bytes_max: usize) -> Result<Self, TooLarge> {
-        let bytes = value.len();
+        let left =
+            DESCRIPTION_BYTES_MAX.saturating_sub(self.get().description_bytes() + HEAD_BYTES);
+        let (bytes, bytes_max) = (value.len(), bytes_max.min(left));
         if bytes > bytes_max {
             return Err(TooLarge { bytes, bytes_max });
         }

@@ -27,7 +27,7 @@
 //! removed the items it covers or, for a soft mark, flagged them as stale.
 //!
 //! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and `commands::Room` bounds their
-//! number.
+//! number. Further tags go to [`TagMarks`](super::TagMarks).
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -59,8 +59,8 @@ const SOFT: [u8; 2] = [0xFF, 0xFE];
 
 /// An item's tag: a truncated hash of its text and namespace. Collisions are rare, and only
 /// invalidate an item early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tag(pub(super) [u8; Tag::BYTES]);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tag(pub(crate) [u8; Tag::BYTES]);
 
 impl Tag {
     /// The stored size of a tag.
@@ -161,6 +161,13 @@ impl Name {
     /// The namespace of a tag's name; unknown for other names.
     pub fn tag_namespace(&self) -> NamespaceId {
         self.tag_namespace
+    }
+
+    /// The tag, and whether its mark is soft; `None` for other names.
+    pub fn as_tag(&self) -> Option<(Tag, bool)> {
+        let hard = self.bytes.strip_prefix(&SOFT).unwrap_or(&self.bytes);
+        let tag = hard.strip_prefix(&TAG)?.try_into().ok()?;
+        Some((Tag(tag), self.is_soft()))
     }
 
     /// The namespace whose room this name takes; `None` if it names a whole namespace.

@@ -49,6 +49,7 @@ mod shard;
 mod shared;
 mod slab;
 mod table;
+mod tag_marks;
 mod timing_wheel;
 mod write;
 
@@ -56,7 +57,7 @@ pub use accounts::{ACCOUNTS_MAX, NamespaceUsage};
 pub use allocator::Allocator;
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
-    NewAttributes, TAGS_MAX,
+    NewAttributes, TAGS_ALWAYS, TAGS_MAX,
 };
 pub use change_log::ChangeLog;
 pub use copies::{Copies, CopyCounts};
@@ -72,4 +73,5 @@ pub use marks::{
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use shard::{PREFETCHED_MAX, QUOTAS_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
+pub use tag_marks::TagMarks;
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

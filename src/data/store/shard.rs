@@ -63,6 +63,7 @@ use super::partition::Partitions;
 use super::permit::CopyPermits;
 use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::slab::Slab;
+use super::tag_marks::TagMarks;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
@@ -198,7 +199,9 @@ pub struct Shard {
     kept_from: Version,
     /// The cluster's marks.
     marks: Arc<Marks>,
-    /// Marks made by this core that are not in `marks` yet.
+    /// The marks of the cluster's tag log.
+    tag_marks: TagMarks,
+    /// Marks made by this core that are in neither yet.
     own_marks: Marks,
     /// No clear or mark covers this version or later ones: the fast path for reads.
     all_kept_from: Version,
@@ -207,6 +210,8 @@ pub struct Shard {
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
     permits: CopyPermits,
+    /// Includes every tagged item that has a permit.
+    lent_tagged: Vec<ItemId>,
     /// For clients that cache keys.
     changes: Option<Arc<ChangeLog>>,
 }
@@ -252,12 +257,14 @@ impl Shard {
             stats: ShardStats::default(),
             kept_from: Version::ZERO,
             marks: Arc::default(),
+            tag_marks: TagMarks::default(),
             own_marks: Marks::default(),
             all_kept_from: Version::ZERO,
             rounds: Rounds::default(),
             lent: Vec::new(),
             lent_bytes: 0,
             permits: CopyPermits::default(),
+            lent_tagged: Vec::new(),
             changes: None,
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());

@@ -12,6 +12,8 @@
 //! gets one message per round trip. A node acknowledges marks only after its cores have applied
 //! them, so it serves no invalidated item after the response. If its [`Confirmation`] shows a write
 //! above the version, the requests go through one more round before they are answered.
+//!
+//! Tags for which their namespace has no room go to the [`tag_log`] in the same rounds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -20,18 +22,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Control, encoded};
+use super::{Control, encoded, tag_log};
 use crate::clock::Version;
-use crate::cluster::membership::{Confirmation, Message as Gossip, knows_mark};
+use crate::cluster::membership::{Confirmation, Message as Gossip, Tags, knows_mark};
 use crate::commands::{NotCleared, Room};
 use crate::namespace::Namespace;
 use crate::node::messages::CoreMessage;
 use crate::runtime::oneshot::{self, Receiver, Sender};
 use crate::runtime::{self, Alarm, boot_ms};
-use crate::store::Name;
+use crate::store::{Name, TagMarks};
 
 #[derive(Debug)]
 pub struct Clear {
+    /// That of all names.
+    pub namespace: Namespace,
     /// `None` for everything.
     pub names: Option<Vec<Name>>,
     /// Gets the result.
@@ -50,6 +54,8 @@ struct Request {
     clear: Clear,
     /// The result of its first round, if that is being repeated.
     first: Option<Cleared>,
+    /// Whether its tags go to the log.
+    is_logged: bool,
 }
 
 /// Another node's message with a clear or marks, and where the reply goes.
@@ -69,6 +75,8 @@ pub(super) struct Clearing {
     pub(super) broadcast: RefCell<Rc<Broadcast>>,
     /// Whether other nodes have yet to acknowledge it.
     is_broadcasting: Cell<bool>,
+    /// What the cores were last given. This thread holds it longest, so no core frees its memory.
+    tag_marks: RefCell<TagMarks>,
 }
 
 /// The messages that tell the other nodes, in flight and failed.
@@ -121,13 +129,22 @@ impl Control {
         }
         let (done, answer) = oneshot::channel();
         let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
-        self.clear_soon(Clear { names, done });
+        let namespace = namespace.unwrap_or(Namespace::DEFAULT);
+        self.clear_soon(Clear {
+            namespace,
+            names,
+            done,
+        });
         answer.await.unwrap_or(Err(NotCleared::Busy))
     }
 
     /// The same for a caller on another thread.
     pub(super) fn clear_soon(self: &Rc<Self>, clear: Clear) {
-        let request = Request { clear, first: None };
+        let request = Request {
+            clear,
+            first: None,
+            is_logged: false,
+        };
         self.clearing.asked.borrow_mut().push(request);
         self.begin_rounds();
     }
@@ -138,7 +155,12 @@ impl Control {
         self.begin_rounds();
     }
 
-    fn begin_rounds(self: &Rc<Self>) {
+    pub(super) fn has_untold_tag_marks(&self) -> bool {
+        let told = self.clearing.tag_marks.borrow();
+        self.tag_marks().has_changed_since(&told)
+    }
+
+    pub(super) fn begin_rounds(self: &Rc<Self>) {
         if !self.clearing.is_running.replace(true) {
             runtime::spawn(Rc::clone(self).run_rounds());
         }
@@ -153,7 +175,10 @@ impl Control {
             };
             let heard = self.clearing.heard.take();
             if asked.is_empty() && heard.is_empty() {
-                return self.clearing.is_running.set(false);
+                if !self.has_untold_tag_marks() {
+                    return self.clearing.is_running.set(false);
+                }
+                self.update_cores().await;
             }
             if !heard.is_empty() {
                 self.apply_heard(heard).await;
@@ -193,11 +218,14 @@ impl Control {
         let mut accepted = Vec::new();
         for request in asked {
             let checked = match request.first {
-                Some(_) => Ok(()),
+                Some(_) => Ok(request.is_logged),
                 None => self.check(&request.clear, &mut room),
             };
             match checked {
-                Ok(()) => accepted.push(request),
+                Ok(is_logged) => accepted.push(Request {
+                    is_logged,
+                    ..request
+                }),
                 Err(refused) => drop(request.clear.done.send(Err(refused))),
             }
         }
@@ -206,12 +234,22 @@ impl Control {
 
     /// Clears on this node what was asked for, and tells the others.
     async fn run_round(self: &Rc<Self>, requests: Vec<Request>) {
-        let names = requests.iter().map(|request| &request.clear.names);
-        let everything = names.clone().any(Option::is_none);
-        let names: BTreeSet<_> = names.flatten().flatten().cloned().collect();
+        let clears = |is_logged| {
+            let some = requests.iter().filter(move |it| it.is_logged == is_logged);
+            some.map(|request| &request.clear)
+        };
+        let names = |is_logged| {
+            let names = clears(is_logged).flat_map(|clear| clear.names.iter().flatten());
+            Vec::from_iter(BTreeSet::from_iter(names.cloned()))
+        };
+        let everything = clears(false).any(|clear| clear.names.is_none());
+        let is_busy = clears(true).count() > 1;
         let broadcast: Rc<Broadcast> = Rc::default();
         self.clearing.broadcast.replace(Rc::clone(&broadcast));
-        let version = self.forget(everything, Vec::from_iter(names)).await;
+        let marked = names(false);
+        let all = [&marked[..], &names(true)].concat();
+        let version = self.forget_on_cores(everything, all).await;
+        self.announce(everything, marked, tag_log::batches(clears(true)), version);
         self.update_cores().await;
         self.clearing.is_broadcasting.set(true);
         let control = Rc::clone(self);
@@ -223,39 +261,48 @@ impl Control {
                 everywhere,
             };
             control.end_round(requests, cleared);
+            if is_busy {
+                runtime::sleep(tag_log::ROUND_REST).await;
+            }
+            control.clearing.is_broadcasting.set(false);
+            control.begin_rounds();
         });
     }
 
     /// Answers the requests of a round, or queues them for their repeat.
-    fn end_round(self: &Rc<Self>, requests: Vec<Request>, cleared: Cleared) {
+    fn end_round(&self, requests: Vec<Request>, cleared: Cleared) {
         let is_overtaken = self.membership.borrow().is_overtaken(cleared.version);
-        for Request { clear, first } in requests {
+        for request in requests {
+            let first = request.first;
             if is_overtaken && first.is_none() {
                 let first = Some(cleared);
-                let repeat = Request { clear, first };
+                let repeat = Request { first, ..request };
                 self.clearing.asked.borrow_mut().push(repeat);
                 continue;
             }
             // A node that missed the first round may have had a write that neither round covers.
             let everywhere = cleared.everywhere && first.is_none_or(|first| first.everywhere);
-            let _ = clear.done.send(Ok(Cleared {
+            let _ = request.clear.done.send(Ok(Cleared {
                 everywhere,
                 ..cleared
             }));
         }
-        self.clearing.is_broadcasting.set(false);
-        self.begin_rounds();
     }
 
-    /// Has all cores, and then membership, forget something. Returns the newest version up to which a
+    /// Has all cores forget something. Returns the newest version up to which a
     /// core did. A core that cannot be asked learns of it from the next view.
-    async fn forget(&self, everything: bool, names: Vec<Name>) -> Version {
-        let what = self.drive(|members, now, _| members.to_forget(now, everything, names.clone()));
+    async fn forget_on_cores(&self, everything: bool, names: Vec<Name>) -> Version {
+        let what = self.drive(|members, now, _| members.to_forget(now, everything, names));
         let what = Arc::new(what);
         let mut version = what.mark.version;
         for answer in self.ask_cores(|reply| CoreMessage::Forget(Arc::clone(&what), reply)) {
             version = version.max(answer.await.unwrap_or_default());
         }
+        version
+    }
+
+    /// Has membership tell the other nodes what the cores have forgotten.
+    fn announce(&self, everything: bool, names: Vec<Name>, logged: Vec<Tags>, version: Version) {
         let mut membership = self.membership.borrow_mut();
         if everything {
             membership.clear(boot_ms(), version);
@@ -264,13 +311,12 @@ impl Control {
                 "clear requested: flushing all items in the cluster"
             );
         } else {
-            membership.mark(boot_ms(), names, version);
+            membership.mark_and_log(boot_ms(), names, logged, version);
         }
-        version
     }
 
-    /// Takes room for a request, unless it must be refused.
-    fn check(&self, clear: &Clear, room: &mut Room<'_>) -> Result<(), NotCleared> {
+    /// Takes room for a request, unless it must be refused. Returns whether it goes to the tag log.
+    fn check(&self, clear: &Clear, room: &mut Room<'_>) -> Result<bool, NotCleared> {
         let view = self.view();
         if !view.joined() {
             return Err(NotCleared::Joining);
@@ -279,13 +325,23 @@ impl Control {
             return Err(NotCleared::Draining);
         }
         let Some(names) = &clear.names else {
-            return Ok(());
+            return Ok(false);
         };
         if !names.iter().all(|name| knows_mark(view.protocol(), name)) {
             return Err(NotCleared::OldRelease);
         }
-        room.take(names)
-            .inspect_err(|_| self.membership.borrow_mut().count_marks_refused())
+        let may_log = self.may_log(clear);
+        if may_log && room.is_tight_for(names) {
+            return Ok(true);
+        }
+        match room.take(names) {
+            Ok(()) => Ok(false),
+            Err(_) if may_log => Ok(true),
+            Err(refused) => {
+                self.membership.borrow_mut().count_marks_refused();
+                Err(refused)
+            }
+        }
     }
 
     /// Sends every core a message. The answer of one whose mailbox refuses it is an error.
@@ -298,13 +354,16 @@ impl Control {
         answers.collect()
     }
 
-    /// Waits until the cores have taken in all that was sent to them. Returns the newest version on
+    /// Waits until the cores have taken in all that was sent to them, and the tag log. Returns the newest version on
     /// any of them; `None` if one has ended.
     async fn wait_for_cores(&self) -> Option<Version> {
         let mut newest = Some(Version::ZERO);
-        for reached in self.ask_cores(CoreMessage::Reached) {
+        let tag_marks = self.tag_marks();
+        let message = |reply| CoreMessage::Reached(Box::new(tag_marks.clone()), reply);
+        for reached in self.ask_cores(message) {
             newest = newest.zip(reached.await.ok()).map(|(a, b)| a.max(b));
         }
+        self.clearing.tag_marks.replace(tag_marks);
         newest
     }
 

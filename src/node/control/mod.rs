@@ -14,6 +14,7 @@ mod log;
 mod recovery;
 mod reports;
 mod sending;
+mod tag_log;
 
 use clearing::Clearing;
 pub use clearing::{Clear, Cleared};
@@ -404,9 +405,13 @@ impl Control {
                 .is_some();
         self.node.readiness.set_incompatible_peer(is_blocked);
         self.cores.borrow_mut().tell(|core, waiting| {
-            let message = CoreMessage::View(Arc::clone(&view), waiting);
+            let message =
+                CoreMessage::View(Box::new((Arc::clone(&view), self.tag_marks())), waiting);
             self.node.mailboxes[core].try_send(message).is_ok()
         });
+        if self.has_untold_tag_marks() {
+            self.begin_rounds();
+        }
         let pauses_long = self.pauses_long.get();
         if pauses_long.is_some_and(|long| long != self.quiet().is_some()) {
             self.alarm.ring();

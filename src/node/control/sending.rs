@@ -63,10 +63,12 @@ impl Control {
             let answered = client.exchange(request).await;
             let reply = answered.as_ref().ok();
             if let Some(broadcast) = broadcast {
-                if let Some(Ok(confirmation)) = reply.map(|reply| Confirmation::decode(reply)) {
+                let confirmation = reply.and_then(|reply| Confirmation::decode(reply).ok());
+                if let Some(confirmation) = confirmation {
                     control.membership.borrow_mut().confirm(confirmation);
                 }
-                broadcast.end(reply.is_some());
+                // An older release replies with nothing. Any other reply asks for earlier batches.
+                broadcast.end(confirmation.is_some() || reply.is_some_and(|it| it.is_empty()));
             }
             let reply = reply.and_then(|reply| Gossip::decode(reply).ok());
             let reply = reply.map(|message| Gossip {

@@ -9,7 +9,7 @@ use crate::namespace::Namespace;
 use crate::node::control::{Clear, Cleared};
 use crate::node::messages::ControlMessage;
 use crate::runtime::oneshot;
-use crate::store::Name;
+use crate::store::{Name, TagMarks};
 use crate::telemetry::work::Work;
 
 /// How many items are removed between two looks at the clock.
@@ -25,17 +25,31 @@ impl Core {
         let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
         // A client that said `noreply` would never learn of it.
         let log = |why: &NotCleared| tracing::warn!(%why, "a flush was refused");
-        let cleared = self.forget(names).await.inspect_err(log);
+        let namespace = namespace.unwrap_or(Namespace::DEFAULT);
+        let cleared = self.forget(namespace, names).await.inspect_err(log);
         cleared.map(|cleared| cleared.version)
     }
 
     /// Has the cluster forget what these names concern; everything without names.
-    pub async fn forget(&self, names: Option<Vec<Name>>) -> Result<Cleared, NotCleared> {
+    pub async fn forget(
+        &self,
+        namespace: Namespace,
+        names: Option<Vec<Name>>,
+    ) -> Result<Cleared, NotCleared> {
         let (done, answer) = oneshot::channel();
-        let message = ControlMessage::Clear(Clear { names, done });
+        let message = ControlMessage::Clear(Clear {
+            namespace,
+            names,
+            done,
+        });
         let sent = self.node.control.try_send(message);
         sent.map_err(|_| NotCleared::Busy)?;
         answer.await.unwrap_or(Err(NotCleared::Busy))
+    }
+
+    pub(super) fn follow_tag_marks(&self, marks: TagMarks) {
+        let mut cluster = self.cluster.borrow_mut();
+        cluster.local_mut().follow_tag_marks(marks, self.now());
     }
 
     pub(super) async fn remove_cleared(&self) {

@@ -23,6 +23,7 @@ use crate::clock::UnixMs;
 use crate::commands::{Fanout, Outcome, Via};
 use crate::hash::RoughCores;
 use crate::http::{Head, Method, Status};
+use crate::namespace::Namespace;
 use crate::server::connection::Service;
 use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::pipeline::Format;
@@ -85,7 +86,7 @@ impl Service for Core {
             Job::Scan(request) => Some(self.scan_page(state, &request, form, pipeline).await),
             Job::Transfer(request) => self.transfer(state, *request, form, pipeline).await,
             Job::Batch(request) => self.batch(state, *request, form, pipeline).await,
-            Job::Invalidate(names) => Some(self.invalidate(names, form, pipeline).await),
+            Job::Invalidate(named) => Some(self.invalidate(*named, form, pipeline).await),
             Job::Lease(request) => Some(self.lease(state, &request, form, pipeline).await),
         };
         pipeline.fanout.reset();
@@ -249,12 +250,12 @@ impl Core {
 
     async fn invalidate(
         &self,
-        names: Vec<Name>,
+        (namespace, names): (Namespace, Vec<Name>),
         form: Form,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Done {
         let (started, now) = self.meter.now();
-        let forgotten = self.forget(Some(names)).await;
+        let forgotten = self.forget(namespace, Some(names)).await;
         self.with_context(now, |context| {
             let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
             match forgotten {

@@ -299,15 +299,21 @@ impl Core {
                     }
                     CoreMessage::Done(task, reply_to) => self.task_returned(task, reply_to),
                     CoreMessage::Adopt(protocol, stream) => self.adopt(protocol, stream),
-                    CoreMessage::View(view, _) => self.set_view(view),
+                    CoreMessage::View(known, _) => {
+                        let (view, tag_marks) = *known;
+                        self.follow_tag_marks(tag_marks);
+                        self.set_view(view);
+                    }
                     CoreMessage::Security(security, _) => self.set_security(security),
                     CoreMessage::Admin(request) => self.handle_admin(request),
                     CoreMessage::Forget(what, told) => {
                         let mut cluster = self.cluster.borrow_mut();
                         let _ = told.send(cluster.local_mut().forget(&what, self.now()));
                     }
-                    CoreMessage::Reached(told) => {
-                        let _ = told.send(self.cluster.borrow().local().newest());
+                    CoreMessage::Reached(tag_marks, told) => {
+                        let newest = self.cluster.borrow().local().newest();
+                        self.follow_tag_marks(*tag_marks);
+                        let _ = told.send(newest);
                     }
                     CoreMessage::Stop => {
                         closers.iter().for_each(Aborter::shutdown_both);

@@ -120,7 +120,8 @@ it("the cache handler for Next.js shares pages between servers, as it stands in 
     run(createRequire(import.meta.url), module);
     return new module.exports();
   });
-  const page = { kind: "APP_PAGE", html: "<h1>", rscData: Buffer.from("x"), headers: { "x-next-cache-tags": "a,_N_T_/blog" } };
+  const tags = [...Array.from({ length: 31 }, (_, depth) => `_N_T_${"/a".repeat(depth)}/layout`), "_N_T_/blog"];
+  const page = { kind: "APP_PAGE", html: "<h1>", rscData: Buffer.from("x"), headers: { "x-next-cache-tags": tags.join() } };
   await one.set("/blog", page, {});
   await one.set("fetched", { kind: "FETCH", data: {} }, { tags: ["café, 東京"] });
   expect((await other.get("/blog")).value).toEqual(page);

@@ -39,17 +39,18 @@
 use std::sync::Arc;
 
 use super::super::local::Forget;
-use super::{Action, Kind, Membership, Message, State};
+use super::tag_log::{TagLog, Tags};
+use super::{Action, Kind, Membership, Message, PROTOCOL, State, TagBatch};
 use crate::clock::{UnixMs, Version};
 use crate::mutation::{Mutation, planted};
 use crate::store::{MARKS_MAX, Mark, Marks, Name};
 
-/// The first [`PROTOCOL`](super::PROTOCOL) with marks.
+/// The first [`PROTOCOL`] with marks.
 const KNOWS_MARKS: u8 = 3;
 /// The first protocol with soft marks.
 const KNOWS_SOFT_MARKS: u8 = 5;
 
-/// Whether this [`PROTOCOL`](super::PROTOCOL) supports this kind of mark.
+/// Whether this [`PROTOCOL`] supports this kind of mark.
 pub fn knows_mark(protocol: u8, name: &Name) -> bool {
     let needed = match name.is_soft() {
         true => KNOWS_SOFT_MARKS,
@@ -75,12 +76,15 @@ pub(super) struct Cleared {
     /// Everything up to this version is cleared.
     pub(super) everything: Version,
     pub(super) marks: Arc<Marks>,
+    pub(super) log: TagLog,
+    /// Whether the log has batches that no stand-in covers.
+    pub(super) needs_stand_ins: bool,
     /// Expiry of the last retired mark.
     pub(super) retired: UnixMs,
     /// This node is sure to know all marks made up to this time; `None` before joining.
     pub(super) complete: Option<UnixMs>,
     /// When contact with a majority began; `None` while cut off.
-    in_touch_since: Option<UnixMs>,
+    pub(super) in_touch_since: Option<UnixMs>,
     /// The newest version that any core of any node has seen, as far as this node knows.
     pub(super) newest: Version,
     /// The newest version in any peer's confirmation.
@@ -118,17 +122,28 @@ impl Membership {
         if is_new {
             self.set_cleared(version);
         }
-        self.announce(&[]);
+        self.announce(&[], &[]);
         is_new
     }
 
     /// Marks `names` up to `version`, and asks live nodes to confirm it. Returns false if nothing
     /// is new.
     pub fn mark(&mut self, now_ms: u64, names: Vec<Name>, version: Version) -> bool {
+        self.mark_and_log(now_ms, names, Vec::new(), version)
+    }
+
+    /// Like [`Membership::mark`], and adds `logged` to the tag log.
+    pub fn mark_and_log(
+        &mut self,
+        now_ms: u64,
+        names: Vec<Name>,
+        logged: Vec<Tags>,
+        version: Version,
+    ) -> bool {
         self.advance(now_ms);
         let until = self.remembered_until();
         let mark = Mark { version, until };
-        let marks: Vec<_> = match version > self.cleared.everything {
+        let mut marks: Vec<_> = match version > self.cleared.everything {
             true => names.into_iter().map(|name| (name, mark)).collect(),
             false => Vec::new(),
         };
@@ -136,15 +151,22 @@ impl Membership {
         for (name, mark) in &marks {
             self.add_mark(name.clone(), *mark);
         }
-        self.announce(&marks);
-        self.version != before
+        let batches = self.log_tags(logged, version);
+        let live = self.members().filter(|member| member.state.is_probed());
+        let protocol = live.map(|member| member.standing.protocol).min();
+        marks.extend(self.add_stand_ins(protocol.unwrap_or(PROTOCOL)));
+        self.announce(&marks, &batches);
+        self.version != before || !batches.is_empty()
     }
 
-    /// Sends the cleared version and `marks` to all live nodes. It does so even if another node's
+    /// Sends the cleared version, `marks` and `batches` to all live nodes. It does so even if another node's
     /// later clear or mark covers them, because that one may not have reached every node yet.
-    fn announce(&mut self, marks: &[(Name, Mark)]) {
+    fn announce(&mut self, marks: &[(Name, Mark)], batches: &[TagBatch]) {
         for id in self.ids_where(State::is_probed) {
-            self.tell_marks(&id, marks.to_vec(), true);
+            self.send_news(&id, |message| {
+                (message.marks, message.batches) = (marks.to_vec(), batches.to_vec());
+                message.wants_confirmation = true;
+            });
         }
     }
 
@@ -225,6 +247,7 @@ impl Membership {
             self.cleared.retired = last.max(self.cleared.retired);
             self.mark_changed();
         }
+        self.mind_batches(was_cut_off, is_behind);
     }
 
     /// The newest version seen, if it is so far ahead of the clock that peers need it; else zero.
@@ -270,6 +293,7 @@ impl Membership {
                 self.add_mark(name.clone(), *mark);
             }
         }
+        self.add_stand_ins(message.standing.protocol);
         message.standing.protocol >= KNOWS_MARKS
             && message.marks_digest != self.cleared.marks.digest()
             && !planted(Mutation::TellClearsOnce)
@@ -303,7 +327,7 @@ impl Membership {
         self.mark_changed();
     }
 
-    fn add_mark(&mut self, name: Name, mark: Mark) {
+    pub(super) fn add_mark(&mut self, name: Name, mark: Mark) {
         if Arc::make_mut(&mut self.cleared.marks).add(name, mark) {
             self.mark_changed();
         }
@@ -319,7 +343,8 @@ impl Membership {
 
     /// Sends all marks to a peer.
     pub(super) fn list_marks_to(&mut self, id: &Arc<str>) {
-        self.tell_marks(id, self.all_marks(), false);
+        let marks = self.all_marks();
+        self.send_news(id, |message| message.marks = marks);
     }
 
     fn all_marks(&self) -> Vec<(Name, Mark)> {
@@ -327,14 +352,13 @@ impl Membership {
         marks.map(|(name, mark)| (name.clone(), mark)).collect()
     }
 
-    fn tell_marks(&mut self, id: &Arc<str>, marks: Vec<(Name, Mark)>, wants_confirmation: bool) {
+    pub(super) fn send_news(&mut self, id: &Arc<str>, fill: impl FnOnce(&mut Message)) {
         let Some(peer) = self.others.get(id) else {
             return;
         };
         let (address, ip) = peer.member.address();
         let mut message = self.compose(Kind::News, &[id]);
-        message.marks = marks;
-        message.wants_confirmation = wants_confirmation;
+        fill(&mut message);
         self.post(address, ip, message);
     }
 }

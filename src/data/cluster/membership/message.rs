@@ -6,6 +6,8 @@ use std::sync::Arc;
 #[cfg(doc)]
 use super::placing::PROTOCOL;
 use super::placing::{MARKS, Places, RosterId, Stage, Standing};
+use super::tag_log::{Position, TagBatch};
+use super::tag_log_fields::{self, BATCH, POSITIONS};
 use super::{ADDRESS_BYTES_MAX, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
@@ -77,6 +79,12 @@ pub struct Message {
     pub marks_digest: u64,
     /// New marks, or all marks if the digests differed.
     pub marks: Vec<(Name, Mark)>,
+    /// Only in a [`Checkpoint`](super::Checkpoint): how many of the last marks stand in for the tag log.
+    pub stand_ins: u64,
+    /// How much of the tag log the sender has.
+    pub positions: Vec<Position>,
+    /// New batches of the tag log, or those that the receiver lacks.
+    pub batches: Vec<TagBatch>,
     /// Whether the sender waits for a [`Confirmation`](super::Confirmation) of its clear or marks.
     pub wants_confirmation: bool,
     /// Expiry of the last mark the sender knows to be retired.
@@ -161,6 +169,8 @@ pub enum Kind {
 /// | 9 | no payload: the sender wants a confirmation |
 /// | 10 | follows a field 3: for each of its marks, the namespace id of a tag or 0, u32; left out if all are 0 |
 /// | 11 | in a snapshot only: the number of its files, u64 |
+/// | 12, 13 | positions in the tag log, and one batch ([`tag_log_fields`]); both may repeat |
+/// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
 ///
 /// If the rosters have zones, places are sent only in field 6, because a release without zones
 /// would compute different owners from them.
@@ -216,6 +226,7 @@ impl Message {
             (MEMBERS_DIGEST, self.digest),
             (REMEMBERED_FROM, self.remembered_from.0),
             (SNAPSHOT_FILES, self.snapshot_files),
+            (STAND_INS, self.stand_ins),
         ] {
             if number != 0 {
                 out.push(tag);
@@ -239,6 +250,7 @@ impl Message {
             }
             put_tag_namespaces(out, some);
         }
+        tag_log_fields::encode(&self.positions, &self.batches, out);
         if rosters_have_zones || told.iter().any(|(standing, _)| !standing.zone.is_none()) {
             for some in told.chunks(ZONED_PER_FIELD) {
                 put_zones(out, some);
@@ -282,6 +294,9 @@ impl Message {
             // Tagged fields may set the rest.
             marks_digest: 0,
             marks: Vec::new(),
+            stand_ins: 0,
+            positions: Vec::new(),
+            batches: Vec::new(),
             wants_confirmation: false,
             snapshot_files: 0,
             retired: UnixMs(0),
@@ -329,6 +344,14 @@ impl Message {
                 REMEMBERED_FROM => message.remembered_from = UnixMs(field.u64()?),
                 WANTS_CONFIRMATION => message.wants_confirmation = true,
                 SNAPSHOT_FILES => message.snapshot_files = field.u64()?,
+                STAND_INS => message.stand_ins = field.u64()?,
+                POSITIONS => {
+                    while !field.0.is_empty() {
+                        let position = tag_log_fields::decode_position(&mut field)?;
+                        message.positions.push(position);
+                    }
+                }
+                BATCH => message.batches.push(tag_log_fields::decode_batch(field)?),
                 TAG_NAMESPACES => {
                     for (name, _) in &mut message.marks[marks_from..] {
                         let namespace = NamespaceId(field.u32()?);
@@ -373,6 +396,8 @@ const WANTS_CONFIRMATION: u8 = 9;
 const TAG_NAMESPACES: u8 = 10;
 /// Field tag: the number of files in a snapshot.
 const SNAPSHOT_FILES: u8 = 11;
+/// Field tag: the number of marks that stand in for the tag log.
+const STAND_INS: u8 = 14;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.
@@ -500,7 +525,7 @@ fn put_zones(out: &mut Vec<u8>, members: &[(&Standing, &Places)]) {
 }
 
 impl<'a> Reader<'a> {
-    fn flag(&mut self) -> Result<bool, Malformed> {
+    pub(super) fn flag(&mut self) -> Result<bool, Malformed> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),

@@ -32,7 +32,7 @@ pub struct Checkpoint {
     pub boot_ms: u64,
     /// The node knew all deletes and marks up to this time.
     pub complete: UnixMs,
-    /// A membership message with the node's identity, the time and all marks.
+    /// A membership message with the node's identity, the time, all marks and the tag log.
     pub message: Message,
 }
 
@@ -55,11 +55,16 @@ impl Membership {
         let mut message = self.message(Kind::Away, Vec::new());
         // A node cut off until shutdown has no evidence that the horizon moved since.
         message.remembered_from = message.remembered_from.min(complete);
+        let mut message = self.with_marks(true, message);
+        let stand_ins = self.stand_ins();
+        message.stand_ins = stand_ins.len() as u64;
+        message.marks.extend(stand_ins);
+        message.batches = self.cleared.log.after(&[]).cloned().collect();
         Some(Checkpoint {
             boot_id,
             boot_ms: self.clock.told().0,
             complete,
-            message: self.with_marks(true, message),
+            message,
         })
     }
 
@@ -73,10 +78,14 @@ impl Membership {
         let time = UnixMs(message.time.0.saturating_add(away_ms));
         self.set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
         let until = self.remembered_until();
-        for (_, mark) in &mut message.marks {
-            mark.until = until;
-        }
+        let stand_ins = usize::try_from(message.stand_ins).unwrap_or(usize::MAX);
+        let own = message.marks.len().saturating_sub(stand_ins);
+        message.marks.truncate(own);
+        let marks = message.marks.iter_mut().map(|(_, mark)| mark);
+        let logged = message.batches.iter_mut().map(|batch| &mut batch.mark);
+        marks.chain(logged).for_each(|mark| mark.until = until);
         self.hear_cleared(&message);
+        self.hear_batches(&message);
         self.remembered.from = message.remembered_from;
         // A standalone node cannot have missed a delete.
         self.remembered.former = (!self.joined).then_some(checkpoint.complete);

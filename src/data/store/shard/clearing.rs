@@ -6,6 +6,7 @@ use super::super::attributes::Attributes;
 use super::super::block::Block;
 use super::super::item::{Body, ItemId, NewItem, Resident, ValueView};
 use super::super::marks::{Fate, Mark, Marks, Name};
+use super::super::tag_marks::TagMarks;
 use super::super::write::{Content, Write};
 use super::{Replaces, Shard};
 use crate::clock::{UnixMs, Version};
@@ -65,7 +66,7 @@ pub(super) fn is_left_out(fate: Fate) -> bool {
 impl Shard {
     /// Flags the key's item as stale if a soft mark covers it. [`Shard::peek`] does not do this.
     pub fn heed_soft_marks(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
-        if self.all_marks().into_iter().any(Marks::has_soft)
+        if (self.all_marks().into_iter().any(Marks::has_soft) || self.tag_marks.has_soft())
             && let Some((id, item)) = self.partitions.find(&self.slab, hash, key)
             && self.fate_of(&item) == Fate::Stale
         {
@@ -96,7 +97,7 @@ impl Shard {
             _ => {
                 let fates = self.all_marks();
                 let [fate, own] = fates.map(|marks| marks.fate(key, version, attributes));
-                fate.max(own)
+                fate.max(own).max(self.tag_marks.fate(version, attributes))
             }
         }
     }
@@ -120,13 +121,14 @@ impl Shard {
     pub fn unmarked_from(&self, key: &[u8], attributes: Attributes<'_>) -> Version {
         let marks = self.all_marks();
         let [from, own] = marks.map(|marks| marks.unmarked_from(key, attributes));
-        self.kept_from.max(from).max(own)
+        let logged = self.tag_marks.unmarked_from(attributes);
+        self.kept_from.max(from).max(own).max(logged)
     }
 
     /// The first version after all partial marks: tag marks and soft marks.
     pub fn after_partial_marks(&self) -> Version {
         let [newest, own] = self.all_marks().map(Marks::newest_partial);
-        match newest.max(own) {
+        match newest.max(own).max(self.tag_marks.newest()) {
             Version::ZERO => Version::ZERO,
             newest => newest.next(),
         }
@@ -194,6 +196,7 @@ impl Shard {
             self.kept_from = kept_from;
             self.rounds.rests_until = UnixMs(0);
             self.curve.clear(None);
+            self.permits.revoke_all();
             self.begin_clearing(now);
         }
     }
@@ -204,13 +207,31 @@ impl Shard {
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
         if *marks != self.marks {
             self.marks = Arc::clone(marks);
-            let kept_from = self.kept_from;
-            self.own_marks.retain(|name, own| {
-                let known = marks.get(name).unwrap_or_default();
-                own.version > known.version && own.version >= kept_from
-            });
+            self.drop_known_marks();
+            self.permits.revoke_all();
             self.begin_clearing(now);
         }
+    }
+
+    /// Like [`Shard::follow_marks`], for the marks of the tag log.
+    pub fn follow_tag_marks(&mut self, marks: TagMarks, now: UnixMs) {
+        let has_grown = marks.has_grown_since(&self.tag_marks);
+        self.tag_marks = marks;
+        self.drop_known_marks();
+        if has_grown {
+            self.revoke_tagged_permits();
+            self.begin_clearing(now);
+        }
+    }
+
+    /// Drops the marks of this core that the cluster's cover.
+    fn drop_known_marks(&mut self) {
+        self.own_marks.retain(|name, own| {
+            let logged = name.as_tag();
+            let logged = logged.and_then(|(tag, is_soft)| self.tag_marks.get(tag, is_soft));
+            let known = self.marks.get(name).map(|mark| mark.version).max(logged);
+            Some(own.version) > known && own.version >= self.kept_from
+        });
     }
 
     /// Marks these names locally, ahead of the cluster. Older marks in flight do not undo this.
@@ -219,17 +240,22 @@ impl Shard {
             for name in names {
                 self.own_marks.add(name.clone(), mark);
             }
+            match names.iter().all(|name| name.as_tag().is_some()) {
+                true => self.revoke_tagged_permits(),
+                false => self.permits.revoke_all(),
+            }
             self.begin_clearing(now);
         }
     }
 
     pub(super) fn begin_clearing(&mut self, now: UnixMs) {
-        self.permits.revoke_all();
         self.log_everything();
         let marks = self.all_marks().into_iter();
         let marks = marks.filter(|marks| !marks.is_empty());
-        let newest = marks.map(|marks| marks.newest().next()).max();
-        self.all_kept_from = self.kept_from.max(newest.unwrap_or_default());
+        let logged = Some(&self.tag_marks).filter(|marks| !marks.is_empty());
+        let newest = marks.map(Marks::newest).chain(logged.map(TagMarks::newest));
+        let after_marks = newest.max().map_or(Version::ZERO, Version::next);
+        self.all_kept_from = self.kept_from.max(after_marks);
         self.rounds.waits.get_or_insert(now);
     }
 

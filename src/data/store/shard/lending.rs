@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::super::permit::CopyPermit;
+use super::super::permit::{CopyPermit, PERMITS_MAX};
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
@@ -20,7 +20,20 @@ impl Shard {
     ) -> Option<CopyPermit> {
         let id = self.find(hash, key)?;
         self.slab[id].is_visible(now).then_some(())?;
+        if self.slab[id].attributes().tags().next().is_some() {
+            if self.lent_tagged.len() >= PERMITS_MAX {
+                self.revoke_tagged_permits();
+            }
+            self.lent_tagged.push(id);
+        }
         self.permits.give(id, any_level)
+    }
+
+    /// Revokes the permits that a tag mark can concern, and perhaps some others.
+    pub(super) fn revoke_tagged_permits(&mut self) {
+        for id in self.lent_tagged.drain(..) {
+            self.permits.revoke(id);
+        }
     }
 
     /// Revokes all permits. Call it when the set of reads this core may serve changes.

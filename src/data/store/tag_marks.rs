@@ -1,0 +1,227 @@
+//! Tag marks in bulk: those for which [`Marks`](super::Marks) has no room.
+//!
+//! They have the same effect on items. Only the container differs: a copy-on-write trie of 64 × 64
+//! sorted leaves. A clone costs one reference count, and a change copies one path, so the control
+//! thread can give every core a new version many times a second, and cores read without a lock.
+
+use std::sync::Arc;
+
+use super::attributes::Attributes;
+use super::marks::{Fate, Mark, Tag};
+use crate::clock::{UnixMs, Version};
+
+const FANOUT_BITS: u32 = 6;
+const FANOUT: usize = 1 << FANOUT_BITS;
+
+/// A tag's hash, followed by a bit that is set for a soft mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key(u64);
+
+impl Key {
+    fn of(Tag([a, b, c, d, e, f]): Tag, is_soft: bool) -> Self {
+        Self(u64::from_be_bytes([a, b, c, d, e, f, 0, u8::from(is_soft)]))
+    }
+
+    /// The indexes of its branch and its leaf.
+    fn path(self) -> (usize, usize) {
+        let leaf = (self.0 >> (u64::BITS - 2 * FANOUT_BITS)) as usize;
+        (leaf / FANOUT, leaf % FANOUT)
+    }
+}
+
+type Leaf = Vec<(Key, Version)>;
+
+#[derive(Clone, Debug)]
+struct Node<T>([Option<Arc<T>>; FANOUT]);
+
+impl<T> Default for Node<T> {
+    fn default() -> Self {
+        Self([const { None }; FANOUT])
+    }
+}
+
+/// The newest version up to which each tag is marked. See the module's comment.
+#[derive(Clone, Debug, Default)]
+pub struct TagMarks {
+    root: Option<Arc<Node<Node<Leaf>>>>,
+    len: usize,
+    /// How many times a mark was added or raised.
+    additions: u64,
+    // Upper bounds, reset when the last mark goes.
+    newest: Version,
+    newest_soft: Version,
+    until: UnixMs,
+}
+
+impl TagMarks {
+    /// The number of marks.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there are no marks.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The memory that the marks take.
+    pub fn bytes(&self) -> usize {
+        self.len * size_of::<(Key, Version)>()
+    }
+
+    /// No mark is newer than this.
+    pub fn newest(&self) -> Version {
+        self.newest
+    }
+
+    /// Whether any mark may be soft.
+    pub fn has_soft(&self) -> bool {
+        self.newest_soft > Version::ZERO
+    }
+
+    /// Whether marks were added since `earlier`, a clone of these.
+    pub fn has_grown_since(&self, earlier: &Self) -> bool {
+        self.additions != earlier.additions
+    }
+
+    /// Whether marks were added or retired since `earlier`, a clone of these.
+    pub fn has_changed_since(&self, earlier: &Self) -> bool {
+        self.has_grown_since(earlier) || self.len != earlier.len
+    }
+
+    /// The version up to which a tag is marked.
+    pub fn get(&self, tag: Tag, is_soft: bool) -> Option<Version> {
+        let key = Key::of(tag, is_soft);
+        let (branch, leaf) = key.path();
+        let leaf = self.root.as_ref()?.0[branch].as_ref()?.0[leaf].as_ref()?;
+        let at = leaf.binary_search_by_key(&key, |entry| entry.0).ok()?;
+        Some(leaf[at].1)
+    }
+
+    /// Marks a tag, unless it has a newer mark.
+    pub fn add(&mut self, tag: Tag, is_soft: bool, mark: Mark) {
+        self.until = self.until.max(mark.until);
+        if self.get(tag, is_soft) >= Some(mark.version) {
+            return;
+        }
+        let key = Key::of(tag, is_soft);
+        let leaf = self.leaf_mut(key);
+        match leaf.binary_search_by_key(&key, |entry| entry.0) {
+            Ok(at) => leaf[at].1 = mark.version,
+            Err(at) => {
+                leaf.reserve_exact(1);
+                leaf.insert(at, (key, mark.version));
+                self.len += 1;
+            }
+        }
+        self.additions += 1;
+        self.newest = self.newest.max(mark.version);
+        if is_soft {
+            self.newest_soft = self.newest_soft.max(mark.version);
+        }
+    }
+
+    /// Drops a tag's mark, unless it is newer than `version`.
+    pub fn retire(&mut self, tag: Tag, is_soft: bool, version: Version) {
+        if self.get(tag, is_soft).is_none_or(|known| known > version) {
+            return;
+        }
+        let key = Key::of(tag, is_soft);
+        self.leaf_mut(key).retain(|entry| entry.0 != key);
+        self.len -= 1;
+        if self.is_empty() {
+            *self = Self {
+                additions: self.additions,
+                ..Self::default()
+            };
+        }
+    }
+
+    fn leaf_mut(&mut self, key: Key) -> &mut Leaf {
+        let (branch, leaf) = key.path();
+        let root = Arc::make_mut(self.root.get_or_insert_default());
+        let branch = Arc::make_mut(root.0[branch].get_or_insert_default());
+        Arc::make_mut(branch.0[leaf].get_or_insert_default())
+    }
+
+    /// The fate of an item with this version and attributes.
+    #[inline]
+    pub fn fate(&self, version: Version, attributes: Attributes<'_>) -> Fate {
+        if attributes.is_empty() || self.is_empty() || version > self.newest {
+            return Fate::Kept;
+        }
+        let is_covered = |is_soft| self.newest_of(attributes, is_soft) >= Some(version);
+        if is_covered(false) {
+            Fate::Deleted(self.until)
+        } else if version <= self.newest_soft && !attributes.is_made_stale() && is_covered(true) {
+            Fate::Stale
+        } else {
+            Fate::Kept
+        }
+    }
+
+    /// The lowest version of an item with these attributes that no mark, hard or soft, covers.
+    pub fn unmarked_from(&self, attributes: Attributes<'_>) -> Version {
+        let [hard, soft] = [false, true].map(|is_soft| self.newest_of(attributes, is_soft));
+        hard.max(soft).map_or(Version::ZERO, Version::next)
+    }
+
+    fn newest_of(&self, attributes: Attributes<'_>, is_soft: bool) -> Option<Version> {
+        let marks = attributes.tags().filter_map(|tag| self.get(tag, is_soft));
+        marks.max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::namespace::Namespace;
+    use crate::store::{Marks, Name, NewAttributes};
+
+    fn tag(number: u16) -> Tag {
+        Tag::of(&Namespace::DEFAULT, &number.to_le_bytes())
+    }
+
+    fn mark(version: u64) -> Mark {
+        Mark {
+            version: Version::new(version).unwrap(),
+            until: UnixMs(7),
+        }
+    }
+
+    #[test]
+    fn a_clone_is_unaffected_by_later_changes() {
+        let mut marks = TagMarks::default();
+        (0..500).for_each(|number| marks.add(tag(number), false, mark(5)));
+        let clone = marks.clone();
+        marks.add(tag(0), false, mark(6));
+        (0..500).for_each(|number| marks.retire(tag(number), false, mark(5).version));
+        assert_eq!((marks.len(), clone.len()), (1, 500));
+        assert_eq!(marks.get(tag(0), false), Some(mark(6).version));
+        assert!((0..500).all(|number| clone.get(tag(number), false) == Some(mark(5).version)));
+    }
+
+    proptest! {
+        #[test]
+        fn items_have_the_same_fate_as_under_ordinary_marks(
+            marked in prop::collection::vec((0_u16..8, any::<bool>(), 1_u64..20), 0..12),
+            tags in prop::collection::vec(0_u16..8, 0..4),
+            version in 0_u64..21,
+        ) {
+            let (mut bulk, mut ordinary) = (TagMarks::default(), Marks::default());
+            for (number, is_soft, version) in marked {
+                bulk.add(tag(number), is_soft, mark(version));
+                let name = Name::tag(tag(number));
+                ordinary.add(if is_soft { name.soft().unwrap() } else { name }, mark(version));
+            }
+            let tags = Vec::from_iter(tags.into_iter().map(tag));
+            let attributes = NewAttributes::default().with_tags(&tags).unwrap();
+            let (attributes, version) = (attributes.get(), mark(version).version);
+            prop_assert_eq!(bulk.len(), ordinary.len());
+            prop_assert_eq!(bulk.fate(version, attributes), ordinary.fate(b"k", version, attributes));
+            prop_assert_eq!(bulk.unmarked_from(attributes), ordinary.unmarked_from(b"k", attributes));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The tag log under loss, partitions and restarts, and beside a release without it.
+
+use std::sync::Arc;
+
+use hypercache_data::cluster::membership::{Action, BATCH_TAGS_MAX, Message, Tags};
+use hypercache_data::cluster::rng::Rng;
+use hypercache_data::commands::Consistency;
+use hypercache_data::namespace::Namespace;
+use hypercache_data::store::{Name, Tag};
+
+use crate::history::Broken;
+use crate::scenarios::{isolate, put, run};
+use crate::world::{MANY_TOMBSTONES, NEVER_MS, What, World, WorldSettings};
+use crate::{seeds, settle};
+
+const SEEDS: u64 = 20;
+const NODES: usize = 5;
+
+const SETTINGS: WorldSettings = WorldSettings {
+    nodes: NODES,
+    spares: 0,
+    dead_grace_ms: NEVER_MS,
+    replication: 3,
+    sync_interval_ms: 500,
+    hint_ttl_ms: 300,
+    keys: 1,
+    items_max: 0,
+    tombstones_max: MANY_TOMBSTONES,
+    remember_ms: 120_000,
+    zones: 0,
+};
+
+fn start(seed: u64) -> World {
+    let mut world = World::new(SETTINGS, Rng::new(seed));
+    world.logs_tags = true;
+    settle(&mut world, 20_000).unwrap();
+    world
+}
+
+fn tag(number: usize) -> Tag {
+    Tag::of(&Namespace::DEFAULT, &number.to_le_bytes())
+}
+
+/// Logs these tags on a node, and leaves its announcements unsent.
+fn log(world: &mut World, node: usize, numbers: std::ops::Range<usize>) {
+    let tags = Tags {
+        namespace: Namespace::DEFAULT,
+        is_soft: false,
+        tags: numbers.map(tag).collect(),
+    };
+    let boot_ms = world.boot_ms(node);
+    let membership = &mut world.nodes[node].membership;
+    let version = membership
+        .to_forget(boot_ms, false, Vec::new())
+        .mark
+        .version;
+    membership.mark_and_log(boot_ms, Vec::new(), vec![tags], version);
+}
+
+fn logged(world: &World, node: usize) -> usize {
+    world.nodes[node].membership.tag_log().marks().len()
+}
+
+/// All nodes log tags while messages are lost and reordered, and one node after another is away.
+fn all_learn_every_tag(seed: u64) -> Result<(), Broken> {
+    let (mut rng, mut world) = (Rng::new(seed), start(seed));
+    let healthy = world.network;
+    (world.network.loss_percent, world.network.duplicate_percent) = (10, 5);
+    world.network.delay_ms_max = 30;
+    let mut count = 0;
+    for _ in 0..4 {
+        isolate(&mut world, &[rng.below(NODES)]);
+        for _ in 0..50 {
+            let node = rng.below(NODES);
+            log(&mut world, node, count..count + 1);
+            world.follow_up(node);
+            count += 1;
+            run(&mut world, rng.below(20) as u64);
+        }
+        world.cut.clear();
+    }
+    world.network = healthy;
+    settle(&mut world, 20_000)?;
+    run(&mut world, 2_000);
+    match Vec::from_iter((0..NODES).map(|node| logged(&world, node))) {
+        known if known == [count; NODES] => Ok(()),
+        known => Err(format!("of {count} tags the nodes know {known:?}")),
+    }
+}
+
+#[test]
+fn every_node_learns_every_tag() {
+    for seed in seeds(SEEDS) {
+        if let Err(broken) = all_learn_every_tag(seed) {
+            panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate tag_log::");
+        }
+    }
+}
+
+#[test]
+fn a_node_joins_only_with_the_whole_log_however_many_pages_it_has() {
+    let mut world = start(1);
+    let count = 60 * BATCH_TAGS_MAX;
+    for from in (0..count).step_by(BATCH_TAGS_MAX) {
+        log(&mut world, 0, from..from + BATCH_TAGS_MAX);
+    }
+    world.follow_up(0);
+    run(&mut world, 1_000);
+    world.restart_empty(1);
+    let deadline = world.now + 5_000;
+    while !world.nodes[1].membership.joined() {
+        assert!(world.now < deadline, "it has {} tags", logged(&world, 1));
+        run(&mut world, 1);
+    }
+    assert_eq!(logged(&world, 1), count);
+}
+
+#[test]
+fn an_expired_log_leaves_nothing() {
+    let mut world = start(1);
+    log(&mut world, 0, 0..100);
+    run(&mut world, SETTINGS.remember_ms * 9 / 10);
+    assert!((0..NODES).all(|node| logged(&world, node) == 100));
+    run(&mut world, SETTINGS.remember_ms * 3 / 2);
+    for node in &world.nodes {
+        let checkpoint = node.membership.checkpoint(0).unwrap();
+        assert_eq!(node.membership.tag_log().bytes(), 0);
+        assert_eq!(checkpoint.message.positions, []);
+    }
+}
+
+/// Whether a node that missed one announcement confirms the next, by not replying to it.
+fn confirms_after_a_gap() -> bool {
+    let mut world = start(1);
+    let to: Arc<str> = Arc::clone(&world.nodes[1].membership.me().peer_address);
+    let mut announce = |number| {
+        log(&mut world, 0, number..number + 1);
+        let actions = std::iter::from_fn(|| world.nodes[0].membership.poll_action());
+        let sent = actions.filter_map(|action| match action {
+            Action::Send { to, message, .. } => Some((to, message)),
+            _ => None,
+        });
+        let sent = sent.filter(|(address, message)| *address == to && message.wants_confirmation);
+        sent.last().unwrap().1
+    };
+    let (_lost, second) = (announce(0), announce(1));
+    let boot_ms = world.boot_ms(1);
+    let receiver = &mut world.nodes[1].membership;
+    receiver
+        .receive(boot_ms, &mut Rng::new(1), *second)
+        .is_none()
+}
+
+#[test]
+fn a_batch_after_a_gap_is_not_confirmed() {
+    assert!(!confirms_after_a_gap());
+}
+
+/// Whether a node has a mark that covers a logged tag for a release without the log, after it has
+/// heard from one.
+fn stands_in_for_an_older_release() -> bool {
+    let mut world = start(1);
+    world.clear(0, What::Tagged);
+    run(&mut world, 1_000);
+    assert!(world.nodes[0].membership.marks().is_empty());
+    world.older.insert(1);
+    run(&mut world, 1_000);
+    let mark = (world.nodes[0].membership.marks()).get(&Name::namespace(&Namespace::DEFAULT));
+    mark.is_some_and(|mark| mark.version >= world.clears[0].version)
+}
+
+#[test]
+fn an_older_release_gets_a_mark_of_the_namespace() {
+    assert!(stands_in_for_an_older_release());
+}
+
+#[test]
+fn a_snapshot_has_stand_ins_only_for_older_readers() {
+    let mut world = start(1);
+    world.request(0, 0, put("untagged"), Consistency::All);
+    run(&mut world, 500);
+    world.clear(0, What::Tagged);
+    run(&mut world, 500);
+    let owner = world.owners(0)[0];
+    let (mut bytes, membership) = (Vec::new(), &world.nodes[owner].membership);
+    membership.checkpoint(0).unwrap().message.encode(&mut bytes);
+    let (name, mark) = &Message::decode(&bytes).unwrap().marks[0];
+    assert_eq!(*name, Name::namespace(&Namespace::DEFAULT));
+    assert_eq!(mark.version, world.clears[0].version);
+
+    let files = world.files_of(owner);
+    world.restart_with(owner, files);
+    assert!(world.nodes[owner].membership.marks().is_empty());
+    assert_eq!(logged(&world, owner), 1);
+    assert_eq!(world.value(owner, 0).as_deref(), Some(&b"untagged"[..]));
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn planted_faults_are_found() {
+    use hypercache_data::mutation::{Mutation, plant};
+    let checks: [(_, fn() -> bool); 3] = [
+        (Mutation::SkipLogGap, || {
+            (0..SEEDS).any(|seed| all_learn_every_tag(seed).is_err())
+        }),
+        (Mutation::ConfirmOverGap, confirms_after_a_gap),
+        (Mutation::NoStandIns, || !stands_in_for_an_older_release()),
+    ];
+    for (mutation, is_found) in checks {
+        plant(Some(mutation));
+        let found = is_found();
+        plant(None);
+        assert!(found, "{mutation:?}");
+    }
+}
