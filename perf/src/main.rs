@@ -37,6 +37,7 @@ mod socket;
 mod stale_reads;
 mod stalls;
 mod stampede;
+mod tags;
 mod tail;
 mod tls;
 mod tracking;
@@ -69,6 +70,7 @@ enum Command {
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
+    Tags(tags::Options),
     /// Measures what it costs that a key belongs to another core
     Hop(Timing),
     Cores(cores::Options),
@@ -132,6 +134,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Peers(options) => peers::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
+        Command::Tags(options) => tags::run(&options, targets),
         Command::StaleReads(options) => stale_reads::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),
         Command::Cores(options) => cores::run(&options, targets),

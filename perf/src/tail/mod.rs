@@ -1,7 +1,7 @@
 //! Latency percentiles while one node has a fault, beside Valkey Cluster.
 
-mod client;
-mod latencies;
+pub mod client;
+pub mod latencies;
 mod plot;
 
 use std::io;
