@@ -46,8 +46,13 @@ pub struct Options {
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let mut table = Table::default();
+    let trace = Trace {
+        keys: KEYS,
+        warm_up: options.reads,
+        reads: options.reads,
+    };
     let mut measure = |row: &str, cluster: &Cluster, nodes: usize| {
-        let hits = hit_ratio(cluster, nodes, options.reads)?;
+        let hits = hit_ratio(cluster, nodes, trace)?;
         table.push(row, HITS, hits);
         io::Result::Ok(hits)
     };
@@ -106,7 +111,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 }
 
 /// Starts one node in each of these zones.
-fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
+pub fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
     let items = items.to_string();
     let settings = [
         ("CAPACITY", &*items),
@@ -163,13 +168,22 @@ fn key(rank: usize) -> String {
     format!("key{rank}")
 }
 
+/// How many keys clients read, and how often.
+#[derive(Clone, Copy)]
+pub struct Trace {
+    pub keys: usize,
+    pub warm_up: usize,
+    /// Those that are counted.
+    pub reads: usize,
+}
+
 /// The percentage of hits with clients on the first `nodes` nodes.
-fn hit_ratio(cluster: &Cluster, nodes: usize, reads: usize) -> io::Result<f64> {
+pub fn hit_ratio(cluster: &Cluster, nodes: usize, trace: Trace) -> io::Result<f64> {
     let clients = (0..nodes).map(|node| connect(cluster, node));
     let mut clients = clients.collect::<io::Result<Vec<_>>>()?;
-    let (zipf, mut random) = (Zipf::new(SKEW, KEYS), Random::new(1));
-    let (batches, mut misses) = (reads / BATCH, 0);
-    for batch in 0..2 * batches {
+    let (zipf, mut random) = (Zipf::new(SKEW, trace.keys), Random::new(1));
+    let (warm_up, batches, mut misses) = (trace.warm_up / BATCH, trace.reads / BATCH, 0);
+    for batch in 0..warm_up + batches {
         let client = &mut clients[batch % nodes];
         let keys: Vec<String> = (0..BATCH).map(|_| key(zipf.draw(&mut random))).collect();
         let replies = client.ask_for_all(&keys, Request::Get)?;
@@ -182,7 +196,7 @@ fn hit_ratio(cluster: &Cluster, nodes: usize, reads: usize) -> io::Result<f64> {
         if let Some(failed) = stored.iter().find(|reply| **reply != Reply::Done) {
             return fail(format!("a SET: {failed:?}"));
         }
-        misses += if batch < batches { 0 } else { missed.len() };
+        misses += if batch < warm_up { 0 } else { missed.len() };
     }
     Ok(100.0 - 100.0 * misses as f64 / (batches * BATCH) as f64)
 }

@@ -10,6 +10,7 @@ mod compare;
 mod conditional;
 mod copy;
 mod cores;
+mod curve;
 mod faults;
 mod floor;
 mod full;
@@ -71,6 +72,7 @@ enum Command {
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
     Tags(tags::Options),
+    Curve(curve::Options),
     /// Measures what it costs that a key belongs to another core
     Hop(Timing),
     Cores(cores::Options),
@@ -134,6 +136,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Peers(options) => peers::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
+        Command::Curve(options) => curve::run(&options, targets),
         Command::Tags(options) => tags::run(&options, targets),
         Command::StaleReads(options) => stale_reads::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),

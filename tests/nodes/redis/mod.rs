@@ -11,5 +11,6 @@ mod pipelines;
 mod pubsub;
 mod scripts;
 mod scripts_on_several_keys;
+mod slow_node;
 mod tracking;
 mod transactions;
