@@ -382,3 +382,32 @@ fn reads_avoid_a_frozen_owner_although_the_others_were_late_once() {
     let onset = longest_wait_ms(&mut world);
     assert!(onset <= 50, "{onset} ms");
 }
+
+/// A proposal that the running owner refuses would wait for the frozen one, which may have stored it.
+#[test]
+fn racing_changes_leave_out_a_frozen_owner_although_the_other_is_late() {
+    let mut world = start();
+    let running = Vec::from_iter(world.owners(0).into_iter().filter(|&node| node != SLOW));
+    world.pause(SLOW);
+    let put = |world: &mut World, ms| {
+        for &node in &running {
+            world.attempt(node, 0, WRITES[0]());
+        }
+        run(world, ms);
+    };
+    put(&mut world, 90);
+    running
+        .iter()
+        .for_each(|&node| world.nodes[node].slow_ms = 40);
+    put(&mut world, 30);
+    for &node in &running {
+        world.attempt(node, 0, WRITES[1]());
+    }
+    running
+        .iter()
+        .for_each(|&node| world.nodes[node].slow_ms = 0);
+    run(&mut world, 500);
+    for attempt in &world.attempts {
+        assert!(matches!(attempt.came, Came::Done(_)), "{:?}", attempt.came);
+    }
+}

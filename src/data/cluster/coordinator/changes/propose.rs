@@ -21,6 +21,7 @@ use crate::cluster::message::{
     Answer, Held, HeldBody, PeerOp, PrepareOp, ProposeOp, Refusal, WriteOp,
 };
 use crate::cluster::promises::Stamp;
+use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::hash::KeyHash;
@@ -112,13 +113,14 @@ impl Coordinator {
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
         let in_reach = peers & self.in_reach(&targets);
-        let prompt = in_reach & !self.slow_among(&targets, peers);
-        let running = targets
-            .among(in_reach)
-            .filter(|&(_, owner)| !self.is_stalled(owner));
-        let running = running.fold(0, |bits, (bit, _)| bits | bit);
-        let whom = [prompt, running].into_iter().find(|&owners| owners != 0);
-        let whom = whom.unwrap_or(peers);
+        let those = |is_fit: &dyn Fn(NodeIx) -> bool| {
+            let owners = targets.among(in_reach).filter(|&(_, owner)| is_fit(owner));
+            Some(owners.fold(0, |bits, (bit, _)| bits | bit)).filter(|&bits| bits != 0)
+        };
+        let whom = those(&|owner| !self.is_slow(owner))
+            .or_else(|| those(&|owner| !self.is_stalled(owner)))
+            .or_else(|| those(&|owner| self.waits_for(owner)))
+            .unwrap_or(peers);
         let call = self.operations.call(slot);
         for (bit, owner) in targets.among(whom) {
             if self.push(owner, Lane::Data, call, &PeerOp::Propose(*op)) {
