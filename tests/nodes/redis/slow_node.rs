@@ -15,11 +15,11 @@ fn full_cluster() -> Cluster {
         ("HYPERCACHE_HEARTBEAT", "1m"),
     ];
     let cluster = Cluster::start(5, &env);
-    let fill: String = (0..2_000).map(|key| format!(" fill-{key} v")).collect();
-    assert_eq!(
-        Client::of(cluster.node(0)).ask(&format!("MSET{fill}")),
-        "OK"
-    );
+    let mut client = Client::of(cluster.node(0));
+    for from in (0..2_000).step_by(100) {
+        let pairs = String::from_iter((from..from + 100).map(|key| format!(" fill-{key} v")));
+        assert_eq!(client.ask(&format!("MSET{pairs}")), "OK");
+    }
     cluster
 }
 
