@@ -38,7 +38,7 @@ pub use split::{Place, Split, join, split};
 pub const FORMAT: u8 = 2;
 
 /// Iterates over a frame's bodies, without length prefixes. Stops after the first error.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Frames<'a>(Reader<'a>);
 
 impl<'a> Frames<'a> {

@@ -133,6 +133,15 @@ impl Promises {
         self.table.find(hash.0, |promise| promise.hash == hash)
     }
 
+    /// Loads the promises of these keys into the CPU cache.
+    #[inline]
+    pub(super) fn prefetch(&self, hashes: &[KeyHash]) {
+        if !self.is_empty() {
+            let found = hashes.iter().filter_map(|&hash| self.get(hash));
+            std::hint::black_box(found.fold(0, |seen, promise| seen ^ promise.since.0));
+        }
+    }
+
     /// The key's binding ballot, if it is newer than `stamp`.
     #[inline]
     fn above(&self, hash: KeyHash, stamp: Stamp) -> Option<Stamp> {

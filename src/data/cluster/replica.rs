@@ -15,7 +15,7 @@ use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Applied, ItemView, StoredItem, ValueView};
+use crate::store::{Applied, ItemView, PREFETCHED_MAX, StoredItem, ValueView};
 
 /// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -97,7 +97,12 @@ impl Coordinator {
         let begin = reply.len();
         let mut budget = Budget::new(begin);
         begin_answers(reply, self.view.terms());
-        for body in Frames::new(frame)? {
+        let bodies = Frames::new(frame)?;
+        let mut ahead = bodies.clone();
+        for (index, body) in bodies.enumerate() {
+            if index.is_multiple_of(PREFETCHED_MAX) {
+                self.prefetch_next(&mut ahead);
+            }
             let body = body?;
             self.counters.peer_operations_served += 1;
             match PeerOp::decode(body) {
@@ -112,6 +117,24 @@ impl Coordinator {
         self.counters.peer_bytes_received += frame.len() as u64;
         self.counters.peer_bytes_sent += (reply.len() - begin) as u64;
         Ok(())
+    }
+
+    /// Loads what the next operations will look up into the CPU cache, so that the misses overlap.
+    fn prefetch_next(&self, bodies: &mut Frames<'_>) {
+        if bodies.clone().nth(1).is_none() {
+            return;
+        }
+        let (mut hashes, mut count) = ([KeyHash(0); PREFETCHED_MAX], 0);
+        let operations = bodies
+            .take(PREFETCHED_MAX)
+            .flatten()
+            .flat_map(PeerOp::decode);
+        for key in operations.filter_map(|op| op.key()) {
+            hashes[count] = KeyHash::of(key);
+            count += 1;
+        }
+        self.local.shard().prefetch(&hashes[..count]);
+        self.promises().prefetch(&hashes[..count]);
     }
 
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {

@@ -228,6 +228,7 @@ impl Coordinator {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
                 self.local.shard().prefetch(&hashes[..count]);
+                self.promises().prefetch(&hashes[..count]);
             }
             self.operations.context = batch.context(index);
             match self.start(batch.command(index), (slot, index), now) {

@@ -276,6 +276,23 @@ impl<'a> PeerOp<'a> {
     /// The operation's partition, or the first if it has several.
     pub fn partition(&self) -> PartitionId {
         match self {
+            Self::CompareMany { digests } => digests.first,
+            Self::Touch { hashes } => {
+                let first = hashes.iter().next();
+                first.map_or(PartitionId::FIRST, KeyHash::partition)
+            }
+            Self::Compare { partition, .. }
+            | Self::Exchange(ExchangeOp { partition, .. })
+            | Self::Fetch { partition, .. } => *partition,
+            _ => self
+                .key()
+                .map_or(PartitionId::FIRST, |key| KeyHash::of(key).partition()),
+        }
+    }
+
+    /// The key, if the operation concerns just one.
+    pub fn key(&self) -> Option<&'a [u8]> {
+        match *self {
             Self::Write(WriteOp { key, .. })
             | Self::Apply(WriteOp { key, .. })
             | Self::Offer(WriteOp { key, .. })
@@ -291,16 +308,13 @@ impl<'a> PeerOp<'a> {
             | Self::Accept {
                 write: WriteOp { key, .. },
                 ..
-            } => KeyHash::of(key).partition(),
-            Self::Behind => PartitionId::FIRST,
-            Self::CompareMany { digests } => digests.first,
-            Self::Touch { hashes } => {
-                let first = hashes.iter().next();
-                first.map_or(PartitionId::FIRST, KeyHash::partition)
-            }
-            Self::Compare { partition, .. }
-            | Self::Exchange(ExchangeOp { partition, .. })
-            | Self::Fetch { partition, .. } => *partition,
+            } => Some(key),
+            Self::Behind
+            | Self::CompareMany { .. }
+            | Self::Touch { .. }
+            | Self::Compare { .. }
+            | Self::Exchange(_)
+            | Self::Fetch { .. } => None,
         }
     }
 
