@@ -15,7 +15,7 @@ use crate::tail::client::{Client, Command, Routing, Schedule};
 use crate::tail::latencies::{Latencies, TIMEOUT};
 
 /// Connections that invalidate. Each waits for its response, so they must outnumber those in flight.
-const INVALIDATORS: u32 = 160;
+const INVALIDATORS: u32 = 200;
 /// One invalidation in so many is of an item that is stored before and read after.
 const CHECKED_ONCE_IN: u32 = 50;
 /// Tagged items that are never invalidated, which sweeps must check again and again.

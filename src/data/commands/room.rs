@@ -11,13 +11,14 @@
 //! | [`FLUSHES_MAX`] | whole namespaces |
 //! | no bound | the default namespace and the Redis databases as a whole, which are few |
 //!
-//! A name that is already in the table needs no room.
+//! A name that is already in the table needs no room. Tags are counted apart from prefixes, because
+//! they have the tag log besides and must not shut prefixes out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::NotCleared;
 use crate::namespace::Namespace;
-use crate::store::{MARKS_MAX, Marks, Name, NamespaceId};
+use crate::store::{Account, MARKS_MAX, Marks, Name};
 
 /// How many namespaces can be at their limit at once.
 const FULL_NAMESPACES: usize = 16;
@@ -30,36 +31,24 @@ const FLUSHES_MAX: usize = 2 * MARKS_MAX - 4096;
 /// How many databases Redis clients can select.
 const DATABASES: u32 = 16;
 
-/// A namespace, and whether its tags are meant or its prefixes. Tags have the tag log besides, and
-/// must not shut out prefixes.
-type Account = (NamespaceId, bool);
-
-fn account_of(name: &Name) -> Option<Account> {
-    Some((name.counted_in()?, name.as_tag().is_some()))
-}
-
 /// The room left in a table of marks, as requests take it.
 #[derive(Debug)]
 pub struct Room<'m> {
     marks: &'m Marks,
     namespace_max: usize,
-    /// Tags and prefixes by namespace, including `taken`.
+    /// The marks of each account that `taken` has added to.
     counts: BTreeMap<Account, usize>,
     /// The new names of accepted requests.
     taken: BTreeSet<Name>,
 }
 
 impl<'m> Room<'m> {
-    /// Counts the table's marks. Each namespace may have `namespace_max` tags and as many prefixes.
+    /// Each namespace may have `namespace_max` tags and as many prefixes.
     pub fn of(marks: &'m Marks, namespace_max: usize) -> Self {
-        let mut counts = BTreeMap::new();
-        for namespace in marks.iter().filter_map(|(name, _)| account_of(name)) {
-            *counts.entry(namespace).or_default() += 1;
-        }
         Self {
             marks,
             namespace_max,
-            counts,
+            counts: BTreeMap::new(),
             taken: BTreeSet::new(),
         }
     }
@@ -75,14 +64,13 @@ impl<'m> Room<'m> {
         let total = self.marks.len() + self.taken.len() + new.len();
         let mut counts = BTreeMap::new();
         for name in &new {
-            let Some(namespace) = account_of(name) else {
+            let Some(account) = name.account() else {
                 if total > FLUSHES_MAX && !is_database(name) {
                     return Err(NotCleared::TableFull);
                 }
                 continue;
             };
-            let before = self.counts.get(&namespace).copied().unwrap_or_default();
-            let count = counts.entry(namespace).or_insert(before);
+            let count = counts.entry(account).or_insert(self.count(account));
             *count += 1;
             self.check(*count, total)?;
         }
@@ -93,9 +81,13 @@ impl<'m> Room<'m> {
 
     /// Whether these names of one namespace would exceed its limit if all were new.
     pub fn is_tight_for(&self, names: &[Name]) -> bool {
-        let namespace = names.first().and_then(account_of);
-        let count = namespace.and_then(|namespace| self.counts.get(&namespace));
-        count.unwrap_or(&0) + names.len() > self.namespace_max
+        let account = names.first().and_then(Name::account);
+        account.map_or(0, |account| self.count(account)) + names.len() > self.namespace_max
+    }
+
+    fn count(&self, account: Account) -> usize {
+        let changed = self.counts.get(&account).copied();
+        changed.unwrap_or_else(|| self.marks.count(account))
     }
 
     /// Whether a namespace may have `count` tags or prefixes in a table of `total` marks.

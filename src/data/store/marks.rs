@@ -93,6 +93,9 @@ impl NamespaceId {
     }
 }
 
+/// What a name is counted against: a namespace, and whether its tags are meant or its prefixes.
+pub type Account = (NamespaceId, bool);
+
 /// Identifies the items a mark covers, and whether the mark is soft. Names compare by their bytes.
 #[derive(Clone, Debug, Default)]
 pub struct Name {
@@ -170,14 +173,14 @@ impl Name {
         Some((Tag(tag), self.is_soft()))
     }
 
-    /// The namespace whose room this name takes; `None` if it names a whole namespace.
-    pub(crate) fn counted_in(&self) -> Option<NamespaceId> {
+    /// Whose room this name takes; `None` if it names a whole namespace.
+    pub(crate) fn account(&self) -> Option<Account> {
         let hard = self.bytes.strip_prefix(&SOFT).unwrap_or(&self.bytes);
         if hard.starts_with(&TAG) {
-            return Some(self.tag_namespace);
+            return Some((self.tag_namespace, true));
         }
         let (namespace, prefix) = namespace::split(hard);
-        (!prefix.is_empty()).then(|| NamespaceId::of(namespace))
+        (!prefix.is_empty()).then(|| (NamespaceId::of(namespace), false))
     }
 
     /// The soft variant of this name; `None` if it exceeds [`NAME_BYTES_MAX`].
@@ -257,6 +260,7 @@ pub struct Marks {
     /// Whether any mark by key applies to the default namespace.
     concerns_default: bool,
     digest: u64,
+    counts: BTreeMap<Account, usize>,
 }
 
 impl Marks {
@@ -268,6 +272,11 @@ impl Marks {
     /// Whether there are no marks.
     pub fn is_empty(&self) -> bool {
         self.marks.is_empty()
+    }
+
+    /// The number of marks of an account.
+    pub(crate) fn count(&self, account: Account) -> usize {
+        self.counts.get(&account).copied().unwrap_or(0)
     }
 
     /// Whether any mark is soft.
@@ -397,8 +406,9 @@ impl Marks {
         if all == known {
             return false;
         }
-        if known != Mark::default() {
-            self.digest = self.digest.wrapping_sub(digest_of(&name, known));
+        match known == Mark::default() {
+            true => self.count_new(&name),
+            false => self.digest = self.digest.wrapping_sub(digest_of(&name, known)),
         }
         self.note(&name, all);
         self.marks.insert(name, all);
@@ -409,7 +419,10 @@ impl Marks {
     pub fn retain(&mut self, mut keeps: impl FnMut(&Name, Mark) -> bool) {
         self.marks.retain(|name, mark| keeps(name, *mark));
         let marks = std::mem::take(self).marks;
-        marks.iter().for_each(|(name, mark)| self.note(name, *mark));
+        for (name, mark) in &marks {
+            self.count_new(name);
+            self.note(name, *mark);
+        }
         self.marks = marks;
     }
 
@@ -419,6 +432,12 @@ impl Marks {
             .values_mut()
             .for_each(|mark| mark.until = mark.until.max(until));
         self.retain(|_, _| true);
+    }
+
+    fn count_new(&mut self, name: &Name) {
+        if let Some(account) = name.account() {
+            *self.counts.entry(account).or_default() += 1;
+        }
     }
 
     fn note(&mut self, name: &Name, mark: Mark) {

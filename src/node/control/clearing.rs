@@ -77,6 +77,7 @@ pub(super) struct Clearing {
     is_broadcasting: Cell<bool>,
     /// What the cores were last given. This thread holds it longest, so no core frees its memory.
     tag_marks: RefCell<TagMarks>,
+    busy: RefCell<tag_log::BusyNamespaces>,
 }
 
 /// The messages that tell the other nodes, in flight and failed.
@@ -243,7 +244,7 @@ impl Control {
             Vec::from_iter(BTreeSet::from_iter(names.cloned()))
         };
         let everything = clears(false).any(|clear| clear.names.is_none());
-        let is_busy = clears(true).count() > 1;
+        let is_busy = requests.iter().filter(|it| it.clear.is_of_tags()).count() > 1;
         let broadcast: Rc<Broadcast> = Rc::default();
         self.clearing.broadcast.replace(Rc::clone(&broadcast));
         let marked = names(false);
@@ -311,6 +312,7 @@ impl Control {
                 "clear requested: flushing all items in the cluster"
             );
         } else {
+            self.clearing.busy.borrow_mut().note(&logged);
             membership.mark_and_log(boot_ms(), names, logged, version);
         }
     }
@@ -331,7 +333,8 @@ impl Control {
             return Err(NotCleared::OldRelease);
         }
         let may_log = self.may_log(clear);
-        if may_log && room.is_tight_for(names) {
+        let is_busy = self.clearing.busy.borrow().contains(&clear.namespace);
+        if may_log && (is_busy || room.is_tight_for(names)) {
             return Ok(true);
         }
         match room.take(names) {

@@ -2,25 +2,56 @@
 //! reach the cores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Clear, Control};
 use crate::cluster::membership::{BATCH_TAGS_MAX, KNOWS_TAG_LOG, Tags};
-use crate::store::TagMarks;
+use crate::namespace::Namespace;
+use crate::store::{Name, TagMarks};
 
-/// The pause after a round that logged several requests. A round costs every node the same however
+/// The pause after a round with several requests for tags. A round costs every node the same however
 /// many it serves, so under load a few large ones are much cheaper.
-pub(super) const ROUND_REST: Duration = Duration::from_millis(10);
+pub(super) const ROUND_REST: Duration = Duration::from_millis(20);
+
+/// A namespace stays with the log while its requests are this close together. At such rates, filling
+/// its marks again whenever they expire would cost the cores thousands of views.
+const BUSY_GAP: Duration = Duration::from_millis(100);
 
 /// By default the log may take 1/N of the memory of the process, up to [`AUTO_BYTES_MAX`].
 const AUTO_SHARE: u64 = 16;
 const AUTO_BYTES_MAX: u64 = 128 << 20;
 
+/// When each busy namespace last used the log.
+#[derive(Default)]
+pub(super) struct BusyNamespaces(BTreeMap<Namespace, Instant>);
+
+impl BusyNamespaces {
+    pub(super) fn contains(&self, namespace: &Namespace) -> bool {
+        let last = self.0.get(namespace);
+        last.is_some_and(|last| last.elapsed() < BUSY_GAP)
+    }
+
+    pub(super) fn note(&mut self, logged: &[Tags]) {
+        let now = Instant::now();
+        self.0.retain(|_, last| now - *last < BUSY_GAP);
+        self.0
+            .extend(logged.iter().map(|tags| (tags.namespace, now)));
+    }
+}
+
+impl Clear {
+    pub(super) fn is_of_tags(&self) -> bool {
+        let is_tag = |name: &Name| name.as_tag().is_some();
+        self.names
+            .as_ref()
+            .is_some_and(|names| names.iter().all(is_tag))
+    }
+}
+
 impl Control {
     /// Whether the log can take this request.
     pub(super) fn may_log(&self, clear: &Clear) -> bool {
-        let mut names = clear.names.iter().flatten();
-        names.all(|name| name.as_tag().is_some())
+        clear.is_of_tags()
             && self.view().protocol() >= KNOWS_TAG_LOG
             && self.tag_log_bytes() < self.tag_log_limit()
     }
