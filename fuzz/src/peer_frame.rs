@@ -8,8 +8,8 @@
 
 use hypercache::cluster::membership::Terms;
 use hypercache::cluster::message::{
-    Answer, FORMAT, Frames, PeerOp, Place, ProposeOp, Split, Verdicts, answers, begin_answers,
-    join, pack_verdicts, split,
+    Answer, DeltaOp, FORMAT, Frames, PeerOp, Place, ProposeOp, Split, Verdicts, answers,
+    begin_answers, join, pack_verdicts, split,
 };
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::peers::keys;
@@ -72,6 +72,7 @@ fn operation(body: &[u8]) {
         | PeerOp::Apply(write)
         | PeerOp::Offer(write)
         | PeerOp::Propose(ProposeOp { write, .. })
+        | PeerOp::Delta(DeltaOp { write, .. })
         | PeerOp::Accept { write, .. } => {
             assert!(!write.key.is_empty());
             assert!(write.value.is_some() || write.expires_at.is_some());

@@ -78,6 +78,8 @@ pub enum Mutation {
     RetireBatchesSilently,
     /// A release without the tag log gets no marks in its place.
     NoStandIns,
+    /// An owner applies a delta to whatever value it has.
+    TrustDeltaBase,
     /// Soft-marked items become fresh again when the mark expires.
     FreshenStale,
     /// A node rejoins with items older than the other nodes' tombstone retention.

@@ -8,8 +8,7 @@ use super::StartError;
 use super::memory::Memory;
 use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
-use crate::cluster::coordinator::ACK_WINDOW_MS;
-use crate::cluster::coordinator::Config;
+use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{self, Identity, Membership, ProcessId};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
@@ -155,6 +154,7 @@ fn cluster_config(
         patience_ms: ms(settings.peer_timeout),
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
+        delta_bytes_min: DELTA_BYTES_MIN,
         turn_ms: TURN_MS,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         drop_grace_ms: ms(settings.drop_grace),

@@ -160,6 +160,8 @@ const OTHERS: &[Metric] = &[
     counter("dist.tombstones.purged", "Tombstones removed by age or to make room", Sum(|c| c.cluster.tombstones_purged)).field("TombstonesPurged"),
     gauge("dist.tombstones.overdue", "Tombstones kept beyond their limits until all owners are in sync or memory is needed", Sum(|c| c.cluster.tombstones_overdue)).field("TombstonesOverdue"),
     gauge("dist.peers.slow", "Peers that reads avoid because they answer late", Max(|c| c.cluster.peers_slow)).field("PeersSlow"),
+    counter("dist.deltas", "Conditional writes sent to an owner as the difference from the old value", Sum(|c| c.cluster.coordinator.deltas)),
+    counter("dist.deltas.refused", "Those that were sent again in full, because the owner had another value", Sum(|c| c.cluster.coordinator.deltas_refused)),
     counter("dist.hedges", "Reads that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
     counter("dist.owners.left_behind", "Times that writes stopped waiting for an owner that was slow or unreachable", Sum(|c| c.cluster.coordinator.left_behind)).field("OwnersLeftBehind"),
     gauge("dist.behind", "1 while other nodes have left this one behind, so that it forwards its reads", Max(|c| c.cluster.behind)).field("Behind"),

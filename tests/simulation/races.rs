@@ -264,7 +264,8 @@ impl Race {
                     .unwrap()
                     .flatten()
                     .flat_map(PeerOp::decode);
-                let writes = operations.any(|op| op.write().is_some());
+                let writes =
+                    operations.any(|op| op.write().is_some() || matches!(op, PeerOp::Delta(_)));
                 let is_slow = self.rng.below(if writes { 2 } else { 20 }) == 0;
                 let flight = Flight {
                     slowness: if is_slow { 100 } else { 1 },

@@ -8,6 +8,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
 mod confirmations;
+mod deltas;
 mod floors;
 mod full;
 mod leases;

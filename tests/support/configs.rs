@@ -23,6 +23,7 @@ pub const COORDINATOR: coordinator::Config = coordinator::Config {
     patience_ms: 1_000,
     ack_window_ms: 5_000,
     promises_kept: 0,
+    delta_bytes_min: 0,
     turn_ms: 100,
     transfer_rate: 0,
     drop_grace_ms: 1_000,

@@ -87,6 +87,7 @@ use reads::Reads;
 use targets::Targets;
 
 pub(super) use answers::Call;
+pub use changes::DELTA_BYTES_MIN;
 pub use config::{ACK_WINDOW_MS, Config};
 pub use counters::Counters;
 pub(super) use links::Link;

@@ -31,7 +31,7 @@ pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-pub use operation::{ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, Takes, WriteOp};
+pub use operation::{DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, Takes, WriteOp};
 pub use split::{Place, Split, join, split};
 
 /// The first byte of every frame.
@@ -42,6 +42,11 @@ pub const FORMAT: u8 = 2;
 pub struct Frames<'a>(Reader<'a>);
 
 impl<'a> Frames<'a> {
+    /// The body of one encoded operation.
+    pub fn only(encoded: &'a [u8]) -> Option<&'a [u8]> {
+        Self(Reader(encoded)).next()?.ok()
+    }
+
     /// Starts reading a frame. For a response, use `answers`.
     ///
     /// # Errors

@@ -17,6 +17,7 @@
 
 pub mod activity;
 pub mod coordinator;
+pub mod delta;
 pub mod hints;
 mod lag;
 mod latency;

@@ -17,6 +17,7 @@
 //! [`Outbox::push`] also refuses when full, which the caller treats as a failure.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::message::{FORMAT, Frames, PeerOp};
 use super::rng::Rng;
@@ -44,6 +45,9 @@ pub struct Frame<C> {
     bytes: Vec<u8>,
     calls: Vec<C>,
     contexts: Vec<Context>,
+    /// The encoded operation that each [`PeerOp::Delta`] stands for, in order.
+    wholes: Vec<Arc<Vec<u8>>>,
+    whole_bytes: usize,
 }
 
 impl<C> Default for Frame<C> {
@@ -52,6 +56,8 @@ impl<C> Default for Frame<C> {
             bytes: vec![FORMAT],
             calls: Vec::new(),
             contexts: Vec::new(),
+            wholes: Vec::new(),
+            whole_bytes: 0,
         }
     }
 }
@@ -77,17 +83,29 @@ impl<C> Frame<C> {
         &self.contexts
     }
 
-    /// Each operation with its tag.
+    /// Each operation with its tag. A delta appears as the operation that it stands for.
     pub fn operations(&self) -> impl Iterator<Item = (&C, PeerOp<'_>)> {
         let bodies = Frames::new(&self.bytes).into_iter().flatten();
         let ops = bodies.filter_map(|body| PeerOp::decode(body.ok()?).ok());
+        let mut wholes = self.wholes.iter();
+        let ops = ops.map_while(move |op| match op {
+            PeerOp::Delta(_) => PeerOp::decode(Frames::only(wholes.next()?)?).ok(),
+            op => Some(op),
+        });
         self.calls.iter().zip(ops)
+    }
+
+    /// What the operations hold here. It also bounds what they cost the receiver.
+    fn held_bytes(&self) -> usize {
+        self.bytes.len() + self.whole_bytes
     }
 
     fn clear(&mut self) {
         self.bytes.truncate(1);
         self.calls.clear();
         self.contexts.clear();
+        self.wholes.clear();
+        self.whole_bytes = 0;
     }
 }
 
@@ -145,7 +163,7 @@ impl<C> Outbox<C> {
         let open = self
             .queue
             .back()
-            .is_some_and(|frame| frame.bytes.len() < FRAME_BYTES && frame.len() < FRAME_OPS);
+            .is_some_and(|frame| frame.held_bytes() < FRAME_BYTES && frame.len() < FRAME_OPS);
         if !open {
             self.queue.push_back(self.spare.take().unwrap_or_default());
         }
@@ -156,6 +174,15 @@ impl<C> Outbox<C> {
             self.queued_bytes += frame.bytes.len() - before;
         }
         true
+    }
+
+    /// Keeps the operation that the delta just pushed stands for.
+    pub fn keep_whole(&mut self, whole: Arc<Vec<u8>>) {
+        if let Some(frame) = self.queue.back_mut() {
+            frame.whole_bytes += whole.len();
+            self.queued_bytes += whole.len();
+            frame.wholes.push(whole);
+        }
     }
 
     /// Attaches a trace context to the frame of the last pushed operation.
@@ -181,7 +208,7 @@ impl<C> Outbox<C> {
         let frame = match self.retry_at {
             None => {
                 let frame = self.queue.pop_front()?;
-                self.queued_bytes -= frame.bytes.len() - 1;
+                self.queued_bytes -= frame.held_bytes() - 1;
                 self.frames_sent += 1;
                 self.operations_sent += frame.len() as u64;
                 frame

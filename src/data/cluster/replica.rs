@@ -189,6 +189,14 @@ impl Coordinator {
                 Answer::Stored { holding: false }.encode(reply);
             }
             PeerOp::Propose(op) => self.handle_proposal(&op, now).encode(reply),
+            PeerOp::Delta(op) => {
+                match (PeerOp::decode(op.body), self.restore_value(&op.write, now)) {
+                    (Ok(op), Some(value)) => {
+                        self.handle_one(&op.with_value(&value), budget, now, reply)
+                    }
+                    _ => Answer::Refused(Refusal::NoBase).encode(reply),
+                }
+            }
             PeerOp::Prepare(op) => self.handle_prepare(&op, now, reply),
             PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
             PeerOp::Accept {

@@ -618,6 +618,11 @@ impl Shard {
         &self.stats
     }
 
+    /// The longest value.
+    pub fn value_bytes_max(&self) -> usize {
+        self.value_bytes_max
+    }
+
     /// The bound on [`Shard::bytes`].
     pub fn bytes_max(&self) -> usize {
         self.bytes_max

@@ -29,10 +29,12 @@
 //! - An owner whose own item meets the condition first tries a single round trip (`propose`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others, which retry (`turns`).
+//! - A large value travels as its difference from the old one (`deltas`).
 //! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
 //! - Only a committed change leaves hints (`spread`): any other could be resurrected.
 
 mod accept;
+mod deltas;
 mod denials;
 mod group;
 mod making;
@@ -53,6 +55,7 @@ use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Tiers, ValueView};
+pub use deltas::DELTA_BYTES_MIN;
 use denials::Denial;
 use group::{Group, Request};
 use propose::Refusals;

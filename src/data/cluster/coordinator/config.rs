@@ -34,6 +34,9 @@ pub struct Config {
     /// How long an owner refuses other nodes while a conditional write is in progress. Nodes use
     /// [`TURN_MS`](crate::cluster::promises::TURN_MS); the simulation also tries 0.
     pub turn_ms: u64,
+    /// Changed values from this size on are sent as deltas. Nodes use
+    /// [`DELTA_BYTES_MIN`](super::DELTA_BYTES_MIN); the simulation 0.
+    pub delta_bytes_min: usize,
     /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,
     /// How long to retain a partition that has moved to other owners.

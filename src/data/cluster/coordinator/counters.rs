@@ -40,6 +40,8 @@ pub struct Counters {
     pub changes_refused: u64,
     pub disputes: u64,
     pub hedges: u64,
+    pub deltas: u64,
+    pub deltas_refused: u64,
     pub left_behind: u64,
     pub locks_refused: u64,
     pub touches: u64,

@@ -8,7 +8,7 @@ use super::{Call, Coordinator, PeerView};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
-use crate::cluster::message::{self, Answer, PeerOp};
+use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::outbox::{Frame, Outbox};
 use crate::cluster::view::NodeIx;
 use crate::trace_context::Context;
@@ -201,6 +201,12 @@ impl Coordinator {
             };
             match answer {
                 Some(answer) if may_be_done(&answer) => self.call_failed(node, *call, &op, now),
+                Some(Answer::Refused(Refusal::NoBase)) => {
+                    self.counters.deltas_refused += 1;
+                    if !self.push(node, lane, *call, &op) {
+                        self.call_failed(node, *call, &op, now);
+                    }
+                }
                 Some(answer) => self.call_answered(node, *call, &op, &answer, peer, now),
                 None => {
                     self.counters.peer_malformed += 1;

@@ -68,6 +68,7 @@ fn coordinator_with(
         patience_ms: PATIENCE_MS,
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
+        delta_bytes_min: 0,
         turn_ms: TURN_MS,
         transfer_rate: 0,
         drop_grace_ms: 1_000,

@@ -182,7 +182,7 @@ impl Stage {
 /// | 5 | soft marks: staleness by name |
 /// | 6 | zones |
 /// | 7 | versions in key listings |
-/// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log |
+/// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
 pub const PROTOCOL: u8 = 8;
 
 /// The first [`PROTOCOL`] with zones.

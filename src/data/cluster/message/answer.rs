@@ -37,6 +37,8 @@ pub enum Refusal {
     Busy = 9,
     /// The receiver may lack acknowledged writes: ask another owner.
     Behind = 10,
+    /// The receiver lacks the value that a delta refers to: send the whole operation.
+    NoBase = 11,
 }
 
 impl Refusal {
@@ -51,6 +53,7 @@ impl Refusal {
             8 => Self::Reconfigured,
             9 => Self::Busy,
             10 => Self::Behind,
+            11 => Self::NoBase,
             _ => Self::Unknown,
         }
     }

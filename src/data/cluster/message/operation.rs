@@ -118,6 +118,27 @@ pub struct ProposeOp<'a> {
     pub write: WriteOp<'a>,
 }
 
+/// A proposal or an Accept whose value is a [delta](crate::cluster::delta) from the receiver's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeltaOp<'a> {
+    /// The write, with the delta as its value.
+    pub write: WriteOp<'a>,
+    /// The encoded operation that carries it.
+    pub body: &'a [u8],
+}
+
+impl<'a> DeltaOp<'a> {
+    /// Checks the body of the inner operation.
+    pub fn of(body: &'a [u8]) -> Result<Self, Malformed> {
+        // Before decoding, so that deltas cannot nest.
+        let (PROPOSE | ACCEPT, _) = Reader(body).kind_of_item()? else {
+            return Err(Malformed);
+        };
+        let write = *PeerOp::decode(body)?.write().ok_or(Malformed)?;
+        Ok(Self { write, body })
+    }
+}
+
 /// A read and lease request to the owner that grants the key's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseOp<'a> {
@@ -254,6 +275,8 @@ pub enum PeerOp<'a> {
     Propose(ProposeOp<'a>),
     /// The sender acknowledges writes without waiting for the receiver. Answered [`super::Answer::Stored`].
     Behind,
+    /// Answered like the operation that it stands for.
+    Delta(DeltaOp<'a>),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -271,6 +294,7 @@ const WITHDRAW: u8 = 12;
 const TOUCH: u8 = 13;
 const PROPOSE: u8 = 14;
 const BEHIND: u8 = 15;
+const DELTA: u8 = 16;
 
 impl<'a> PeerOp<'a> {
     /// The operation's partition, or the first if it has several.
@@ -309,6 +333,7 @@ impl<'a> PeerOp<'a> {
                 write: WriteOp { key, .. },
                 ..
             } => Some(key),
+            Self::Delta(op) => Some(op.write.key),
             Self::Behind
             | Self::CompareMany { .. }
             | Self::Touch { .. }
@@ -344,6 +369,7 @@ impl<'a> PeerOp<'a> {
             }
             Self::Get { key } => put_body(out, &[&[READ, WITH_VALUE | UNLESS_BEHIND], key]),
             Self::Behind => put_body(out, &[&[BEHIND]]),
+            Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
             Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
             Self::Compare { partition, digest } => {
                 let digest = digest.0.to_le_bytes();
@@ -445,6 +471,7 @@ impl<'a> PeerOp<'a> {
                 })
             }
             BEHIND => reader.end().map(|()| Self::Behind),
+            DELTA => DeltaOp::of(reader.0).map(Self::Delta),
             COMPARE_MANY => {
                 let digests = PartitionDigests::parse(reader.0)?;
                 Ok(Self::CompareMany { digests })
@@ -531,6 +558,14 @@ impl<'a> PeerOp<'a> {
             }
             _ => Err(Malformed),
         }
+    }
+
+    /// A proposal or an Accept with another value.
+    pub fn with_value(mut self, value: &'a [u8]) -> Self {
+        if let Self::Accept { write, .. } | Self::Propose(ProposeOp { write, .. }) = &mut self {
+            write.value = Some(value);
+        }
+        self
     }
 
     /// Strips the attributes, for nodes that do not support them.

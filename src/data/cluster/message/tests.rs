@@ -256,6 +256,7 @@ fn answers_come_back_as_they_were() {
         Answer::Refused(Refusal::Reconfigured),
         Answer::Refused(Refusal::Busy),
         Answer::Refused(Refusal::Behind),
+        Answer::Refused(Refusal::NoBase),
         Answer::Promised {
             holding: true,
             sure: false,

@@ -3,9 +3,9 @@
 use super::group::Request;
 use super::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
+use crate::cluster::coordinator::Coordinator;
 use crate::cluster::coordinator::best::Best;
 use crate::cluster::coordinator::spread::Missed;
-use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::commands::change::Made;
@@ -35,7 +35,7 @@ impl Coordinator {
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
-        self.send_accept(slot, work, Some(made_from), &write, work.targets.all(), now);
+        self.send_accept(slot, command, work, Some(made_from), &write, now);
         match work.open {
             // No response is coming, for example because this node promised a newer ballot.
             0 => self.step_of_change(slot, command, work, now),
@@ -75,21 +75,30 @@ impl Coordinator {
             attributes: Attributes::of(&copy.attributes),
             heat: Heat::UNKNOWN,
         };
-        let others = work.targets.all() & !work.same;
-        self.send_accept(slot, work, None, &write, others, now);
+        self.send_accept(slot, command, work, None, &write, now);
     }
 
-    pub(super) fn send_accept(
+    /// Sends a new item to all owners or, without `made_from`, the newest to those that may lack it.
+    fn send_accept(
         &mut self,
         slot: usize,
+        command: &Command<'_>,
         work: &mut ChangeWork,
         made_from: Option<Stamp>,
         write: &WriteOp<'_>,
-        whom: u32,
         now: UnixMs,
     ) {
         let (call, configuration) = (self.operations.call(slot), work.configuration);
+        let op = PeerOp::Accept {
+            configuration,
+            made_from,
+            write: *write,
+        };
         let targets = work.targets;
+        let (whom, delta) = match made_from {
+            Some(_) => (targets.all(), self.delta_of(command, work, &op, now)),
+            None => (targets.all() & !work.same, None),
+        };
         let me = targets.bit(self.view.me()) & whom;
         if me != 0 {
             let answer = self.accept(configuration, made_from, write, now);
@@ -100,13 +109,8 @@ impl Coordinator {
             }
         }
         work.promised = 0;
-        let op = PeerOp::Accept {
-            configuration,
-            made_from,
-            write: *write,
-        };
         for (bit, owner) in targets.among(whom & !me) {
-            if self.push(owner, Lane::Data, call, &op) {
+            if self.push_change(owner, call, &op, delta.as_ref()) {
                 work.open |= bit;
             } else if made_from.is_some() {
                 work.missed.note(bit, write);

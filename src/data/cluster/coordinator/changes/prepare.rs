@@ -3,7 +3,7 @@
 use super::denials::Denial;
 use super::group::Request;
 use super::protection::NoRoom;
-use super::{ChangeWork, Round, Step, committed};
+use super::{ChangeWork, DELTA_BYTES_MIN, Round, Step, committed};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::best::{Best, BestBody};
 use crate::cluster::coordinator::{COLLECTED_BYTES_MAX, Coordinator, Lane};
@@ -33,7 +33,9 @@ impl Coordinator {
             _ => true,
         };
         let has_value = me != 0 && self.local.shard().peek(hash, key, now).is_some();
-        let mut value = needs_value && !has_value;
+        // The first owner has sent it. Another copy is worth its cost only if it is small.
+        let has_fetched = work.newest_bytes() >= DELTA_BYTES_MIN;
+        let mut value = needs_value && !has_value && !has_fetched;
         let mut op = PrepareOp {
             configuration: work.configuration,
             key,

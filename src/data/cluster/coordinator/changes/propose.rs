@@ -12,11 +12,12 @@
 //! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
 //! refuses a delayed copy of the proposal ([`Refusals`]).
 
+use super::deltas::Delta;
 use super::group::Request;
 use super::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
 use crate::cluster::coordinator::spread::Missed;
-use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::message::{
     Answer, Held, HeldBody, PeerOp, PrepareOp, ProposeOp, Refusal, WriteOp,
 };
@@ -101,14 +102,21 @@ impl Coordinator {
         (work.number, work.expires_at) = (made.number, op.write.expires_at);
         self.ask(slot, request, work, Round::Accept, now);
         (work.unasked, work.missed) = (me, Missed::default());
+        let delta = self.delta_of(request, work, &PeerOp::Propose(op), now);
         if planted(Mutation::AcceptOwnProposal) {
             self.accept_own_proposal(work, &op, now);
         }
-        self.send_proposal(slot, work, &op);
+        self.send_proposal(slot, work, &op, delta.as_ref());
         self.step_of_change(slot, request, work, now)
     }
 
-    fn send_proposal(&mut self, slot: usize, work: &mut ChangeWork, op: &ProposeOp<'_>) {
+    fn send_proposal(
+        &mut self,
+        slot: usize,
+        work: &mut ChangeWork,
+        op: &ProposeOp<'_>,
+        delta: Option<&Delta>,
+    ) {
         let targets = work.targets;
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
@@ -123,7 +131,7 @@ impl Coordinator {
             .unwrap_or(peers);
         let call = self.operations.call(slot);
         for (bit, owner) in targets.among(whom) {
-            if self.push(owner, Lane::Data, call, &PeerOp::Propose(*op)) {
+            if self.push_change(owner, call, &PeerOp::Propose(*op), delta) {
                 work.open |= bit;
             }
         }

@@ -1,0 +1,89 @@
+//! Sends a large value that a change has made as its [`delta`] from the old one.
+//!
+//! This only saves bytes. The receiver restores the whole operation before it acts. If it cannot,
+//! it does nothing and says so, and the outbox, which keeps the whole operation, sends that.
+
+use std::sync::Arc;
+
+use super::ChangeWork;
+use crate::clock::UnixMs;
+use crate::cluster::coordinator::{Call, Coordinator, Lane};
+use crate::cluster::delta;
+use crate::cluster::message::{DeltaOp, Frames, PeerOp, WriteOp};
+use crate::cluster::view::NodeIx;
+use crate::commands::{Action, Command};
+use crate::hash::KeyHash;
+
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Delta`].
+const DELTAS: u8 = 8;
+
+/// The usual [`Config::delta_bytes_min`](crate::cluster::coordinator::Config::delta_bytes_min).
+pub const DELTA_BYTES_MIN: usize = 4 << 10;
+
+/// An operation in both forms, each encoded with its length.
+pub(super) struct Delta {
+    short: Vec<u8>,
+    whole: Arc<Vec<u8>>,
+}
+
+impl Coordinator {
+    /// The short form of a proposal or an Accept, if it is worth having. Call it before this node
+    /// stores the write.
+    pub(super) fn delta_of(
+        &self,
+        command: &Command<'_>,
+        work: &ChangeWork,
+        op: &PeerOp<'_>,
+        now: UnixMs,
+    ) -> Option<Delta> {
+        let value = op.write()?.value?;
+        let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
+        if value.len() < self.config.delta_bytes_min || !is_derived || self.view.protocol() < DELTAS
+        {
+            return None;
+        }
+        let (base, _) = self.value_of(command, work.newest.as_ref()?, now)?;
+        let (mut short, mut whole) = (Vec::new(), Vec::new());
+        op.with_value(&delta::between(base, value)?)
+            .encode(&mut short);
+        op.encode(&mut whole);
+        let whole = Arc::new(whole);
+        Some(Delta { short, whole })
+    }
+
+    /// Like [`Coordinator::push`], in the short form if there is one.
+    pub(super) fn push_change(
+        &mut self,
+        node: NodeIx,
+        call: Call,
+        op: &PeerOp<'_>,
+        delta: Option<&Delta>,
+    ) -> bool {
+        let short = delta.and_then(|delta| DeltaOp::of(Frames::only(&delta.short)?).ok());
+        let (Some(delta), Some(short)) = (delta, short) else {
+            return self.push(node, Lane::Data, call, op);
+        };
+        let is_pushed = self.push(node, Lane::Data, call, &PeerOp::Delta(short));
+        if is_pushed {
+            let outbox = &mut self.peers.links[node.index()].data;
+            outbox.keep_whole(Arc::clone(&delta.whole));
+            self.counters.deltas += 1;
+        }
+        is_pushed
+    }
+
+    /// The value of a write that has a delta in its place; `None` if this owner lacks the base.
+    pub(in crate::cluster) fn restore_value(
+        &self,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> Option<Vec<u8>> {
+        let shard = self.local.shard();
+        let item = shard.peek(KeyHash::of(write.key), write.key, now)?;
+        match (item.version, item.origin) == (write.version, write.origin) {
+            // A duplicate frame.
+            true => Some(item.value.bytes().to_vec()),
+            false => delta::apply(item.value.bytes(), write.value?, shard.value_bytes_max()),
+        }
+    }
+}
