@@ -86,8 +86,9 @@ pub(super) fn run_until_stopped(
 
 /// Replaces this process with a new node, so that no supervisor is needed. Returns only if that fails.
 fn restart_empty() -> StartError {
-    const WHY: &str = "this node was unreachable for too long and may have missed invalidations";
-    tracing::error!("{WHY}: restarting empty");
+    tracing::error!(
+        "this node was unreachable for too long and may have missed invalidations: restarting empty"
+    );
     logs::flush();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
@@ -95,7 +96,7 @@ fn restart_empty() -> StartError {
         Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
         Err(error) => error,
     };
-    StartError(format!("{WHY}, and cannot restart itself: {error}"))
+    StartError(format!("this node cannot restart itself: {error}"))
 }
 
 /// Unpins the cores if the process was given other CPUs, or if others use them, unless the settings
