@@ -262,7 +262,9 @@ fn a_subscriber_that_does_not_read_is_dropped_and_holds_up_nobody() {
     let published = published.count();
     assert!((32..100).contains(&published), "{published}");
     assert!(drain(slow) < published << 20);
-    assert_eq!(node.metric("push_backlog_disconnects_total"), 1);
+    until("it is counted", || {
+        node.metric("push_backlog_disconnects_total") == 1
+    });
 }
 
 #[test]
@@ -424,7 +426,7 @@ fn a_gap_disconnects_the_subscribers_that_it_concerns() {
     cluster.node(2).signal(libc::SIGCONT);
     assert!(drain(frozen) < 40 << 20);
     let gaps = || cluster.node(2).metric("pubsub_gap_disconnects_total");
-    assert_eq!(gaps(), 1);
+    until("it is counted", || gaps() == 1);
 
     let mut again = subscribed(cluster.node(2), "subscribe", "d");
     publisher.ask("PUBLISH d after");
