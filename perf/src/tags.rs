@@ -61,7 +61,8 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         io::Result::Ok((during, joined(seen.join())?))
     })?;
     let elapsed = start.elapsed();
-    let after = measure(&full, "after", options.quiet, &mut table)?;
+    // Not quiet yet: the log is still being retired.
+    measure(&full, "after", options.quiet, &mut table)?;
     let mut took = Latencies::default();
     let all = seen.iter().flat_map(|seen| &seen.took);
     all.for_each(|&one| took.record(one));
@@ -74,8 +75,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_least("tags/s", rate, 0.99 * f64::from(options.rate));
     targets.at_most("refused", total(|seen| seen.refused), 0.0);
     targets.at_most("items that survived", total(|seen| seen.survived), 0.0);
-    let growth = during / before.midpoint(after);
-    targets.at_most("p99 of GET, to quiet", growth, P99_GROWTH_MAX);
+    targets.at_most("p99 of GET, to before", during / before, P99_GROWTH_MAX);
     Ok(())
 }
 
