@@ -158,6 +158,10 @@ pub enum Mutation {
     ForgetRefusals,
     /// A proposer withdraws a ballot although an owner's answer was lost.
     WithdrawLostProposal,
+    /// An unconfirmed write is made again although the promises have reported a newer item.
+    RepeatOverNewer,
+    /// An unconfirmed write is made again although a clear may have removed it.
+    RepeatCleared,
     /// A queued change is answered from a round that began before it did.
     AnswerLateFollowers,
 }

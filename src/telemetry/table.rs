@@ -162,7 +162,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.peers.slow", "Peers that reads avoid because they answer late", Max(|c| c.cluster.peers_slow)).field("PeersSlow"),
     counter("dist.deltas", "Conditional writes sent to an owner as the difference from the old value", Sum(|c| c.cluster.coordinator.deltas)),
     counter("dist.deltas.refused", "Those that were sent again in full, because the owner had another value", Sum(|c| c.cluster.coordinator.deltas_refused)),
-    counter("dist.hedges", "Reads that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
+    counter("dist.hedges", "Reads and conditional writes that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
     counter("dist.owners.left_behind", "Times that writes stopped waiting for an owner that was slow or unreachable", Sum(|c| c.cluster.coordinator.left_behind)).field("OwnersLeftBehind"),
     gauge("dist.behind", "1 while other nodes have left this one behind, so that it forwards its reads", Max(|c| c.cluster.behind)).field("Behind"),
     counter("dist.denied", "Values dropped because another owner has evicted them or a newer write", Sum(|c| c.cluster.denied)).field("Denied"),

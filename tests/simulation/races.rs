@@ -306,6 +306,10 @@ impl Race {
     /// Copies the item of one owner to another, as a read repair or a comparison may at any time.
     fn repair(&mut self) {
         let (from, to) = (self.some_owner(), self.some_owner());
+        self.copy_item(from, to);
+    }
+
+    fn copy_item(&mut self, from: usize, to: usize) {
         let shard = self.nodes[from].local().shard();
         let Some(item) = shard.peek(KeyHash::of(&self.key), &self.key, self.now) else {
             return;

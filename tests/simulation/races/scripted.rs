@@ -6,7 +6,7 @@ use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::commands::Consistency;
 use hypercache_data::hash::KeyHash;
 
-use super::{Delivery, NODES, Race};
+use super::{Delivery, NODES, Race, ix};
 use crate::register::{Ask, Came};
 
 impl Race {
@@ -89,6 +89,27 @@ impl Race {
         self.handle_frame(owner, &frame);
     }
 
+    /// Delivers everything, except what goes to `gone`.
+    fn drain_without(&mut self, gone: usize) {
+        while let Some((&(from, to), _)) = self.flights.first_key_value() {
+            match to == gone {
+                true => self.hop(from, to, Delivery::Lost),
+                false => self.hop(from, to, Delivery::Arrives),
+            }
+        }
+    }
+
+    /// Has `b` refuse a proposal of `a`, and `c` store it without a word. Returns the attempt.
+    fn leave_unconfirmed(&mut self, [a, b, c]: [usize; 3]) -> usize {
+        self.set_taken(b, true);
+        let change = self.start(a, append("+1"));
+        self.round_trip(a, b);
+        self.set_taken(b, false);
+        self.hop(a, c, Delivery::Arrives);
+        self.hop(a, c, Delivery::Lost);
+        change
+    }
+
     /// Has both other owners refuse a proposal of `a`. Returns its frame.
     fn refuse_proposal(&mut self, [a, b, c]: [usize; 3]) -> Vec<u8> {
         [b, c]
@@ -120,6 +141,72 @@ fn an_owner_changes_a_key_in_one_round_trip() {
     race.round_trip(b, c);
     assert!(matches!(race.attempts[change].came, Came::Done(_)));
     assert_eq!([a, b, c].map(|owner| race.value(owner)), ["v+1"; 3]);
+}
+
+#[test]
+fn a_proposal_goes_to_a_slow_owner_when_the_prompt_one_dies() {
+    let (mut race, [a, b, c]) = Race::with_value();
+    race.nodes[a].note_slow(ix(b));
+    let change = race.start(a, append("+1"));
+    race.hop(a, c, Delivery::Lost);
+    race.round_trip(a, b);
+    assert!(matches!(race.attempts[change].came, Came::Done(_)));
+    assert_eq!([a, b].map(|owner| race.value(owner)), ["v+1"; 2]);
+}
+
+#[test]
+fn a_proposal_goes_to_a_slow_owner_when_the_prompt_one_stalls() {
+    let (mut race, [a, b, _]) = Race::with_value();
+    race.nodes[a].note_slow(ix(b));
+    let change = race.start(a, append("+1"));
+    for _ in 0..10 {
+        race.pass(10);
+        race.collect();
+        if race.flights.contains_key(&(a, b)) {
+            race.round_trip(a, b);
+        }
+    }
+    assert!(matches!(race.attempts[change].came, Came::Done(_)));
+    assert_eq!([a, b].map(|owner| race.value(owner)), ["v+1"; 2]);
+}
+
+#[test]
+fn a_write_that_only_a_dead_owner_may_have_is_made_again() {
+    let (mut race, owners @ [.., c]) = Race::with_value();
+    let change = race.leave_unconfirmed(owners);
+    race.drain_without(c);
+    assert!(matches!(race.attempts[change].came, Came::Done(_)));
+    race.come_to_rest();
+    assert_eq!(owners.map(|owner| race.value(owner)), ["v+1"; 3]);
+}
+
+fn a_write_that_turns_up_late_is_not_made_again() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    race.leave_unconfirmed([b, a, c]);
+    // The old item is proven, and the first owner is asked for a promise.
+    race.round_trip(b, a);
+    race.copy_item(c, b);
+    race.come_to_rest();
+    race.value(a) == "v+1"
+}
+
+/// Another node may have read the first write before the clear.
+fn a_write_that_was_cleared_is_not_made_again() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    race.start(a, Ask::Delete(Consistency::Quorum));
+    race.drain();
+    race.start(a, Ask::Create("new".to_owned()));
+    for owner in [b, c] {
+        race.hop(a, owner, Delivery::Arrives);
+    }
+    race.hop(a, c, Delivery::Lost);
+    let (now, version) = (race.now, Version::at(race.now).later(1));
+    for owner in [a, b, c] {
+        race.nodes[owner].local_mut().clear(version, now);
+    }
+    race.hop(a, b, Delivery::Lost);
+    race.come_to_rest();
+    race.value(a).is_empty()
 }
 
 fn a_refused_proposal_stays_refused() -> bool {
@@ -165,6 +252,8 @@ fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
     race.hop(a, c, Delivery::Lost);
     race.start(c, put("w"));
     race.round_trip(c, a);
+    race.copy_item(b, c);
+    race.copy_item(b, a);
     race.come_to_rest();
     race.value(a).starts_with('w')
 }
@@ -238,7 +327,7 @@ fn queued_changes_share_a_write_and_keep_their_order() {
 
 type Scenario = fn() -> bool;
 
-const SCENARIOS: [(&str, Scenario); 6] = [
+const SCENARIOS: [(&str, Scenario); 8] = [
     ("ForgetRefusals", a_refused_proposal_stays_refused),
     ("HintUncommitted", a_refused_proposal_leaves_no_hint),
     ("AcceptWhileCopying", an_empty_owner_accepts_no_proposal),
@@ -254,6 +343,11 @@ const SCENARIOS: [(&str, Scenario); 6] = [
         "RefusalIsStored",
         an_owner_that_refused_has_the_write_before_the_reply,
     ),
+    (
+        "RepeatOverNewer",
+        a_write_that_turns_up_late_is_not_made_again,
+    ),
+    ("RepeatCleared", a_write_that_was_cleared_is_not_made_again),
 ];
 
 #[test]
@@ -273,6 +367,8 @@ fn every_scenario_finds_its_fault() {
         Mutation::WithdrawLostProposal,
         Mutation::AnswerLateFollowers,
         Mutation::RefusalIsStored,
+        Mutation::RepeatOverNewer,
+        Mutation::RepeatCleared,
     ];
     let missed = faults
         .into_iter()

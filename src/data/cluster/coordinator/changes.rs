@@ -22,10 +22,7 @@
 //! - While writes go to two rosters, every round needs a quorum of each, even for reads.
 //! - If a change is abandoned between rounds and repairs arrive below its promise, nothing can be
 //!   proven. After a while, the newest item is rewritten with a version above that promise.
-//! - A change that an owner may have stored is not retried until its fate is known. Each accepted
-//!   write names its predecessor (`made_from`). If the newest item was made from ours, ours
-//!   succeeded. If it was made from an older one, ours never reached a quorum and had no effect.
-//!   Otherwise the outcome is unknown.
+//! - A change that an owner may have stored is repeated only if it has had no effect (`unconfirmed`).
 //! - An owner whose own item meets the condition first tries a single round trip (`propose`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others, which retry (`turns`).
@@ -42,6 +39,7 @@ mod prepare;
 mod propose;
 mod protection;
 mod turns;
+mod unconfirmed;
 
 use super::best::Best;
 use super::disputes::Disputes;
@@ -58,8 +56,9 @@ use crate::store::{Tiers, ValueView};
 pub use deltas::DELTA_BYTES_MIN;
 use denials::Denial;
 use group::{Group, Request};
-use propose::Refusals;
+use propose::{Refusals, Withheld};
 use turns::Turns;
+use unconfirmed::Unconfirmed;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
 const CONDITIONAL: u8 = 1;
@@ -127,8 +126,10 @@ pub(super) struct ChangeWork {
     settles: Option<Version>,
     /// Whether every owner is asked for the value.
     values: bool,
-    /// Whether an owner may have the new item.
-    written: bool,
+    /// Set while an owner may have the new item.
+    unconfirmed: Option<Unconfirmed>,
+    /// The proposal in progress, if a slow owner has not been sent it.
+    withheld: Option<Withheld>,
     /// When the new item expires.
     expires_at: Option<UnixMs>,
     /// Whether the newest item cannot be proven and must be rewritten.
@@ -227,14 +228,6 @@ impl ChangeWork {
     fn again_with_values(&mut self) -> Step {
         self.values = true;
         self.again()
-    }
-
-    /// The outcome on timeout.
-    fn give_up(&self) -> Outcome<ValueView<'static>> {
-        match self.written {
-            true => Outcome::Unknown,
-            false => self.targets.shortage(Consistency::Quorum, 0, 0),
-        }
     }
 }
 
@@ -367,9 +360,10 @@ impl Coordinator {
                     let asked = self.with_change(slot, |this, command, work| {
                         let begins = matches!(round, Round::Look | Round::Prepare);
                         // A possibly applied change gets twice the time, to learn its fate.
-                        let more_ms = u64::from(work.written) * this.config.patience_ms;
+                        let more_ms =
+                            u64::from(work.unconfirmed.is_some()) * this.config.patience_ms;
                         if begins && this.steady.now() >= work.patience.later(more_ms) {
-                            return Err(work.give_up());
+                            return Err(work.targets.shortage(Consistency::Quorum, 0, 0));
                         }
                         this.ask(slot, command, work, round, now);
                         Ok(())
@@ -381,7 +375,7 @@ impl Coordinator {
                 Some(Step::Found) => return self.finish_with_newest(slot, now),
                 Some(Step::Committed(outcome)) => return self.commit(slot, outcome, now),
                 Some(Step::Unchanged(outcome)) => {
-                    self.complete_followers(slot, None);
+                    self.complete_followers(slot);
                     return self.finish_change(slot, outcome);
                 }
                 Some(Step::Done(outcome)) => return self.finish_change(slot, outcome),
@@ -419,7 +413,7 @@ impl Coordinator {
     }
 
     fn commit(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>, now: UnixMs) {
-        let followers = self.finish_followers(slot, None);
+        let followers = self.finish_followers(slot);
         self.count_change(&outcome);
         if let Work::Change(work) = &mut self.operations.pending[slot].work {
             let committed = Committed {
@@ -432,15 +426,20 @@ impl Coordinator {
         }
     }
 
-    fn complete_followers(&mut self, slot: usize, instead: Option<Outcome<ValueView<'static>>>) {
-        for batch in self.finish_followers(slot, instead) {
+    fn complete_followers(&mut self, slot: usize) {
+        for batch in self.finish_followers(slot) {
             self.operations.count_completed(batch);
         }
     }
 
-    fn finish_change(&mut self, slot: usize, outcome: Outcome<ValueView<'static>>) {
-        if matches!(outcome, Outcome::Unknown) {
-            self.complete_followers(slot, Some(outcome));
+    /// Ends a change that has committed no write. If one is unconfirmed, the outcome is unknown.
+    fn finish_change(&mut self, slot: usize, mut outcome: Outcome<ValueView<'static>>) {
+        if let Work::Change(work) = &mut self.operations.pending[slot].work
+            && let Some(unconfirmed) = work.unconfirmed
+        {
+            outcome = Outcome::Unknown;
+            work.group.share(outcome, unconfirmed.members);
+            self.complete_followers(slot);
         }
         self.count_change(&outcome);
         self.finish(slot, outcome);
@@ -503,7 +502,7 @@ impl Coordinator {
         self.operations.renew_call(slot);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
-        (work.heard, work.refused) = (false, false);
+        (work.heard, work.refused, work.withheld) = (false, false, None);
         if matches!(round, Round::Start | Round::Accept) {
             return;
         }
@@ -599,6 +598,7 @@ impl Coordinator {
                     }
                     return self.answer_by_newest(command, work, now);
                 }
+                self.hedge_proposal(slot, work);
                 let nobody_has_it = work.done | work.lost == 0;
                 // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
                 if work.may_suffice(work.done) || work.open != 0 && nobody_has_it {
@@ -607,7 +607,9 @@ impl Coordinator {
                 if !nobody_has_it && !planted(Mutation::WithdrawLostProposal) {
                     work.promised = 0;
                 }
-                work.written = !nobody_has_it && !work.renews && !planted(Mutation::RepeatUnknown);
+                if !nobody_has_it && !work.renews && !planted(Mutation::RepeatUnknown) {
+                    work.note_unconfirmed();
+                }
                 work.again()
             }
         }
@@ -616,7 +618,7 @@ impl Coordinator {
     /// Whether the change that blocks proving the newest item was likely abandoned between rounds.
     fn is_abandoned(&self, work: &ChangeWork) -> bool {
         let left_ms = work.patience.since(self.steady.now());
-        !work.written && left_ms < self.config.patience_ms * 3 / 4
+        work.unconfirmed.is_none() && left_ms < self.config.patience_ms * 3 / 4
     }
 
     fn first_step(
@@ -635,7 +637,7 @@ impl Coordinator {
             });
         };
         let is_owner = self.view.owns(hash.partition()) && self.sync.holds(hash.partition());
-        if work.written {
+        if work.unconfirmed.is_some() {
             return Step::Ask(Round::Look);
         }
         match is_owner.then(|| self.make_here(command, *condition, change, now)) {

@@ -45,10 +45,7 @@ impl Coordinator {
 
     /// Bitmask of the slow owners among `whom`.
     pub(super) fn slow_among(&self, targets: &Targets, whom: u32) -> u32 {
-        let slow = targets
-            .among(whom)
-            .filter(|&(_, owner)| self.is_slow(owner));
-        slow.fold(0, |bits, (bit, _)| bits | bit)
+        targets.filter(whom, |owner| self.is_slow(owner))
     }
 
     /// Records that a peer was late with a request that is no frame.

@@ -28,6 +28,10 @@ impl Missed {
             write.encode(&mut self.write);
         }
     }
+
+    pub(super) fn write(&self) -> Option<WriteOp<'_>> {
+        Items(&self.write).iter().next()
+    }
 }
 
 /// A committed write whose reply waits.
@@ -77,7 +81,7 @@ impl Coordinator {
             since: self.peers.wait_clock.now(),
             followers,
         };
-        if let Some(write) = Items(&committed.missed.write).iter().next() {
+        if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
                 if owner == self.view.me() {
                     self.take_in(KeyHash::of(write.key), &write, now);

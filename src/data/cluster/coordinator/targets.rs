@@ -70,6 +70,12 @@ impl Targets {
         owners.filter(move |(bit, _)| whom & bit != 0)
     }
 
+    /// The bitmask of the owners in `whom` that are `wanted`.
+    pub(super) fn filter(&self, whom: u32, wanted: impl Fn(NodeIx) -> bool) -> u32 {
+        let owners = self.among(whom).filter(|&(_, owner)| wanted(owner));
+        owners.fold(0, |bits, (bit, _)| bits | bit)
+    }
+
     /// The owners that serve reads, primary first.
     pub(super) fn readers(&self) -> &[NodeIx] {
         &self.list[..self.reading.count_ones() as usize]

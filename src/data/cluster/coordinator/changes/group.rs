@@ -58,6 +58,16 @@ impl Group {
         self.versions.first().copied().unwrap_or(ballot)
     }
 
+    /// How many changes share the write. 0 if the first is alone.
+    pub(super) fn members(&self) -> usize {
+        self.outcomes.len()
+    }
+
+    /// Gives the first `members` changes the same outcome.
+    pub(super) fn share(&mut self, outcome: Outcome<ValueView<'static>>, members: usize) {
+        self.outcomes = vec![outcome; members];
+    }
+
     /// The first change's outcome, if it differs from that of the write.
     pub(super) fn first_outcome(&self) -> Option<Outcome<ValueView<'static>>> {
         self.outcomes.first().copied()
@@ -193,13 +203,9 @@ impl Coordinator {
         unchanged.outcome(present)
     }
 
-    /// Gives the followers of a slot's change their outcomes, or `instead`. Returns the batch of
-    /// each, where it must still be counted as completed.
-    pub(super) fn finish_followers(
-        &mut self,
-        slot: usize,
-        instead: Option<Outcome<ValueView<'static>>>,
-    ) -> Vec<usize> {
+    /// Gives the followers of a slot's change their outcomes. Returns the batch of each, where it
+    /// must still be counted as completed.
+    pub(super) fn finish_followers(&mut self, slot: usize) -> Vec<usize> {
         let Work::Change(work) = &mut self.operations.pending[slot].work else {
             return Vec::new();
         };
@@ -212,7 +218,6 @@ impl Coordinator {
             if let Work::Change(work) = &mut self.operations.pending[follower].work {
                 work.queued = false;
             }
-            let outcome = instead.unwrap_or(outcome);
             self.count_change(&outcome);
             if let Some((batch, index)) = self.release(follower)
                 && let Some(held) = &mut self.operations.batches[batch]

@@ -3,7 +3,7 @@
 use super::denials::Denial;
 use super::group::Request;
 use super::protection::NoRoom;
-use super::{ChangeWork, DELTA_BYTES_MIN, Round, Step, committed};
+use super::{ChangeWork, DELTA_BYTES_MIN, Round, Step};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::best::{Best, BestBody};
 use crate::cluster::coordinator::{COLLECTED_BYTES_MAX, Coordinator, Lane};
@@ -182,8 +182,8 @@ impl Coordinator {
         work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
-        if work.written {
-            return self.learn_fate(command, work, now);
+        if let Some(unconfirmed) = work.unconfirmed {
+            return self.learn_fate(command, work, unconfirmed, now);
         }
         let newest = work.newest.as_ref();
         if command.action.reads() {
@@ -201,35 +201,6 @@ impl Coordinator {
             }
             Some(Ok(_)) => Step::Ask(Round::Prepare),
             None => work.again_with_values(),
-        }
-    }
-
-    /// Resolves an Accept that only some owners may have stored. The newest item's predecessor
-    /// shows whether our write took effect.
-    pub(super) fn learn_fate(
-        &self,
-        command: &Command<'_>,
-        work: &mut ChangeWork,
-        now: UnixMs,
-    ) -> Step {
-        let own = (work.ballot, self.local.origin());
-        let newest = work.newest.as_ref();
-        let stamp = newest.map(Best::stamp);
-        let made_from = newest.and_then(|newest| newest.made_from);
-        if stamp == Some(own) || made_from == Some(own) {
-            // The answers that are still to come are about another round.
-            (work.missed.owners, work.open) = (work.targets.all() & !work.same, 0);
-            return committed(command, work);
-        }
-        let has_expired = work.expires_at.is_some_and(|at| at <= now);
-        match made_from {
-            // The owners that promised the newest item had not seen ours and now refuse it. Ours
-            // can never reach a quorum, and nothing was derived from it.
-            Some(made_from) if made_from < own && Some(own) < stamp && !has_expired => {
-                work.written = false;
-                Step::Ask(Round::Start)
-            }
-            _ => Step::Done(Outcome::Unknown),
         }
     }
 
@@ -275,6 +246,9 @@ impl Coordinator {
         if !self.weigh_denials(work, now) {
             return work.await_verdict();
         }
+        if !self.may_write(command, work, now) {
+            return Step::Ask(Round::Look);
+        }
         let newest = work.newest.as_ref();
         let made = match self.make(command, newest, now) {
             Some(Ok(made)) => {
@@ -284,6 +258,9 @@ impl Coordinator {
                     Err(NoRoom) => return Step::Done(Outcome::NoRoomForLock),
                 }
             }
+            // The unconfirmed write stays possible, as nothing supersedes it.
+            Some(Err(_)) if work.unconfirmed.is_some() => return Step::Done(Outcome::Unknown),
+            None if work.unconfirmed.is_some() => None,
             _ if let Some(disputed) = work.settles => {
                 if newest.is_some_and(|newest| newest.version > disputed && !newest.is_denial()) {
                     // A write has ended the dispute, and must keep its version.

@@ -9,6 +9,8 @@
 //!    rounds would have had the same result.
 //! 3. On the first success, this node accepts too, under the usual rules.
 //!
+//! A slow owner is sent the proposal only once the other has stalled or failed.
+//!
 //! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
 //! refuses a delayed copy of the proposal ([`Refusals`]).
 
@@ -16,13 +18,12 @@ use super::deltas::Delta;
 use super::group::Request;
 use super::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::coordinator::spread::Missed;
+use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::message::{
     Answer, Held, HeldBody, PeerOp, PrepareOp, ProposeOp, Refusal, WriteOp,
 };
 use crate::cluster::promises::Stamp;
-use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::hash::KeyHash;
@@ -48,6 +49,14 @@ impl Refusals {
             None => self.0.push(ballot),
         }
     }
+}
+
+/// A proposal that some owners were not sent. Its write is in [`ChangeWork::missed`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Withheld {
+    owners: u32,
+    base: Stamp,
+    has_value: bool,
 }
 
 impl Coordinator {
@@ -121,14 +130,12 @@ impl Coordinator {
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
         let in_reach = peers & self.in_reach(&targets);
-        let those = |is_fit: &dyn Fn(NodeIx) -> bool| {
-            let owners = targets.among(in_reach).filter(|&(_, owner)| is_fit(owner));
-            Some(owners.fold(0, |bits, (bit, _)| bits | bit)).filter(|&bits| bits != 0)
-        };
-        let whom = those(&|owner| !self.is_slow(owner))
-            .or_else(|| those(&|owner| !self.is_stalled(owner)))
-            .or_else(|| those(&|owner| self.waits_for(owner)))
-            .unwrap_or(peers);
+        let whom = [
+            targets.filter(in_reach, |owner| !self.is_slow(owner)),
+            targets.filter(in_reach, |owner| !self.is_stalled(owner)),
+            targets.filter(in_reach, |owner| self.waits_for(owner)),
+        ];
+        let whom = whom.into_iter().find(|&it| it != 0).unwrap_or(peers);
         let call = self.operations.call(slot);
         for (bit, owner) in targets.among(whom) {
             if self.push_change(owner, call, &PeerOp::Propose(*op), delta) {
@@ -137,6 +144,42 @@ impl Coordinator {
         }
         if work.open != peers {
             work.missed.note(peers & !work.open, &op.write);
+            work.withheld = Some(Withheld {
+                owners: peers & !whom,
+                base: op.base,
+                has_value: op.has_value,
+            });
+        }
+    }
+
+    /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
+    pub(super) fn hedge_proposal(&mut self, slot: usize, work: &mut ChangeWork) {
+        let Some(withheld) = work.withheld.filter(|_| !work.refused && work.done == 0) else {
+            return;
+        };
+        let targets = work.targets;
+        let running = |whom| targets.filter(whom, |owner| !self.is_stalled(owner));
+        let whom = running(withheld.owners);
+        let Some(write) = work.missed.write().filter(|_| running(work.open) == 0) else {
+            return;
+        };
+        let op = PeerOp::Propose(ProposeOp {
+            configuration: work.configuration,
+            base: withheld.base,
+            has_value: withheld.has_value,
+            write,
+        });
+        let call = self.operations.call(slot);
+        let mut sent = 0;
+        for (bit, owner) in targets.among(whom) {
+            if self.push(owner, Lane::Data, call, &op) {
+                sent |= bit;
+            }
+        }
+        if sent != 0 {
+            self.counters.hedges += 1;
+            (work.open, work.withheld) = (work.open | sent, None);
+            work.missed.owners &= !sent;
         }
     }
 

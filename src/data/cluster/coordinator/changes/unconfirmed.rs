@@ -1,0 +1,101 @@
+//! The fate of an *unconfirmed* write: an owner may have stored it, but no quorum is known to.
+//!
+//! Each accepted write names its predecessor (`made_from`). The proven newest item then decides:
+//!
+//! | that item | the unconfirmed write |
+//! |---|---|
+//! | is the write, or was made from it | succeeded |
+//! | is newer, and was made from an older one | had no effect and never will; the change starts over |
+//! | is older | has had no effect yet; the change is made again under a higher ballot, which supersedes it |
+//! | is anything else | is unknown |
+//!
+//! A change that is made again stays unconfirmed until a write of it is committed. Making it again
+//! replaces its outcome, so it is unknown if the earlier write then turns up after all.
+
+use super::{ChangeWork, Round, Step, committed};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::coordinator::best::Best;
+use crate::commands::{Command, Outcome};
+use crate::mutation::{Mutation, planted};
+
+/// The unconfirmed writes of one change.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unconfirmed {
+    /// The lowest and the highest of their ballots.
+    first: Version,
+    last: Version,
+    /// When the first of their items expires.
+    expires_at: Option<UnixMs>,
+    /// The most changes that shared one of them.
+    pub(super) members: usize,
+}
+
+impl Unconfirmed {
+    /// Whether an item may be gone without a trace.
+    fn has_expired(&self, now: UnixMs) -> bool {
+        self.expires_at.is_some_and(|at| at <= now)
+    }
+}
+
+impl ChangeWork {
+    /// Records that the Accept round has ended without a quorum.
+    pub(super) fn note_unconfirmed(&mut self) {
+        let before = self.unconfirmed;
+        let expiries = [self.expires_at, before.and_then(|it| it.expires_at)];
+        self.unconfirmed = Some(Unconfirmed {
+            first: before.map_or(self.ballot, |it| it.first),
+            last: self.ballot,
+            expires_at: expiries.into_iter().flatten().min(),
+            members: self.group.members().max(before.map_or(0, |it| it.members)),
+        });
+    }
+}
+
+impl Coordinator {
+    /// Decides the next step once the newest item is proven.
+    pub(super) fn learn_fate(
+        &self,
+        command: &Command<'_>,
+        work: &mut ChangeWork,
+        unconfirmed: Unconfirmed,
+        now: UnixMs,
+    ) -> Step {
+        let own = |ballot| (ballot, self.local.origin());
+        let newest = work.newest.as_ref();
+        let stamp = newest.map(Best::stamp);
+        let made_from = newest.and_then(|newest| newest.made_from);
+        if [stamp, made_from].contains(&Some(own(work.ballot))) {
+            // The answers that are still to come are about another round.
+            (work.missed.owners, work.open) = (work.targets.all() & !work.same, 0);
+            return committed(command, work);
+        }
+        // The owners that promised the newest item had not seen ours, and now refuse it.
+        let is_superseded = made_from.is_some_and(|it| it < own(unconfirmed.first))
+            && stamp > Some(own(unconfirmed.last));
+        if is_superseded && !unconfirmed.has_expired(now) {
+            work.unconfirmed = None;
+            return Step::Ask(Round::Start);
+        }
+        match self.may_write(command, work, now) {
+            true => Step::Ask(Round::Prepare),
+            false => Step::Done(Outcome::Unknown),
+        }
+    }
+
+    /// Whether the newest item that a quorum reports shows that no unconfirmed write has had an effect.
+    pub(super) fn may_write(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> bool {
+        let Some(unconfirmed) = work.unconfirmed else {
+            return true;
+        };
+        let first = (unconfirmed.first, self.local.origin());
+        let is_older = work.newest.as_ref().is_none_or(|it| it.stamp() < first)
+            || work.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
+        let cleared = (self.local.shard().kept_from(command.key), Origin(u32::MAX));
+        // Without floors, an evicted item leaves no trace either.
+        is_older
+            && self.view.has_floors()
+            && !unconfirmed.has_expired(now)
+            && (cleared < first || planted(Mutation::RepeatCleared))
+    }
+}
