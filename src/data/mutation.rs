@@ -136,6 +136,10 @@ pub enum Mutation {
     MissCreations,
     /// A tracker that is full drops keys without invalidating them.
     DisplaceSilently,
+    /// A tag mark does not report the tagged values that were read.
+    ForgetTaggedReads,
+    /// A tag mark does not report a value that was copied to another core before anybody tracked it.
+    ForgetTaggedCopies,
     /// A node that copies a disputed kept value sides with the denial.
     NoDoubt,
     /// A node that copies a disputed kept value sides with the value.

@@ -11,8 +11,9 @@ use hypercache_data::cluster::tracking::{
     Changes, ClientId, Cursor, POLL_MS, Poll, SILENCE_MS, Tracker,
 };
 use hypercache_data::hash::KeyHash;
-use hypercache_data::store::{ChangeLog, Shard};
-use hypercache_test_support::store::{roomy, set};
+use hypercache_data::namespace::Namespace;
+use hypercache_data::store::{ChangeLog, Content, Mark, Name, NewAttributes, Shard, Tag, ValueIn};
+use hypercache_test_support::store::{NOW, peek, roomy, set, version, write};
 
 const NODES: usize = 4;
 const KEYS: usize = 48;
@@ -364,6 +365,63 @@ fn reads_at_one_would_break_the_promise() {
     assert!(first_broken(20, at_one).is_some());
 }
 
+/// What a shard reports for a tag mark, of `count` tagged keys and a plain one. `before` runs ahead of
+/// the log's first reader, and `after` behind it. `None` is all keys.
+fn reported_for_a_tag(
+    count: u16,
+    before: fn(&mut Shard, &[u8]),
+    after: fn(&mut Shard, &[u8]),
+) -> Option<usize> {
+    let (mut shard, log) = (Shard::new(roomy()).unwrap(), Arc::default());
+    shard.log_changes(&log);
+    let tag = Tag::of(&Namespace::DEFAULT, b"tag");
+    let attributes = NewAttributes::default().with_tags(&[tag]).unwrap();
+    let mut keys = Vec::from_iter((0..count).map(|key| key.to_le_bytes().to_vec()));
+    for key in &keys {
+        let content = Content::Value {
+            value: ValueIn::Bytes(b"tagged"),
+            attributes: attributes.get(),
+            expires_at: None,
+        };
+        shard.apply(write(key, 1, 1, content), NOW).unwrap();
+    }
+    set(&mut shard, b"plain", 1, b"value").unwrap();
+    keys.push(b"plain".to_vec());
+    let (mut position, mut hashes) = (0, Vec::new());
+    keys.iter().for_each(|key| before(&mut shard, key));
+    log.read(&mut position, &mut hashes);
+    keys.iter().for_each(|key| after(&mut shard, key));
+    let mark = Mark {
+        version: version(2),
+        until: NOW,
+    };
+    shard.mark(&[Name::tag(tag)], mark, NOW);
+    let is_whole = log.read(&mut position, &mut hashes);
+    assert!(!hashes.contains(&KeyHash::of(b"plain")));
+    is_whole.then_some(hashes.len())
+}
+
+fn unread(_: &mut Shard, _: &[u8]) {}
+
+fn get(shard: &mut Shard, key: &[u8]) {
+    shard.get(KeyHash::of(key), key, NOW).unwrap();
+}
+
+fn lend(shard: &mut Shard, key: &[u8]) {
+    shard.lend(KeyHash::of(key), key, true, NOW).unwrap();
+}
+
+#[test]
+fn a_tag_mark_reports_the_tagged_values_that_a_client_may_have() {
+    let in_a_script = |shard: &mut Shard, key: &[u8]| assert!(peek(shard, key, NOW).is_some());
+    assert_eq!(reported_for_a_tag(3, unread, unread), Some(0));
+    assert_eq!(reported_for_a_tag(3, unread, get), Some(3));
+    assert_eq!(reported_for_a_tag(3, unread, in_a_script), Some(3));
+    assert_eq!(reported_for_a_tag(3, lend, unread), Some(3));
+    assert_eq!(reported_for_a_tag(14_000, unread, get), Some(14_000));
+    assert_eq!(reported_for_a_tag(20_000, unread, get), None);
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn planted_faults_are_found() {
@@ -379,5 +437,9 @@ fn planted_faults_are_found() {
         plant(Some(fault));
         assert!(first_broken(300, settings).is_some(), "{fault:?}");
     }
+    plant(Some(Mutation::ForgetTaggedReads));
+    assert_eq!(reported_for_a_tag(3, unread, get), Some(0));
+    plant(Some(Mutation::ForgetTaggedCopies));
+    assert_eq!(reported_for_a_tag(3, lend, unread), Some(0));
     plant(None);
 }

@@ -53,6 +53,11 @@ impl ChangeLog {
         }
     }
 
+    /// Whether the log has ever been read, and so records changes.
+    pub fn is_read(&self) -> bool {
+        self.slots.get().is_some()
+    }
+
     /// Records that any key may have changed.
     pub fn record_everything(&self) {
         self.record(KeyHash(EVERYTHING));

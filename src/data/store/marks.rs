@@ -260,6 +260,7 @@ pub struct Marks {
     /// Whether any mark by key applies to the default namespace.
     concerns_default: bool,
     digest: u64,
+    digest_by_key: u64,
     counts: BTreeMap<Account, usize>,
 }
 
@@ -307,6 +308,11 @@ impl Marks {
     /// An order-independent checksum of the marks; 0 if there are none.
     pub fn digest(&self) -> u64 {
         self.digest
+    }
+
+    /// The same of the marks by key: those of prefixes and namespaces.
+    pub(super) fn digest_by_key(&self) -> u64 {
+        self.digest_by_key
     }
 
     /// The lowest version of a stored key that no hard mark by key covers.
@@ -408,7 +414,7 @@ impl Marks {
         }
         match known == Mark::default() {
             true => self.count_new(&name),
-            false => self.digest = self.digest.wrapping_sub(digest_of(&name, known)),
+            false => self.add_to_digests(&name, digest_of(&name, known).wrapping_neg()),
         }
         self.note(&name, all);
         self.marks.insert(name, all);
@@ -452,7 +458,14 @@ impl Marks {
             self.newest_partial = self.newest_partial.max(mark.version);
         }
         self.concerns_default |= !is_tag && namespace::split(concerned).0.is_empty();
-        self.digest = self.digest.wrapping_add(digest_of(name, mark));
+        self.add_to_digests(name, digest_of(name, mark));
+    }
+
+    fn add_to_digests(&mut self, name: &Name, digest: u64) {
+        self.digest = self.digest.wrapping_add(digest);
+        if name.as_tag().is_none() {
+            self.digest_by_key = self.digest_by_key.wrapping_add(digest);
+        }
     }
 }
 

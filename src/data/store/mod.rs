@@ -50,6 +50,7 @@ mod shared;
 mod slab;
 mod table;
 mod tag_marks;
+mod tagged_reads;
 mod timing_wheel;
 mod write;
 

@@ -64,6 +64,7 @@ use super::permit::CopyPermits;
 use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::slab::Slab;
 use super::tag_marks::TagMarks;
+use super::tagged_reads::TaggedReads;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
@@ -214,6 +215,7 @@ pub struct Shard {
     lent_tagged: Vec<ItemId>,
     /// For clients that cache keys.
     changes: Option<Arc<ChangeLog>>,
+    tagged_reads: TaggedReads,
 }
 
 impl Shard {
@@ -266,6 +268,7 @@ impl Shard {
             permits: CopyPermits::default(),
             lent_tagged: Vec::new(),
             changes: None,
+            tagged_reads: TaggedReads::default(),
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let fixed = shard.bytes() - shard.floors.bytes();
@@ -299,7 +302,8 @@ impl Shard {
     }
 
     /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
-    /// requires rewriting the item as stale, or if an account or the curve's sample has to grow.
+    /// requires rewriting the item as stale, or if an account, the curve's sample or the set of
+    /// tagged reads has to grow.
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         if namespace::may_be_named(key) || self.curve.samples(hash) {
@@ -329,6 +333,7 @@ impl Shard {
         if !item.is_visible(now) {
             return None;
         }
+        self.note_read(hash, item.attributes());
         self.stats.hits += 1;
         Some((id, item.is_kept()))
     }
@@ -336,7 +341,9 @@ impl Shard {
     /// Reads a key without updating the stats or the eviction policy.
     pub fn peek(&self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         let item = self.slab.item(self.find(hash, key)?);
-        item.is_visible(now).then(|| item.view())
+        let item = item.is_visible(now).then(|| item.view())?;
+        self.note_read(hash, item.attributes);
+        Some(item)
     }
 
     /// The key's metadata, even if it is deleted or expired.

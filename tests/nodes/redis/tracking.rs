@@ -220,6 +220,26 @@ fn a_node_without_a_replica_hears_of_writes_in_every_protocol_and_of_tags() {
 }
 
 #[test]
+fn the_invalidation_of_a_tag_leaves_untagged_keys_cached() {
+    // With one mark, the later tags go to the tag log.
+    for marks in ["4096", "1"] {
+        let node = Node::start(&[LISTENS, ("HYPERCACHE_MARKS", marks)]);
+        let (mut client, mut http) = (tracking(&node, ""), node.connect());
+        ask_all(&mut client, &["SET plain 1", "MGET plain missing"]);
+        for tag in 0..200 {
+            let tags = format!("X-Cache-Tags: t{tag}\r\n");
+            assert_eq!(http.request("PUT", "/v1/cache/k", &tags, b"v").status, 200);
+            assert_eq!(client.ask("GET k"), "v");
+            let body = format!(r#"{{"tags":["t{tag}"]}}"#);
+            assert_eq!(http.post("/v1/invalidate", &body).status, 200);
+            assert_eq!(invalidated(&mut client), "k");
+        }
+        assert_eq!(http.post("/v1/invalidate", r#"{"prefix":"p"}"#).status, 200);
+        assert_eq!(invalidated(&mut client), "missing plain");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_silent_node_invalidates_everything_and_a_stuck_request_disconnects() {
     // No node counts as dead, and no request times out.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
-use crate::store::ChangeLog;
+use crate::mutation::{Mutation, planted};
 use crate::store::item::ItemId;
+use crate::store::{Attributes, ChangeLog};
 
 /// How far reaping may fall behind before clients are told to drop everything.
 const REAP_LAG_MS_MAX: u64 = 500;
@@ -37,6 +38,32 @@ impl Shard {
     pub(super) fn log_removal(&self, hash: KeyHash, id: ItemId) {
         if !self.slab[id].is_tombstone() {
             self.log_change(hash);
+        }
+    }
+
+    /// Call it for every value that leaves the shard.
+    #[inline]
+    pub(super) fn note_read(&self, hash: KeyHash, attributes: Attributes<'_>) {
+        if !attributes.is_empty() {
+            self.note_if_tagged(hash, attributes);
+        }
+    }
+
+    #[inline(never)]
+    fn note_if_tagged(&self, hash: KeyHash, attributes: Attributes<'_>) {
+        // A log's first reader drops all that its clients have read before.
+        if self.changes.as_ref().is_some_and(|log| log.is_read())
+            && attributes.tags().next().is_some()
+            && !planted(Mutation::ForgetTaggedReads)
+        {
+            self.tagged_reads.note(hash);
+        }
+    }
+
+    /// Call it for every tag mark, after revoking the copy permits of tagged items.
+    pub(super) fn log_tagged_reads(&self) {
+        if let Some(log) = &self.changes {
+            self.tagged_reads.report(log);
         }
     }
 

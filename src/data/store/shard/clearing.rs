@@ -19,6 +19,13 @@ pub(super) const REST_PER_ROUND: u64 = 16;
 /// The longest pause between rounds.
 pub(super) const REST_MS_MAX: u64 = 60_000;
 
+/// Which items a change of the marks can concern.
+#[derive(Clone, Copy, Debug)]
+enum Scope {
+    Tagged,
+    Any,
+}
+
 /// Background passes over all partitions that apply clears and marks.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
@@ -196,8 +203,7 @@ impl Shard {
             self.kept_from = kept_from;
             self.rounds.rests_until = UnixMs(0);
             self.curve.clear(None);
-            self.permits.revoke_all();
-            self.begin_clearing(now);
+            self.begin_clearing(Scope::Any, now);
         }
     }
 
@@ -206,10 +212,13 @@ impl Shard {
     /// is cleared.
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
         if *marks != self.marks {
+            let scope = match marks.digest_by_key() == self.marks.digest_by_key() {
+                true => Scope::Tagged,
+                false => Scope::Any,
+            };
             self.marks = Arc::clone(marks);
             self.drop_known_marks();
-            self.permits.revoke_all();
-            self.begin_clearing(now);
+            self.begin_clearing(scope, now);
         }
     }
 
@@ -219,8 +228,7 @@ impl Shard {
         self.tag_marks = marks;
         self.drop_known_marks();
         if has_grown {
-            self.revoke_tagged_permits();
-            self.begin_clearing(now);
+            self.begin_clearing(Scope::Tagged, now);
         }
     }
 
@@ -240,16 +248,25 @@ impl Shard {
             for name in names {
                 self.own_marks.add(name.clone(), mark);
             }
-            match names.iter().all(|name| name.as_tag().is_some()) {
-                true => self.revoke_tagged_permits(),
-                false => self.permits.revoke_all(),
-            }
-            self.begin_clearing(now);
+            let scope = match names.iter().all(|name| name.as_tag().is_some()) {
+                true => Scope::Tagged,
+                false => Scope::Any,
+            };
+            self.begin_clearing(scope, now);
         }
     }
 
-    pub(super) fn begin_clearing(&mut self, now: UnixMs) {
-        self.log_everything();
+    fn begin_clearing(&mut self, scope: Scope, now: UnixMs) {
+        match scope {
+            Scope::Tagged => {
+                self.revoke_tagged_permits();
+                self.log_tagged_reads();
+            }
+            Scope::Any => {
+                self.permits.revoke_all();
+                self.log_everything();
+            }
+        }
         let marks = self.all_marks().into_iter();
         let marks = marks.filter(|marks| !marks.is_empty());
         let logged = Some(&self.tag_marks).filter(|marks| !marks.is_empty());

@@ -7,6 +7,7 @@ use super::super::permit::{CopyPermit, PERMITS_MAX};
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
 
 impl Shard {
     /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
@@ -25,6 +26,10 @@ impl Shard {
                 self.revoke_tagged_permits();
             }
             self.lent_tagged.push(id);
+            // The copy may serve a client that starts tracking later.
+            if !planted(Mutation::ForgetTaggedCopies) {
+                self.tagged_reads.note(hash);
+            }
         }
         self.permits.give(id, any_level)
     }
