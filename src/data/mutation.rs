@@ -166,6 +166,8 @@ pub enum Mutation {
     RepeatOverNewer,
     /// An unconfirmed write is made again although a clear may have removed it.
     RepeatCleared,
+    /// The rewrite that supersedes an unconfirmed write is taken for that write.
+    RenewalIsChange,
     /// A queued change is answered from a round that began before it did.
     AnswerLateFollowers,
 }

@@ -110,6 +110,18 @@ impl Race {
         change
     }
 
+    /// Has `a` miss the value "w", and propose a change that its own item allows.
+    fn start_outdated(&mut self, [a, _, c]: [usize; 3], ask: Ask) -> usize {
+        if matches!(ask, Ask::Create(_)) {
+            self.start(c, Ask::Delete(Consistency::Quorum));
+            self.drain();
+        }
+        self.start(c, put("w"));
+        self.drain_without(a);
+        self.now.0 += 10;
+        self.start(a, ask)
+    }
+
     /// Has both other owners refuse a proposal of `a`. Returns its frame.
     fn refuse_proposal(&mut self, [a, b, c]: [usize; 3]) -> Vec<u8> {
         [b, c]
@@ -178,6 +190,30 @@ fn a_write_that_only_a_dead_owner_may_have_is_made_again() {
     assert!(matches!(race.attempts[change].came, Came::Done(_)));
     race.come_to_rest();
     assert_eq!(owners.map(|owner| race.value(owner)), ["v+1"; 3]);
+}
+
+#[test]
+fn a_proposal_from_an_outdated_item_gets_an_outcome_although_an_owner_dies() {
+    for (ask, value) in [(Ask::Create("mine".to_owned()), "w"), (append("+1"), "w+1")] {
+        let (mut race, owners @ [a, b, c]) = Race::with_value();
+        let change = race.start_outdated(owners, ask);
+        race.drain_without(c);
+        let came = &race.attempts[change].came;
+        assert!(matches!(came, Came::Done(_) | Came::Unmet(_)), "{came:?}");
+        assert_eq!([a, b].map(|owner| race.value(owner)), [value; 2]);
+    }
+}
+
+fn a_rewrite_is_not_taken_for_the_change() -> bool {
+    let (mut race, owners @ [a, b, c]) = Race::with_value();
+    let change = race.start_outdated(owners, Ask::Create("mine".to_owned()));
+    race.hop(a, c, Delivery::Lost);
+    while race.value(a) != "w" {
+        race.round_trip(a, b);
+    }
+    race.hop(a, b, Delivery::Lost);
+    race.come_to_rest();
+    matches!(race.attempts[change].came, Came::Unmet(_))
 }
 
 fn a_write_that_turns_up_late_is_not_made_again() -> bool {
@@ -327,7 +363,7 @@ fn queued_changes_share_a_write_and_keep_their_order() {
 
 type Scenario = fn() -> bool;
 
-const SCENARIOS: [(&str, Scenario); 8] = [
+const SCENARIOS: [(&str, Scenario); 9] = [
     ("ForgetRefusals", a_refused_proposal_stays_refused),
     ("HintUncommitted", a_refused_proposal_leaves_no_hint),
     ("AcceptWhileCopying", an_empty_owner_accepts_no_proposal),
@@ -348,6 +384,7 @@ const SCENARIOS: [(&str, Scenario); 8] = [
         a_write_that_turns_up_late_is_not_made_again,
     ),
     ("RepeatCleared", a_write_that_was_cleared_is_not_made_again),
+    ("RenewalIsChange", a_rewrite_is_not_taken_for_the_change),
 ];
 
 #[test]
@@ -369,6 +406,7 @@ fn every_scenario_finds_its_fault() {
         Mutation::RefusalIsStored,
         Mutation::RepeatOverNewer,
         Mutation::RepeatCleared,
+        Mutation::RenewalIsChange,
     ];
     let missed = faults
         .into_iter()

@@ -561,6 +561,10 @@ impl Coordinator {
                     self.spread_denial(command.key, work);
                     return self.answer_by_newest(command, work, now);
                 }
+                // This node's own promise may be what keeps the item from being proven.
+                if is_told && work.unconfirmed.is_some() && self.may_write(command, work, now) {
+                    return Step::Ask(Round::Prepare);
+                }
                 // Floors often differ, so waiting for an owner with the same one seldom helps.
                 let is_denied = work.newest.as_ref().is_some_and(Best::is_denial);
                 let slow = self.slow_among(&work.targets, work.open);
@@ -586,7 +590,7 @@ impl Coordinator {
             Round::Prepare => self.after_promises(slot, command, work, now),
             Round::Accept => {
                 if work.suffices(work.done) {
-                    work.promised = 0;
+                    (work.promised, work.unconfirmed) = (0, None);
                     if !work.renews {
                         return committed(command, work);
                     }

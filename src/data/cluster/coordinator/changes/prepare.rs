@@ -258,8 +258,11 @@ impl Coordinator {
                     Err(NoRoom) => return Step::Done(Outcome::NoRoomForLock),
                 }
             }
-            // The unconfirmed write stays possible, as nothing supersedes it.
-            Some(Err(_)) if work.unconfirmed.is_some() => return Step::Done(Outcome::Unknown),
+            // An unmet condition is final only once the unconfirmed write is superseded.
+            Some(Err(_)) if work.unconfirmed.is_some() => {
+                work.renews = true;
+                self.renewed(command, newest, now)
+            }
             None if work.unconfirmed.is_some() => None,
             _ if let Some(disputed) = work.settles => {
                 if newest.is_some_and(|newest| newest.version > disputed && !newest.is_denial()) {

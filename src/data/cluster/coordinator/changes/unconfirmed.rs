@@ -9,8 +9,9 @@
 //! | is older | has had no effect yet; the change is made again under a higher ballot, which supersedes it |
 //! | is anything else | is unknown |
 //!
-//! A change that is made again stays unconfirmed until a write of it is committed. Making it again
-//! replaces its outcome, so it is unknown if the earlier write then turns up after all.
+//! If the change no longer meets its condition, the older item is rewritten instead. Either way it
+//! stays unconfirmed until that write is committed. A new ballot replaces the change's outcome, so
+//! that is unknown if the earlier write then turns up after all.
 
 use super::{ChangeWork, Round, Step, committed};
 use crate::clock::{Origin, UnixMs, Version};
@@ -65,7 +66,8 @@ impl Coordinator {
         let newest = work.newest.as_ref();
         let stamp = newest.map(Best::stamp);
         let made_from = newest.and_then(|newest| newest.made_from);
-        if [stamp, made_from].contains(&Some(own(work.ballot))) {
+        let has_outcome = work.ballot == unconfirmed.last || planted(Mutation::RenewalIsChange);
+        if has_outcome && [stamp, made_from].contains(&Some(own(work.ballot))) {
             // The answers that are still to come are about another round.
             (work.missed.owners, work.open) = (work.targets.all() & !work.same, 0);
             return committed(command, work);
