@@ -53,6 +53,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     store_bystanders(&nodes[0])?;
     let mut table = Table::default();
     let before = measure(&full, "before", options.quiet, &mut table)?;
+    let beside_puts = thread::scope(|scope| {
+        let (start, nodes) = (Instant::now(), &nodes);
+        let write = move |client| write(nodes, client, start, options);
+        let written = scope.spawn(move || in_parallel(0..INVALIDATORS, write));
+        let p99 = measure(&full, "beside as many PUTs", options.quiet, &mut table)?;
+        joined(written.join()).map(|_| p99)
+    })?;
     let start = Instant::now();
     let (during, seen) = thread::scope(|scope| {
         let invalidate = |client| invalidate(&nodes, client, start, options);
@@ -71,6 +78,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     table.push("during", "tags/s", rate);
     table.push("during", "invalidation p99 ms", took.ms(99.0));
     table.push("during", "not everywhere", total(|seen| seen.unconfirmed));
+    table.push("during", "p99 to beside PUTs", during / beside_puts);
     print!("{table}");
     targets.at_least("tags/s", rate, 0.99 * f64::from(options.rate));
     targets.at_most("refused", total(|seen| seen.refused), 0.0);
@@ -120,7 +128,30 @@ fn measure(full: &FullCluster, row: &str, lasts: Duration, table: &mut Table) ->
     Ok(gets.ms(99.0))
 }
 
-/// Sends one client's share of the invalidations, each when it is due.
+/// Yields the numbers of one client's requests, each with the time when it is due, and not before.
+fn paced(
+    client: u32,
+    start: Instant,
+    lasts: Duration,
+    rate: u32,
+) -> impl Iterator<Item = (u32, Instant)> {
+    let count = (lasts.as_secs_f64() * f64::from(rate)) as u32;
+    let numbers = (client..count).step_by(INVALIDATORS as usize);
+    numbers.map(move |number| {
+        let due = start + Duration::from_secs(number.into()) / rate;
+        sleep(due.saturating_duration_since(Instant::now()));
+        (number, due)
+    })
+}
+
+/// Sends a PUT in place of each invalidation. That shows what any such load costs on this machine.
+fn write(nodes: &[String], client: u32, start: Instant, options: &Options) -> io::Result<()> {
+    let mut own = Http::connect(&nodes[client as usize % nodes.len()], 5 * TIMEOUT)?;
+    let mut requests = paced(client, start, options.quiet, options.rate);
+    requests.try_for_each(|_| put(&mut own, &format!("writer{client}"), "writers"))
+}
+
+/// Sends one client's share of the invalidations.
 fn invalidate(
     nodes: &[String],
     client: u32,
@@ -130,10 +161,7 @@ fn invalidate(
     let connect = |node: u32| Http::connect(&nodes[node as usize % nodes.len()], 5 * TIMEOUT);
     let (mut own, mut other) = (connect(client)?, connect(client + 1)?);
     let mut seen = Seen::default();
-    let count = (options.seconds.as_secs_f64() * f64::from(options.rate)) as u32;
-    for number in (client..count).step_by(INVALIDATORS as usize) {
-        let due = start + Duration::from_secs(number.into()) / options.rate;
-        sleep(due.saturating_duration_since(Instant::now()));
+    for (number, due) in paced(client, start, options.seconds, options.rate) {
         let tag = format!("tag{number}");
         let is_checked = (number / INVALIDATORS + client).is_multiple_of(CHECKED_ONCE_IN);
         if is_checked {
