@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::NotCleared;
 use crate::namespace::Namespace;
-use crate::store::{Account, MARKS_MAX, Marks, Name};
+use crate::store::{Allotment, MARKS_MAX, Marks, Name};
 
 /// How many namespaces can be at their limit at once.
 const FULL_NAMESPACES: usize = 16;
@@ -36,8 +36,8 @@ const DATABASES: u32 = 16;
 pub struct Room<'m> {
     marks: &'m Marks,
     namespace_max: usize,
-    /// The marks of each account that `taken` has added to.
-    counts: BTreeMap<Account, usize>,
+    /// The marks of each allotment that `taken` has added to.
+    counts: BTreeMap<Allotment, usize>,
     /// The new names of accepted requests.
     taken: BTreeSet<Name>,
 }
@@ -64,13 +64,13 @@ impl<'m> Room<'m> {
         let total = self.marks.len() + self.taken.len() + new.len();
         let mut counts = BTreeMap::new();
         for name in &new {
-            let Some(account) = name.account() else {
+            let Some(allotment) = name.allotment() else {
                 if total > FLUSHES_MAX && !is_database(name) {
                     return Err(NotCleared::TableFull);
                 }
                 continue;
             };
-            let count = counts.entry(account).or_insert(self.count(account));
+            let count = counts.entry(allotment).or_insert(self.count(allotment));
             *count += 1;
             self.check(*count, total)?;
         }
@@ -81,13 +81,13 @@ impl<'m> Room<'m> {
 
     /// Whether these names of one namespace would exceed its limit if all were new.
     pub fn is_tight_for(&self, names: &[Name]) -> bool {
-        let account = names.first().and_then(Name::account);
-        account.map_or(0, |account| self.count(account)) + names.len() > self.namespace_max
+        let allotment = names.first().and_then(Name::allotment);
+        allotment.map_or(0, |allotment| self.count(allotment)) + names.len() > self.namespace_max
     }
 
-    fn count(&self, account: Account) -> usize {
-        let changed = self.counts.get(&account).copied();
-        changed.unwrap_or_else(|| self.marks.count(account))
+    fn count(&self, allotment: Allotment) -> usize {
+        let changed = self.counts.get(&allotment).copied();
+        changed.unwrap_or_else(|| self.marks.count(allotment))
     }
 
     /// Whether a namespace may have `count` tags or prefixes in a table of `total` marks.

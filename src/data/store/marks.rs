@@ -94,7 +94,7 @@ impl NamespaceId {
 }
 
 /// What a name is counted against: a namespace, and whether its tags are meant or its prefixes.
-pub type Account = (NamespaceId, bool);
+pub type Allotment = (NamespaceId, bool);
 
 /// Identifies the items a mark covers, and whether the mark is soft. Names compare by their bytes.
 #[derive(Clone, Debug, Default)]
@@ -174,7 +174,7 @@ impl Name {
     }
 
     /// Whose room this name takes; `None` if it names a whole namespace.
-    pub(crate) fn account(&self) -> Option<Account> {
+    pub(crate) fn allotment(&self) -> Option<Allotment> {
         let hard = self.bytes.strip_prefix(&SOFT).unwrap_or(&self.bytes);
         if hard.starts_with(&TAG) {
             return Some((self.tag_namespace, true));
@@ -261,7 +261,7 @@ pub struct Marks {
     concerns_default: bool,
     digest: u64,
     digest_by_key: u64,
-    counts: BTreeMap<Account, usize>,
+    counts: BTreeMap<Allotment, usize>,
 }
 
 impl Marks {
@@ -275,9 +275,9 @@ impl Marks {
         self.marks.is_empty()
     }
 
-    /// The number of marks of an account.
-    pub(crate) fn count(&self, account: Account) -> usize {
-        self.counts.get(&account).copied().unwrap_or(0)
+    /// The number of marks of an allotment.
+    pub(crate) fn count(&self, allotment: Allotment) -> usize {
+        self.counts.get(&allotment).copied().unwrap_or(0)
     }
 
     /// Whether any mark is soft.
@@ -441,8 +441,8 @@ impl Marks {
     }
 
     fn count_new(&mut self, name: &Name) {
-        if let Some(account) = name.account() {
-            *self.counts.entry(account).or_default() += 1;
+        if let Some(allotment) = name.allotment() {
+            *self.counts.entry(allotment).or_default() += 1;
         }
     }
 

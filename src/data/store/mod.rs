@@ -69,7 +69,8 @@ pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
 pub use marks::{
-    Account, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX, Tag,
+    Allotment, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX,
+    Tag,
 };
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
