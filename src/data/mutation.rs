@@ -168,6 +168,8 @@ pub enum Mutation {
     RepeatCleared,
     /// The rewrite that supersedes an unconfirmed write is taken for that write.
     RenewalIsChange,
+    /// An owner accepts a proposal below its promise, because a repair has brought the item.
+    RepairIsAccepted,
     /// A queued change is answered from a round that began before it did.
     AnswerLateFollowers,
 }

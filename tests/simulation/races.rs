@@ -396,7 +396,6 @@ fn faults_that_need_a_rare_order_are_found() {
         Mutation::IgnoreConfiguration,
         Mutation::CountFormerProcess,
         Mutation::ForgetUnsettled,
-        Mutation::WithdrawEarlier,
         Mutation::SkipBaseCheck,
         Mutation::AcceptOwnProposal,
     ];

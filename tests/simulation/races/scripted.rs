@@ -216,6 +216,23 @@ fn a_rewrite_is_not_taken_for_the_change() -> bool {
     matches!(race.attempts[change].came, Came::Unmet(_))
 }
 
+/// The proposal of `a` is so slow that `c` outbids it, with promises of `a` and `c`.
+fn a_repair_does_not_accept_a_proposal() -> bool {
+    let (mut race, [a, b, c]) = Race::with_value();
+    let slow = race.start(a, append("+1"));
+    race.now.0 += TURN_MS;
+    let other = (0..NODES).find(|node| ![a, b, c].contains(node)).unwrap();
+    race.start(other, append("+2"));
+    race.round_trip(other, a);
+    race.hop(other, c, Delivery::Arrives);
+    race.round_trip(a, b);
+    race.copy_item(b, c);
+    race.round_trip(a, c);
+    race.hop(other, c, Delivery::Arrives);
+    race.come_to_rest();
+    !matches!(race.attempts[slow].came, Came::Done(_)) || race.value(a).contains("+1")
+}
+
 fn a_write_that_turns_up_late_is_not_made_again() -> bool {
     let (mut race, [a, b, c]) = Race::with_value();
     race.leave_unconfirmed([b, a, c]);
@@ -277,8 +294,21 @@ fn an_empty_owner_accepts_no_proposal() -> bool {
     race.value(a) == "w+1"
 }
 
-/// A plain write with an older version must not slip below a proposal that one owner has.
 fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
+    no_write_slips_below_a_proposal(|_, _| {})
+}
+
+fn a_withdrawal_leaves_the_promise_before_it() -> bool {
+    no_write_slips_below_a_proposal(|race, proposer| {
+        race.now.0 += 2 * TURN_MS;
+        race.set_taken(proposer, true);
+        race.set_taken(proposer, false);
+        race.now.0 -= 2 * TURN_MS;
+    })
+}
+
+/// A plain write with an older version meets a proposal that one owner has.
+fn no_write_slips_below_a_proposal(meanwhile: fn(&mut Race, usize)) -> bool {
     let (mut race, [a, b, c]) = Race::with_value();
     let ahead = Version::at(race.now).later(50);
     race.nodes[a].local_mut().observe(ahead);
@@ -286,6 +316,7 @@ fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
     race.hop(a, b, Delivery::Arrives);
     race.hop(a, b, Delivery::Lost);
     race.hop(a, c, Delivery::Lost);
+    meanwhile(&mut race, a);
     race.start(c, put("w"));
     race.round_trip(c, a);
     race.copy_item(b, c);
@@ -363,7 +394,7 @@ fn queued_changes_share_a_write_and_keep_their_order() {
 
 type Scenario = fn() -> bool;
 
-const SCENARIOS: [(&str, Scenario); 9] = [
+const SCENARIOS: [(&str, Scenario); 11] = [
     ("ForgetRefusals", a_refused_proposal_stays_refused),
     ("HintUncommitted", a_refused_proposal_leaves_no_hint),
     ("AcceptWhileCopying", an_empty_owner_accepts_no_proposal),
@@ -385,6 +416,8 @@ const SCENARIOS: [(&str, Scenario); 9] = [
     ),
     ("RepeatCleared", a_write_that_was_cleared_is_not_made_again),
     ("RenewalIsChange", a_rewrite_is_not_taken_for_the_change),
+    ("RepairIsAccepted", a_repair_does_not_accept_a_proposal),
+    ("WithdrawEarlier", a_withdrawal_leaves_the_promise_before_it),
 ];
 
 #[test]
@@ -407,6 +440,8 @@ fn every_scenario_finds_its_fault() {
         Mutation::RepeatOverNewer,
         Mutation::RepeatCleared,
         Mutation::RenewalIsChange,
+        Mutation::RepairIsAccepted,
+        Mutation::WithdrawEarlier,
     ];
     let missed = faults
         .into_iter()

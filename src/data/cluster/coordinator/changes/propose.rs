@@ -207,8 +207,11 @@ impl Coordinator {
         let ballot = (op.write.version, op.write.origin);
         let (held, holding) = self.report(hash, op.write.key, now);
         if held.is_some_and(|held| held.stamp() == ballot) {
-            // A duplicate frame.
-            return Answer::Stored { holding };
+            if planted(Mutation::RepairIsAccepted) {
+                return Answer::Stored { holding };
+            }
+            // A duplicate frame, or a repair has overtaken it. A newer promise still binds.
+            return self.accept(op.configuration, Some(op.base), &op.write, now);
         }
         let is_final = self.changes.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
         let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
