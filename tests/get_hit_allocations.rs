@@ -1,7 +1,9 @@
 //! A GET hit allocates nothing, from the socket to the socket.
 //!
 //! A whole node runs in this process, under an allocator that counts the calls of its core.
+//! This holds on the default runtime only: glommio's reactor allocates for every wait.
 
+#![cfg(not(feature = "glommio"))]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail")]
 
 use std::ffi::OsString;
