@@ -8,7 +8,8 @@ use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::{
     Applied, Attributes, Content, Digest, EvictionPolicy, KEY_BYTES_MAX, Mark, Marks, Name,
-    NewAttributes, SHARED_VALUE_BYTES, Shard, ShardConfig, ShardStats, Tag, ValueIn, ValueView,
+    NewAttributes, SHARED_VALUE_BYTES, Shard, ShardConfig, ShardStats, Tag, TagMarks, ValueIn,
+    ValueView,
 };
 
 use crate::support::*;
@@ -383,6 +384,45 @@ fn an_item_whose_tag_is_marked_is_deleted_at_once_and_its_memory_given_back_late
     assert_eq!(known(&shard), before);
     let partition = KeyHash::of(b"old").partition();
     assert_eq!(shard.digest(partition), digest_by_scan(&shard, partition));
+}
+
+/// Logs the tag of [`tagged`] up to this version, and returns when the shard has swept for it.
+fn log_and_sweep(shard: &mut Shard, log: &mut TagMarks, at: u64, mut now: UnixMs) -> UnixMs {
+    log.add(Tag::of(&Namespace::DEFAULT, b"tag"), false, mark_up_to(at));
+    shard.follow_tag_marks(log.clone(), now);
+    while !shard.is_clearing(now) {
+        now.0 += 1;
+    }
+    while shard.clear_step(128, now) {}
+    now
+}
+
+#[test]
+fn replicas_sweep_for_logged_tags_at_the_same_times_and_well_before_they_expire() {
+    for (tombstone_ttl_ms, period_ms) in [(3_600_000, 15_000), (16_000, 1_000)] {
+        for first in [UnixMs(NOW.0 + 1), UnixMs(NOW.0 + 700)] {
+            let config = ShardConfig {
+                tombstone_ttl_ms,
+                ..roomy()
+            };
+            let (mut shard, mut log) = (Shard::new(config).unwrap(), TagMarks::default());
+            assert_eq!(log_and_sweep(&mut shard, &mut log, 1, first), first);
+            shard.apply(write(b"k", 2, 1, tagged().0), first).unwrap();
+            let second = log_and_sweep(&mut shard, &mut log, 2, first);
+            assert_eq!(second, UnixMs(NOW.0 + period_ms));
+            assert_eq!((shard.len(), shard.removing_since()), (0, None));
+        }
+    }
+}
+
+#[test]
+fn a_flushed_namespace_does_not_wait_for_the_next_sweep_for_logged_tags() {
+    let mut shard = Shard::new(roomy()).unwrap();
+    let now = log_and_sweep(&mut shard, &mut TagMarks::default(), 1, UnixMs(NOW.0 + 1));
+    set(&mut shard, b"k", 2, b"value").unwrap();
+    shard.mark(&[Name::namespace(&Namespace::DEFAULT)], mark_up_to(2), now);
+    while shard.clear_step(128, now) {}
+    assert_eq!(shard.len(), 0);
 }
 
 #[test]

@@ -19,6 +19,13 @@ pub(super) const REST_PER_ROUND: u64 = 16;
 /// The longest pause between rounds.
 pub(super) const REST_MS_MAX: u64 = 60_000;
 
+/// While the tag log is in use, marks never stop coming. Rounds for tags then begin only this often,
+/// and at the same cluster time on all replicas, whose digests differ until all have had theirs.
+const PERIOD_MS_MAX: u64 = 15_000;
+
+/// The fewest such periods in the life of a tombstone. A mark cannot expire before its round.
+const PERIODS_PER_TOMBSTONE: u64 = 16;
+
 /// Which items a change of the marks can concern.
 #[derive(Clone, Copy, Debug)]
 enum Scope {
@@ -36,6 +43,10 @@ pub(super) struct Rounds {
     pub(super) began: UnixMs,
     /// The earliest start of the next round.
     pub(super) rests_until: UnixMs,
+    /// The same if only tag marks wait for it.
+    tags_wait_until: UnixMs,
+    /// Whether a clear, or a mark of something other than a tag, waits for it.
+    is_urgent: bool,
     /// Arrival time of the oldest clear or mark that the current round applies.
     pub(super) covers: Option<UnixMs>,
     /// Arrival time of the oldest clear or mark waiting for the next round.
@@ -44,23 +55,28 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub(super) fn is_due(&self, now: UnixMs) -> bool {
-        self.left == 0 && self.waits.is_some() && now >= self.rests_until
+        self.left == 0
+            && self.waits.is_some()
+            && now >= self.rests_until
+            && (self.is_urgent || now >= self.tags_wait_until)
     }
 
     pub(super) fn begin_if_due(&mut self, now: UnixMs) {
         if self.is_due(now) {
             (self.left, self.began) = (PARTITION_COUNT, now);
-            self.covers = self.waits.take();
+            (self.covers, self.is_urgent) = (self.waits.take(), false);
         }
     }
 
-    pub(super) fn go_on(&mut self, now: UnixMs) {
+    /// Moves to the next partition. After the last, tag marks wait for a multiple of `period_ms`.
+    fn go_on(&mut self, now: UnixMs, period_ms: u64) {
         self.next = PartitionId::new(self.next.index() + 1).unwrap_or(PartitionId::FIRST);
         self.left -= 1;
         if self.left == 0 {
             self.covers = None;
             let took_ms = now.0.saturating_sub(self.began.0);
             self.rests_until = UnixMs(now.0 + REST_MS_MAX.min(REST_PER_ROUND * took_ms));
+            self.tags_wait_until = UnixMs(self.rests_until.0.next_multiple_of(period_ms));
         }
     }
 }
@@ -265,6 +281,7 @@ impl Shard {
             Scope::Any => {
                 self.permits.revoke_all();
                 self.log_everything();
+                self.rounds.is_urgent = true;
             }
         }
         let marks = self.all_marks().into_iter();
@@ -274,6 +291,13 @@ impl Shard {
         let after_marks = newest.max().map_or(Version::ZERO, Version::next);
         self.all_kept_from = self.kept_from.max(after_marks);
         self.rounds.waits.get_or_insert(now);
+    }
+
+    fn round_period_ms(&self) -> u64 {
+        match self.tag_marks.is_empty() {
+            true => 1,
+            false => (self.tombstone_ttl_ms / PERIODS_PER_TOMBSTONE).clamp(1, PERIOD_MS_MAX),
+        }
     }
 
     /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
@@ -324,7 +348,7 @@ impl Shard {
                 return true;
             }
             let looked_at = marked.len() + self.partitions.len(partition);
-            self.rounds.go_on(now);
+            self.rounds.go_on(now, self.round_period_ms());
             left = left.saturating_sub(looked_at);
         }
         self.rounds.left > 0
