@@ -1,8 +1,9 @@
 //! Tag marks in bulk: those for which [`Marks`](super::Marks) has no room.
 //!
-//! They have the same effect on items. Only the container differs: a copy-on-write trie of 64 × 64
-//! sorted leaves. A clone costs one reference count, and a change copies one path, so the control
-//! thread can give every core a new version many times a second, and cores read without a lock.
+//! They have the same effect on items. Only the container differs: a copy-on-write trie of
+//! 16 × 16 × 16 sorted leaves. A clone costs one reference count, and a change copies one path, so the
+//! control thread can give every core a new version many times a second, and cores read without a lock.
+//! Nodes are narrow because copying one touches the reference count of each child.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::attributes::Attributes;
 use super::marks::{Fate, Mark, Tag};
 use crate::clock::{UnixMs, Version};
 
-const FANOUT_BITS: u32 = 6;
+const FANOUT_BITS: u32 = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;
 
 /// A tag's hash, followed by a bit that is set for a soft mark.
@@ -22,28 +23,23 @@ impl Key {
         Self(u64::from_be_bytes([a, b, c, d, e, f, 0, u8::from(is_soft)]))
     }
 
-    /// The indexes of its branch and its leaf.
-    fn path(self) -> (usize, usize) {
-        let leaf = (self.0 >> (u64::BITS - 2 * FANOUT_BITS)) as usize;
-        (leaf / FANOUT, leaf % FANOUT)
+    /// Its index at each level of the trie.
+    fn path(self) -> [usize; 3] {
+        [1, 2, 3].map(|level| (self.0 >> (u64::BITS - level * FANOUT_BITS)) as usize % FANOUT)
     }
 }
 
-type Leaf = Vec<(Key, Version)>;
+type Leaf = Arc<[(Key, Version)]>;
+type Node<Child> = Arc<[Option<Child>; FANOUT]>;
 
-#[derive(Clone, Debug)]
-struct Node<T>([Option<Arc<T>>; FANOUT]);
-
-impl<T> Default for Node<T> {
-    fn default() -> Self {
-        Self([const { None }; FANOUT])
-    }
+fn child_mut<Child: Clone>(node: &mut Option<Node<Child>>, index: usize) -> &mut Option<Child> {
+    &mut Arc::make_mut(node.get_or_insert_default())[index]
 }
 
 /// The newest version up to which each tag is marked. See the module's comment.
 #[derive(Clone, Debug, Default)]
 pub struct TagMarks {
-    root: Option<Arc<Node<Node<Leaf>>>>,
+    root: Option<Node<Node<Node<Leaf>>>>,
     len: usize,
     /// How many times a mark was added or raised.
     additions: u64,
@@ -92,8 +88,8 @@ impl TagMarks {
     /// The version up to which a tag is marked.
     pub fn get(&self, tag: Tag, is_soft: bool) -> Option<Version> {
         let key = Key::of(tag, is_soft);
-        let (branch, leaf) = key.path();
-        let leaf = self.root.as_ref()?.0[branch].as_ref()?.0[leaf].as_ref()?;
+        let [branch, twig, leaf] = key.path();
+        let leaf = self.root.as_ref()?[branch].as_ref()?[twig].as_ref()?[leaf].as_ref()?;
         let at = leaf.binary_search_by_key(&key, |entry| entry.0).ok()?;
         Some(leaf[at].1)
     }
@@ -104,16 +100,7 @@ impl TagMarks {
         if self.get(tag, is_soft) >= Some(mark.version) {
             return;
         }
-        let key = Key::of(tag, is_soft);
-        let leaf = self.leaf_mut(key);
-        match leaf.binary_search_by_key(&key, |entry| entry.0) {
-            Ok(at) => leaf[at].1 = mark.version,
-            Err(at) => {
-                leaf.reserve_exact(1);
-                leaf.insert(at, (key, mark.version));
-                self.len += 1;
-            }
-        }
+        self.set(Key::of(tag, is_soft), Some(mark.version));
         self.additions += 1;
         self.newest = self.newest.max(mark.version);
         if is_soft {
@@ -126,9 +113,7 @@ impl TagMarks {
         if self.get(tag, is_soft).is_none_or(|known| known > version) {
             return;
         }
-        let key = Key::of(tag, is_soft);
-        self.leaf_mut(key).retain(|entry| entry.0 != key);
-        self.len -= 1;
+        self.set(Key::of(tag, is_soft), None);
         if self.is_empty() {
             *self = Self {
                 additions: self.additions,
@@ -137,11 +122,19 @@ impl TagMarks {
         }
     }
 
-    fn leaf_mut(&mut self, key: Key) -> &mut Leaf {
-        let (branch, leaf) = key.path();
-        let root = Arc::make_mut(self.root.get_or_insert_default());
-        let branch = Arc::make_mut(root.0[branch].get_or_insert_default());
-        Arc::make_mut(branch.0[leaf].get_or_insert_default())
+    /// Replaces the key's leaf by one in which it has this version, or is missing.
+    fn set(&mut self, key: Key, version: Option<Version>) {
+        let [branch, twig, leaf] = key.path();
+        let leaf = child_mut(child_mut(child_mut(&mut self.root, branch), twig), leaf);
+        let old = leaf.as_deref().unwrap_or_default();
+        let (below, above) = match old.binary_search_by_key(&key, |entry| entry.0) {
+            Ok(at) => (&old[..at], &old[at + 1..]),
+            Err(at) => old.split_at(at),
+        };
+        let entry = version.map(|version| (key, version));
+        let new = Leaf::from_iter(below.iter().chain(&entry).chain(above).copied());
+        self.len = self.len - old.len() + new.len();
+        *leaf = Some(new);
     }
 
     /// The fate of an item with this version and attributes.
