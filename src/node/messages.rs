@@ -11,7 +11,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc;
 
-use super::control::Clear;
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
 use super::core::pubsub::Exchange;
@@ -74,7 +73,6 @@ pub enum ControlMessage {
     /// This node is about to leave, and its cores know: hand its data over, then send
     /// [`Event::HandedOver`]. May come more than once.
     Drain,
-    Clear(Clear),
     /// Another node asks for this report, in JSON. The sender is dropped if there is none.
     Report(Topic, oneshot::Sender<Vec<u8>>),
     /// Counted as views are.

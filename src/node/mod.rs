@@ -38,6 +38,7 @@ use crate::telemetry::cluster::SharedCounts;
 use crate::telemetry::counters::{CoreCounters, SecurityCounters, SnapshotCounters};
 use crate::telemetry::snapshot::MemoryLimits;
 use crate::telemetry::trace::Tracing;
+use control::Clear;
 use core::balance::Balancer;
 use core::mailbox_capacity;
 use messages::{ControlMessage, CoreMessage, Event};
@@ -60,6 +61,8 @@ pub struct LocalNode {
     /// The mailbox of each core.
     pub mailboxes: Vec<Sender<CoreMessage>>,
     pub control: Sender<ControlMessage>,
+    /// Also to the control thread, which can leave this mailbox alone between two rounds.
+    pub clears: Sender<Clear>,
     /// Tells the main thread.
     pub events: mpsc::Sender<Event>,
     /// Threads that verify credentials.
@@ -87,7 +90,12 @@ pub struct LocalNode {
 pub struct Inboxes {
     /// In the order of the cores.
     pub cores: Vec<Receiver<CoreMessage>>,
-    pub control: Receiver<ControlMessage>,
+    pub control: ControlInboxes,
+}
+
+pub struct ControlInboxes {
+    pub messages: Receiver<ControlMessage>,
+    pub clears: Receiver<Clear>,
 }
 
 impl LocalNode {
@@ -102,6 +110,7 @@ impl LocalNode {
         let capacity = mailbox_capacity(cores.get(), settings.mailbox_depth);
         let (mailboxes, core_inboxes) = cores.cores().map(|_| runtime::mailbox(capacity)).unzip();
         let (control, control_inbox) = runtime::mailbox(CONTROL_MAILBOX);
+        let (clears, clears_inbox) = runtime::mailbox(CONTROL_MAILBOX);
         let security_counters = Arc::default();
         let node = Self {
             clock,
@@ -110,6 +119,7 @@ impl LocalNode {
             checkpoint: OnceLock::new(),
             mailboxes,
             control,
+            clears,
             events,
             verifiers: Verifiers::start(&security_counters)?,
             connections: Arc::default(),
@@ -126,7 +136,10 @@ impl LocalNode {
         };
         let inboxes = Inboxes {
             cores: core_inboxes,
-            control: control_inbox,
+            control: ControlInboxes {
+                messages: control_inbox,
+                clears: clears_inbox,
+            },
         };
         Ok((Arc::new(node), inboxes))
     }

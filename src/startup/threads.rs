@@ -23,9 +23,9 @@ use crate::cluster::{Coordinator, View};
 use crate::hash::CoreCount;
 use crate::node::control::Control;
 use crate::node::core::Core;
-use crate::node::messages::{ControlMessage, CoreMessage, Event, Thread};
+use crate::node::messages::{CoreMessage, Event, Thread};
 use crate::node::security::Security;
-use crate::node::{LocalNode, limits};
+use crate::node::{ControlInboxes, LocalNode, limits};
 use crate::runtime::{self, CorePlan, DriverReport, Listener, Receiver};
 use crate::store::Allocator;
 use crate::telemetry::snapshot::Sources;
@@ -119,7 +119,7 @@ pub(super) fn start_control(
     security: Arc<Security>,
     sources: Arc<Sources>,
     listener: TcpListener,
-    inbox: Receiver<ControlMessage>,
+    inboxes: ControlInboxes,
 ) -> Result<(), StartError> {
     start("control".to_owned(), move || {
         Allocator::cache_on_this_thread(CONTROL_CACHE_BYTES);
@@ -128,7 +128,8 @@ pub(super) fn start_control(
             runtime::run_core(None, node.settings.io_driver, |_| async move {
                 let listener = Listener::from_std(listener)?;
                 let control = Control::new(Arc::clone(&node), membership, views, security);
-                runtime::spawn(control.clone().run(inbox));
+                runtime::spawn(control.clone().run(inboxes.messages));
+                runtime::spawn(control.clone().take_clears(inboxes.clears));
                 admin::run(node, control, sources, listener).await;
                 Ok(())
             })

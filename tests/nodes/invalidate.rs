@@ -447,6 +447,34 @@ fn an_invalidation_through_a_non_owner_covers_versions_far_ahead_of_the_clock() 
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_logged_tag_covers_versions_far_ahead_of_the_clock() {
+    let cluster = Cluster::start(4, &[("HYPERCACHE_HEARTBEAT", "2s")]);
+    let mut keys = (0..).map(|number| format!("k{number}"));
+    let key = keys.find(|key| !cluster.owners(key).contains(&3)).unwrap();
+    let path = format!("/v1/cache/{key}");
+    let (mut owner, mut other) = (cluster.connect(0), cluster.connect(3));
+    let logged = || cluster.node(3).metric("dist_tag_log_tags");
+    let mut round = 0;
+    // The clear that moves the clock also frees the marks, if it reaches the other node in time.
+    until("a tag has gone to the log", || {
+        round += 1;
+        for from in (0..4096).step_by(128) {
+            assert_eq!(invalidate_tags(&mut other, "0", from..from + 128), 200);
+        }
+        let last = invalidate(&mut other, r#"{"tags":["other"]}"#).json();
+        let last = Version::new(last["version"].as_u64().unwrap()).unwrap();
+        let (tag, before) = (format!("t{round}"), logged());
+        move_clock(&cluster, 0, last.later(60_000));
+        assert_eq!(put(&mut owner, &path, &tag).status, 200);
+        invalidate(&mut other, &json!({"tags": [tag]}).to_string());
+        let read = owner.request("GET", &path, "X-Cache-Consistency: ALL\r\n", b"");
+        assert_eq!(read.status, 404, "round {round}");
+        logged() > before
+    });
+}
+
 /// Invalidates the tags with these numbers, and returns the status.
 fn invalidate_tags(client: &mut Client, namespace: &str, numbers: std::ops::Range<usize>) -> u16 {
     let tags = Vec::from_iter(numbers.map(|number| number.to_string()));

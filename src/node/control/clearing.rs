@@ -75,6 +75,9 @@ pub(super) struct Clearing {
     pub(super) broadcast: RefCell<Rc<Broadcast>>,
     /// Whether other nodes have yet to acknowledge it.
     is_broadcasting: Cell<bool>,
+    /// Whether they have, and the next round waits for [`tag_log::ROUND_REST`].
+    is_resting: Cell<bool>,
+    rested: Alarm,
     /// What the cores were last given. This thread holds it longest, so no core frees its memory.
     tag_marks: RefCell<TagMarks>,
     busy: RefCell<tag_log::BusyNamespaces>,
@@ -139,8 +142,19 @@ impl Control {
         answer.await.unwrap_or(Err(NotCleared::Busy))
     }
 
-    /// The same for a caller on another thread.
-    pub(super) fn clear_soon(self: &Rc<Self>, clear: Clear) {
+    /// Queues the requests of the cores. Only the first one during a rest wakes this thread.
+    pub async fn take_clears(self: Rc<Self>, mut inbox: runtime::Receiver<Clear>) {
+        let mut clears = Vec::new();
+        while inbox.recv_many(&mut clears).await > 0 {
+            while self.clearing.is_resting.get() {
+                self.clearing.rested.rung().await;
+            }
+            while inbox.try_drain(&mut clears) == runtime::RECEIVE_BATCH_MAX {}
+            clears.drain(..).for_each(|clear| self.clear_soon(clear));
+        }
+    }
+
+    fn clear_soon(self: &Rc<Self>, clear: Clear) {
         let request = Request {
             clear,
             first: None,
@@ -192,19 +206,25 @@ impl Control {
     }
 
     async fn apply_heard(self: &Rc<Self>, heard: Vec<Heard>) {
-        // Ask first: once a core has a mark, all that it writes is newer than the mark.
-        let newest = self.wait_for_cores().await.unwrap_or_default();
+        // Once a core has a mark, all that it writes is newer than the mark. So it is asked before it
+        // gets a view. The tag log comes with the question, which saves a trip.
+        let is_logged =
+            |(message, _): &Heard| !message.batches.is_empty() && message.marks.is_empty();
+        let before = match heard.iter().all(is_logged) {
+            true => None,
+            false => self.wait_for_cores().await,
+        };
         let mut replies = Vec::with_capacity(heard.len());
         for (message, reply) in heard {
             let wants_confirmation = message.wants_confirmation;
-            let mut body = encoded(self.receive(message));
+            replies.push((reply, encoded(self.receive(message)), wants_confirmation));
+        }
+        let meanwhile = self.update_cores().await;
+        let newest = before.or(meanwhile).unwrap_or_default();
+        for (reply, mut body, wants_confirmation) in replies {
             if wants_confirmation && body.is_empty() {
                 Confirmation { newest }.encode(&mut body);
             }
-            replies.push((reply, body));
-        }
-        self.update_cores().await;
-        for (reply, body) in replies {
             let _ = reply.send(body);
         }
     }
@@ -263,7 +283,10 @@ impl Control {
             };
             control.end_round(requests, cleared);
             if is_busy {
+                control.clearing.is_resting.set(true);
                 runtime::sleep(tag_log::ROUND_REST).await;
+                control.clearing.is_resting.set(false);
+                control.clearing.rested.ring();
             }
             control.clearing.is_broadcasting.set(false);
             control.begin_rounds();
@@ -358,7 +381,7 @@ impl Control {
     }
 
     /// Waits until the cores have taken in all that was sent to them, and the tag log. Returns the newest version on
-    /// any of them; `None` if one has ended.
+    /// any of them before they took in the log; `None` if one has ended.
     async fn wait_for_cores(&self) -> Option<Version> {
         let mut newest = Some(Version::ZERO);
         let tag_marks = self.tag_marks();
@@ -370,8 +393,9 @@ impl Control {
         newest
     }
 
-    /// Makes a view of what membership knows, and waits until all cores have it.
-    async fn update_cores(self: &Rc<Self>) {
+    /// Makes a view of what membership knows, and waits until all cores have it. Returns what
+    /// [`Control::wait_for_cores`] does.
+    async fn update_cores(self: &Rc<Self>) -> Option<Version> {
         self.follow_membership();
         if self.view().version() != self.membership.borrow().version() {
             self.renew_view();
@@ -380,8 +404,9 @@ impl Control {
             self.follow_membership();
             let is_told = self.cores.borrow().is_told();
             // A core answers once it has taken in the view that was sent before.
-            if self.wait_for_cores().await.is_none() || is_told {
-                return;
+            let newest = self.wait_for_cores().await;
+            if newest.is_none() || is_told {
+                return newest;
             }
         }
     }

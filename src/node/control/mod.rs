@@ -217,7 +217,6 @@ impl Control {
                     }
                     ControlMessage::Report(topic, reply) => self.report_to_peer(topic, reply),
                     ControlMessage::Drain => self.drain(),
-                    ControlMessage::Clear(clear) => self.clear_soon(clear),
                     ControlMessage::Security(security, _) => {
                         self.dialing.auth.replace(security.peer_auth.clone());
                         self.access.set_security(security);

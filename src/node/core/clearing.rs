@@ -7,7 +7,6 @@ use crate::clock::Version;
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
 use crate::node::control::{Clear, Cleared};
-use crate::node::messages::ControlMessage;
 use crate::runtime::oneshot;
 use crate::store::{Name, TagMarks};
 use crate::telemetry::work::Work;
@@ -37,12 +36,12 @@ impl Core {
         names: Option<Vec<Name>>,
     ) -> Result<Cleared, NotCleared> {
         let (done, answer) = oneshot::channel();
-        let message = ControlMessage::Clear(Clear {
+        let clear = Clear {
             namespace,
             names,
             done,
-        });
-        let sent = self.node.control.try_send(message);
+        };
+        let sent = self.node.clears.send(clear).await;
         sent.map_err(|_| NotCleared::Busy)?;
         answer.await.unwrap_or(Err(NotCleared::Busy))
     }
