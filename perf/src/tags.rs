@@ -1,21 +1,28 @@
 //! Tag invalidation at a steady high rate on five full nodes, and what it costs other requests.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use hypercache_perf::http::{Client as Http, request};
-use hypercache_perf::servers::resident_bytes;
+use hypercache_perf::servers::{ALL_THREADS, resident_bytes, usage};
 use hypercache_perf::{fail, in_parallel, joined};
 
 use crate::cases::seconds;
-use crate::faults::{FullCluster, System};
+use crate::faults::{Fault, FullCluster, System};
 use crate::report::{Table, Targets};
 use crate::tail::client::{Client, Command, Routing, Schedule};
 use crate::tail::latencies::{Latencies, TIMEOUT};
 
 /// Connections that invalidate. Each waits for its response, so they must outnumber those in flight.
-const INVALIDATORS: u32 = 200;
+const CONNECTIONS: u32 = 200;
+/// A response then takes until the slow node runs again.
+const CONNECTIONS_BESIDE_SLOW: u32 = 1_000;
+/// The time for them to connect, which is not measured.
+const CONNECTING: Duration = Duration::from_millis(300);
+/// How long each row of a round takes.
+const PHASE: Duration = Duration::from_secs(2);
 /// One invalidation in so many is of an item that is stored before and read after.
 const CHECKED_ONCE_IN: u32 = 50;
 /// Tagged items that are never invalidated, which sweeps must check again and again.
@@ -24,15 +31,24 @@ const BYSTANDERS: usize = 10_000;
 const REQUESTS_PER_SECOND: u32 = 2_000;
 const P99_GROWTH_MAX: f64 = 1.2;
 
+const QUIET: &str = "in turn: quiet";
+const PUTS: &str = "in turn: PUTs";
+const TAGS: &str = "in turn: tags";
+const GET_P99: &str = "GET p99 ms";
+const P99_GROWTH: &str = "p99 to quiet";
+
 /// Invalidates distinct tags on five full nodes, one per request, and measures GETs meanwhile
 #[derive(clap::Args)]
 pub struct Options {
     /// How long to invalidate. The log stops growing after five minutes
     #[arg(long, default_value = "600", value_parser = seconds)]
     seconds: Duration,
-    /// How long to measure without invalidations, before and after
+    /// How long to measure before the invalidations, and beside a slow node at the end
     #[arg(long, default_value = "20", value_parser = seconds)]
     quiet: Duration,
+    /// How often to measure in turn, after the long run: no load, PUTs, invalidations
+    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
     /// Tags per second
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
@@ -42,49 +58,86 @@ pub struct Options {
 #[derive(Default)]
 struct Seen {
     took: Vec<Duration>,
+    /// How long after the start the last request was sent.
+    sent_for: Duration,
     refused: u32,
     unconfirmed: u32,
     survived: u32,
 }
 
+/// Requests at a fixed rate, each connection waiting for its response.
+#[derive(Clone, Copy)]
+struct Load<'n> {
+    nodes: &'n [String],
+    connections: u32,
+    rate: u32,
+    start: Instant,
+    lasts: Duration,
+}
+
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
-    let full = FullCluster::start(System::Hypercache)?;
+    let mut full = FullCluster::start(System::Hypercache)?;
     let nodes = full.cluster.targets();
     store_bystanders(&nodes[0])?;
+    let load = |lasts| Load {
+        nodes: &nodes,
+        connections: CONNECTIONS,
+        rate: options.rate,
+        start: Instant::now() + CONNECTING,
+        lasts,
+    };
     let mut table = Table::default();
-    let before = measure(&full, "before", options.quiet, &mut table)?;
-    let beside_puts = thread::scope(|scope| {
-        let (start, nodes) = (Instant::now(), &nodes);
-        let write = move |client| write(nodes, client, start, options);
-        let written = scope.spawn(move || in_parallel(0..INVALIDATORS, write));
-        let p99 = measure(&full, "beside as many PUTs", options.quiet, &mut table)?;
-        joined(written.join()).map(|_| p99)
+    beside(&full, "before", load(options.quiet), rest, &mut table)?;
+    let steady = load(options.seconds);
+    let seen = beside(&full, "during", steady, invalidate, &mut table)?;
+    report("during", steady, &seen, &mut table, targets);
+    for _ in 0..options.rounds {
+        beside(&full, QUIET, load(PHASE), rest, &mut table)?;
+        beside(&full, PUTS, load(PHASE), write, &mut table)?;
+        beside(&full, TAGS, load(PHASE), invalidate, &mut table)?;
+    }
+    let healthy = full.healthy_nodes().into_iter();
+    let slowed = Load {
+        nodes: &Vec::from_iter(healthy.map(|node| nodes[node].clone())),
+        connections: CONNECTIONS_BESIDE_SLOW,
+        ..load(options.quiet)
+    };
+    let seen = thread::scope(|scope| {
+        let seen = scope.spawn(|| slowed.run(invalidate));
+        full.inject(Fault::Slow, slowed.start + slowed.lasts)?;
+        joined(seen.join())
     })?;
-    let start = Instant::now();
-    let (during, seen) = thread::scope(|scope| {
-        let invalidate = |client| invalidate(&nodes, client, start, options);
-        let seen = scope.spawn(move || in_parallel(0..INVALIDATORS, invalidate));
-        let during = measure(&full, "during", options.seconds, &mut table)?;
-        io::Result::Ok((during, joined(seen.join())?))
-    })?;
-    let elapsed = start.elapsed();
-    // Not quiet yet: the log is still being retired.
-    measure(&full, "after", options.quiet, &mut table)?;
+    report("one node slow", slowed, &seen, &mut table, targets);
+    for (row, other) in [("during", "before"), (TAGS, QUIET), (PUTS, QUIET)] {
+        let ratio = table.ratio(row, other, GET_P99);
+        *table.figure(row, P99_GROWTH) = ratio;
+    }
+    print!("{table}");
+    for row in ["during", TAGS] {
+        targets.figure_at_most(&table, row, P99_GROWTH, P99_GROWTH_MAX);
+    }
+    Ok(())
+}
+
+/// Adds what the invalidating clients saw to a row, and checks it.
+fn report(row: &str, load: Load, seen: &[Seen], table: &mut Table, targets: &mut Targets) {
     let mut took = Latencies::default();
     let all = seen.iter().flat_map(|seen| &seen.took);
     all.for_each(|&one| took.record(one));
     let total = |count: fn(&Seen) -> u32| f64::from(seen.iter().map(count).sum::<u32>());
-    let rate = took.count() as f64 / elapsed.as_secs_f64();
-    table.push("during", "tags/s", rate);
-    table.push("during", "invalidation p99 ms", took.ms(99.0));
-    table.push("during", "not everywhere", total(|seen| seen.unconfirmed));
-    table.push("during", "p99 to beside PUTs", during / beside_puts);
-    print!("{table}");
-    targets.at_least("tags/s", rate, 0.99 * f64::from(options.rate));
-    targets.at_most("refused", total(|seen| seen.refused), 0.0);
-    targets.at_most("items that survived", total(|seen| seen.survived), 0.0);
-    targets.at_most("p99 of GET, to before", during / before, P99_GROWTH_MAX);
-    Ok(())
+    let sent_for = seen.iter().map(|seen| seen.sent_for);
+    let rate = took.count() as f64 / sent_for.fold(load.lasts, Duration::max).as_secs_f64();
+    table.push(row, "tags/s", rate);
+    table.push(row, "invalidation p99 ms", took.ms(99.0));
+    table.push(row, "not everywhere", total(|seen| seen.unconfirmed));
+    let name = |what| format!("{row}: {what}");
+    targets.at_least(&name("tags/s"), rate, 0.99 * f64::from(load.rate));
+    targets.at_most(&name("refused"), total(|seen| seen.refused), 0.0);
+    targets.at_most(
+        &name("items that survived"),
+        total(|seen| seen.survived),
+        0.0,
+    );
 }
 
 fn put(client: &mut Http, key: &str, tags: &str) -> io::Result<()> {
@@ -106,68 +159,92 @@ fn store_bystanders(node: &str) -> io::Result<()> {
     })
 }
 
-/// Runs the other requests, adds a row, and returns the p99 of GET.
-fn measure(full: &FullCluster, row: &str, lasts: Duration, table: &mut Table) -> io::Result<f64> {
-    let start = Instant::now();
-    let schedule = Schedule {
-        per_second: REQUESTS_PER_SECOND,
-        start,
-        measured_from: start,
-        end: start + lasts,
-    };
-    let routing = Routing::RoundRobin((0..full.addresses.len()).collect());
-    let report = Client::new(full.addresses.clone(), routing, schedule).run()?;
-    let gets = &report.latencies[Command::Get as usize];
-    let mib = |bytes: f64| bytes / f64::from(1 << 20);
-    let log = full.cluster.metric(0, "dist_tag_log_size_bytes")?;
-    let resident = resident_bytes(full.cluster.pids()[0])?;
-    table.push(row, "GET p50 ms", gets.ms(50.0));
-    table.push(row, "GET p99 ms", gets.ms(99.0));
-    table.push(row, "log MiB", mib(log));
-    table.push(row, "resident MiB", mib(resident as f64));
-    Ok(gets.ms(99.0))
-}
-
-/// Yields the numbers of one client's requests, each with the time when it is due, and not before.
-fn paced(
-    client: u32,
-    start: Instant,
-    lasts: Duration,
-    rate: u32,
-) -> impl Iterator<Item = (u32, Instant)> {
-    let count = (lasts.as_secs_f64() * f64::from(rate)) as u32;
-    let numbers = (client..count).step_by(INVALIDATORS as usize);
-    numbers.map(move |number| {
-        let due = start + Duration::from_secs(number.into()) / rate;
-        sleep(due.saturating_duration_since(Instant::now()));
-        (number, due)
+/// Runs a load, and adds a row about the other requests meanwhile.
+fn beside<T: Send>(
+    full: &FullCluster,
+    row: &str,
+    load: Load,
+    client: fn(Load, u32) -> io::Result<T>,
+    table: &mut Table,
+) -> io::Result<Vec<T>> {
+    thread::scope(|scope| {
+        let results = scope.spawn(|| load.run(client));
+        measure(full, row, load, table)?;
+        joined(results.join())
     })
 }
 
+fn measure(full: &FullCluster, row: &str, load: Load, table: &mut Table) -> io::Result<()> {
+    let schedule = Schedule {
+        per_second: REQUESTS_PER_SECOND,
+        start: Instant::now(),
+        measured_from: load.start,
+        end: load.start + load.lasts,
+    };
+    let pids = full.cluster.pids();
+    let cpu_s = || usage(&pids).map(|threads| threads[ALL_THREADS].ran_s);
+    let routing = Routing::RoundRobin((0..full.addresses.len()).collect());
+    let before = cpu_s()?;
+    let report = Client::new(full.addresses.clone(), routing, schedule).run()?;
+    let cpus = (cpu_s()? - before) / schedule.start.elapsed().as_secs_f64();
+    let gets = &report.latencies[Command::Get as usize];
+    let mib = |bytes: f64| bytes / f64::from(1 << 20);
+    let log = full.cluster.metric(0, "dist_tag_log_size_bytes")?;
+    table.push(row, "GET p50 ms", gets.ms(50.0));
+    table.push(row, GET_P99, gets.ms(99.0));
+    table.push(row, "CPUs of all nodes", cpus);
+    table.push(row, "log MiB", mib(log));
+    table.push(row, "resident MiB", mib(resident_bytes(pids[0])? as f64));
+    Ok(())
+}
+
+impl Load<'_> {
+    fn run<T: Send>(self, client: fn(Load, u32) -> io::Result<T>) -> io::Result<Vec<T>> {
+        in_parallel(0..self.connections, |number| client(self, number))
+    }
+
+    fn connect(self, client: u32) -> io::Result<Http> {
+        Http::connect(&self.nodes[client as usize % self.nodes.len()], 5 * TIMEOUT)
+    }
+
+    /// Yields the numbers of one client's requests, each with the time when it is due, and not before.
+    fn paced(self, client: u32) -> impl Iterator<Item = (u32, Instant)> {
+        let Self { start, rate, .. } = self;
+        let count = (self.lasts.as_secs_f64() * f64::from(rate)) as u32;
+        let numbers = (client..count).step_by(self.connections as usize);
+        numbers.map(move |number| {
+            let due = start + Duration::from_secs(number.into()) / rate;
+            sleep(due.saturating_duration_since(Instant::now()));
+            (number, due)
+        })
+    }
+}
+
+/// Sends nothing.
+fn rest(_: Load, _: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Sends a PUT in place of each invalidation. That shows what any such load costs on this machine.
-fn write(nodes: &[String], client: u32, start: Instant, options: &Options) -> io::Result<()> {
-    let mut own = Http::connect(&nodes[client as usize % nodes.len()], 5 * TIMEOUT)?;
-    let mut requests = paced(client, start, options.quiet, options.rate);
+fn write(load: Load, client: u32) -> io::Result<()> {
+    let mut own = load.connect(client)?;
+    let mut requests = load.paced(client);
     requests.try_for_each(|_| put(&mut own, &format!("writer{client}"), "writers"))
 }
 
 /// Sends one client's share of the invalidations.
-fn invalidate(
-    nodes: &[String],
-    client: u32,
-    start: Instant,
-    options: &Options,
-) -> io::Result<Seen> {
-    let connect = |node: u32| Http::connect(&nodes[node as usize % nodes.len()], 5 * TIMEOUT);
-    let (mut own, mut other) = (connect(client)?, connect(client + 1)?);
+fn invalidate(load: Load, client: u32) -> io::Result<Seen> {
+    static NEXT_TAG: AtomicU64 = AtomicU64::new(0);
+    let (mut own, mut other) = (load.connect(client)?, load.connect(client + 1)?);
     let mut seen = Seen::default();
-    for (number, due) in paced(client, start, options.seconds, options.rate) {
-        let tag = format!("tag{number}");
-        let is_checked = (number / INVALIDATORS + client).is_multiple_of(CHECKED_ONCE_IN);
+    for (number, due) in load.paced(client) {
+        let tag = format!("tag{}", NEXT_TAG.fetch_add(1, Ordering::Relaxed));
+        let is_checked = (number / load.connections + client).is_multiple_of(CHECKED_ONCE_IN);
         if is_checked {
             put(&mut other, &tag, &tag)?;
         }
         let body = format!(r#"{{"tags":["{tag}"]}}"#);
+        seen.sent_for = load.start.elapsed();
         let answer = own.exchange(&request("POST", "/v1/invalidate", "", body.as_bytes()))?;
         seen.took.push(due.elapsed());
         if answer.status != 200 {
