@@ -89,8 +89,8 @@ fn whoever_comes_when_there_is_no_room_is_told_when_to_come_again_and_counted() 
     const COME: usize = 1000;
     let node = Node::start(&[("HYPERCACHE_CONNECTIONS", "20")]);
     let neighbours = Neighbours::of(&node);
-    wait_for_metric(&node, "connections_open", |open| open <= 20);
-    let mut room = 20 - metric(&node, "connections_open") as usize;
+    // Until then it counts the connections with which the neighbours looked for their cores.
+    let mut room = 20 - wait_for_metric(&node, "connections_open", |open| open == 2) as usize;
     let held: Vec<TcpStream> = std::iter::repeat_with(|| connect(&node))
         .take(room)
         .collect();
