@@ -337,6 +337,20 @@ impl LocalStore {
     ///
     /// [`TooLarge`] if the write does not fit. The old item stays.
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        let Write { hash, key, .. } = write;
+        let applied = self.apply_copied(write, now)?;
+        if applied == Applied::Stored {
+            self.shard.presume_used(hash, key);
+        }
+        Ok(applied)
+    }
+
+    /// Like [`LocalStore::apply`], for an item that comes with its heat.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn apply_copied(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
         let Write { hash, version, .. } = write;
         self.hot.touch(hash, write.key);
         let is_value = matches!(write.content, Content::Value { .. });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::coordinator::Coordinator;
 use super::coordinator::disputes::is_claim;
+use super::local::LocalStore;
 use super::message::{
     Answer, Entries, Entry, ExchangeOp, Frames, Hashes, Held, HeldBody, Items, Malformed,
     PartitionDigests, PeerOp, Refusal, Takes, Verdict, Verdicts, WriteOp, begin_answers,
@@ -15,7 +16,7 @@ use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Applied, ItemView, PREFETCHED_MAX, StoredItem, ValueView};
+use crate::store::{Applied, ItemView, PREFETCHED_MAX, StoredItem, TooLarge, ValueView, Write};
 
 /// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -279,6 +280,16 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
+        self.take_in_with(LocalStore::apply, hash, write, now)
+    }
+
+    fn take_in_with(
+        &mut self,
+        apply: impl FnOnce(&mut LocalStore, Write<'_>, UnixMs) -> Result<Applied, TooLarge>,
+        hash: KeyHash,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> Answer<'static> {
         let WriteOp { key, version, .. } = *write;
         if !version.is_credible(now) {
             self.counters.versions_refused += 1;
@@ -288,7 +299,7 @@ impl Coordinator {
             return answer;
         }
         let holding = self.sync.holds(hash.partition());
-        match self.local.apply(write.for_store(hash), now) {
+        match apply(&mut self.local, write.for_store(hash), now) {
             Ok(Applied::Stored) => {
                 self.sync.retired.touch(hash.partition());
                 Answer::Stored { holding }
@@ -482,7 +493,7 @@ impl Coordinator {
             return Answer::Refused(Refusal::Full);
         }
         self.doubt_if_denied(hash, write, now);
-        let answer = self.take_in(hash, write, now);
+        let answer = self.take_in_with(LocalStore::apply_copied, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             self.local.shard_mut().set_heat(hash, write.key, write.heat);
         }

@@ -181,6 +181,8 @@ pub struct Shard {
     floors: Floors,
     /// Hits that co-owners have yet to hear of; `None` if there are no co-owners to tell.
     hits: Option<Vec<KeyHash>>,
+    /// What [`Shard::presume_used`] has spent of its share.
+    presumed_bytes: usize,
     kept: Kept,
     wheel: Wheel,
     /// The size of this struct, of `floors` and of `groups`.
@@ -246,6 +248,7 @@ impl Shard {
             overdue: Overdue::default(),
             floors,
             hits: None,
+            presumed_bytes: 0,
             kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
             len: 0,

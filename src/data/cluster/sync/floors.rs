@@ -92,6 +92,9 @@ impl Coordinator {
             known => known,
         };
         shard.set_horizon(partition, horizon);
+        if self.sync.missing_count == 0 {
+            shard.reset_presumed();
+        }
     }
 
     /// Drops what a peer denies, and raises the floor to the peer's.

@@ -12,6 +12,12 @@ use crate::hash::KeyHash;
 /// Maximum hits noted between two calls of [`Shard::take_hits`]. Further ones are dropped.
 const HITS_MAX: usize = 1 << 14;
 
+/// The fewest uses for which every policy spares an item once.
+const PRESUMED_USES: usize = 2;
+
+/// At most 1/N of a shard is presumed used. More would push out the items that are known to be.
+const PRESUMED_SHARE: usize = 4;
+
 impl Shard {
     /// Starts or stops noting hits for co-owners.
     pub fn share_hits(&mut self, shares: bool) {
@@ -69,6 +75,33 @@ impl Shard {
             let group = self.group_of(id);
             self.groups[group].policy.set_heat(&mut self.slab, id, heat);
         }
+    }
+
+    /// Counts a new item as used if its partition is still being copied. The key may be hot on the
+    /// other owners, and the copy will not say so, because it skips what this owner has. If the key
+    /// is cold, they evict it.
+    #[inline]
+    pub fn presume_used(&mut self, hash: KeyHash, key: &[u8]) {
+        if self.floors.enabled
+            && self.floors.horizon(hash.partition()).is_none()
+            && self.presumed_bytes < self.bytes_max / PRESUMED_SHARE
+            && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
+            && self.is_evictable(id)
+            && self.heat(id) == Heat::UNKNOWN
+        {
+            // Under a limit on items, each takes at least its share of the bytes.
+            let charge = self.slab.item(id).charge();
+            self.presumed_bytes += charge.max(self.bytes_max / self.items_max);
+            let group = self.group_of(id);
+            for _ in 0..PRESUMED_USES {
+                self.groups[group].policy.access(&mut self.slab, id);
+            }
+        }
+    }
+
+    /// Gives [`Shard::presume_used`] its whole share again. Call it when all partitions are copied.
+    pub fn reset_presumed(&mut self) {
+        self.presumed_bytes = 0;
     }
 
     pub(super) fn heat(&self, id: ItemId) -> Heat {

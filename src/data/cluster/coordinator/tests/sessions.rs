@@ -59,8 +59,19 @@ impl Pair {
         let version = Version::at(NOW).later(at);
         let hash = KeyHash::of(key);
         let local = self.nodes[node].local_mut();
-        let stored = local.apply(from_elsewhere(hash, key, version, content), NOW);
+        let stored = local.apply_copied(from_elsewhere(hash, key, version, content), NOW);
         stored.unwrap();
+    }
+
+    /// The same as a write from a client.
+    fn write(&mut self, node: usize, key: &[u8], at: u64) {
+        let content = Content::Value {
+            value: ValueIn::Bytes(b"written"),
+            attributes: Attributes::NONE,
+            expires_at: None,
+        };
+        let write = from_elsewhere(KeyHash::of(key), key, Version::at(NOW).later(at), content);
+        self.nodes[node].local_mut().apply(write, NOW).unwrap();
     }
 
     /// Runs one session of a node with the other, which has none of its own.
@@ -621,6 +632,50 @@ fn a_full_node_makes_room_for_items_that_were_hot_at_their_source() {
         let has = |key: &&[u8; 8]| shard.peek(KeyHash::of(*key), *key, NOW).is_some();
         assert_eq!(hot.iter().filter(has).count(), hot.len(), "{eviction}");
     }
+}
+
+/// How many of 50 hot items a node keeps that copies them from a full one, and then gets more writes.
+/// `before_copy` is given the hot keys.
+fn hot_items_kept(eviction: EvictionPolicy, before_copy: impl Fn(&mut Pair, &[[u8; 8]])) -> usize {
+    let nodes =
+        [0, 1].map(|me| coordinator_with(&format!("n{me}"), &view_of(me, 2, 2), 1_000, eviction));
+    let mut pair = Pair { nodes, now: NOW };
+    pair.session(1);
+    for key in 0..1_000_u64 {
+        pair.write(1, &key.to_le_bytes(), 0);
+    }
+    let hot: Vec<_> = (0..50_u64).map(u64::to_le_bytes).collect();
+    for key in hot.iter().cycle().take(4 * hot.len()) {
+        pair.nodes[1].local_mut().get(KeyHash::of(key), key, NOW);
+    }
+    before_copy(&mut pair, &hot);
+    pair.session(0);
+    for key in 0..300_u64 {
+        pair.write(0, &(key | 2 << 32).to_le_bytes(), 2);
+    }
+    let shard = pair.nodes[0].local().shard();
+    let has = |key: &&[u8; 8]| shard.peek(KeyHash::of(*key), *key, NOW).is_some();
+    hot.iter().filter(has).count()
+}
+
+#[test]
+fn hot_items_that_were_written_before_their_partition_was_copied_stay_hot() {
+    for eviction in EvictionPolicy::ALL {
+        let kept = hot_items_kept(eviction, |pair, hot| {
+            for key in hot {
+                (0..2).for_each(|node| pair.write(node, key, 1));
+            }
+        });
+        assert_eq!(kept, 50, "{eviction}");
+    }
+}
+
+#[test]
+fn a_flood_of_writes_before_the_copy_does_not_push_out_the_hot_items() {
+    let kept = hot_items_kept(EvictionPolicy::S3Fifo, |pair, _| {
+        (0..1_000_u64).for_each(|key| pair.write(0, &(key | 1 << 32).to_le_bytes(), 0));
+    });
+    assert_eq!(kept, 50);
 }
 
 #[test]
