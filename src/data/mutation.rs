@@ -176,13 +176,12 @@ pub enum Mutation {
 
 impl Mutation {
     /// The faults that random simulation finds. Rarer ones need a scripted scenario.
-    pub const BY_CHANCE: [Self; 12] = [
+    pub const BY_CHANCE: [Self; 11] = [
         Self::SkipHints,
         Self::KeepFirstHint,
         Self::AckBeforeApply,
         Self::DropTombstones,
         Self::ForgetRefutation,
-        Self::TrustEmptyReplicas,
         Self::AcceptStaleWrites,
         Self::RestampHints,
         Self::SkipJointStage,

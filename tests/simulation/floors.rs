@@ -257,6 +257,17 @@ fn a_late_write_is_restamped() -> bool {
     copies(&world) == 3
 }
 
+rule!(an_empty_owner_denies_nothing, broken by TrustEmptyReplicas);
+fn an_empty_owner_denies_nothing() -> bool {
+    let mut world = start_without_repair();
+    write_without(&mut world, 2, "value");
+    world.restart_empty(1);
+    reconnect(&mut world, &[]);
+    reconnect(&mut world, &[0]);
+    let is_refused = |node| at_quorum(&mut world, node, Kind::Get) == Done::Failed;
+    [1, 2].into_iter().all(is_refused)
+}
+
 rule!(a_full_newcomer_still_copies, broken by UnheldRaisesFloor);
 fn a_full_newcomer_still_copies() -> bool {
     let mut world = start_without_repair();
