@@ -78,7 +78,18 @@ fn a_script_that_exceeds_a_limit_changes_nothing() {
 
 #[test]
 fn other_clients_get_a_turn_between_the_runaway_scripts_of_one() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_CORES", "1")]);
+    assert_others_get_a_turn("auto");
+}
+
+#[test]
+#[cfg(not(feature = "glommio"))]
+fn other_clients_get_a_turn_with_epoll_too() {
+    assert_others_get_a_turn("epoll");
+}
+
+fn assert_others_get_a_turn(driver: &str) {
+    let driver = ("HYPERCACHE_IO_DRIVER", driver);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_CORES", "1"), driver]);
     let (mut client, mut other) = (Client::of(&node), Client::of(&node));
     let runaway = "EVAL 'while true do end' 0\r\n";
     // The lookup of a new script would end the pass over the pipeline by itself.
