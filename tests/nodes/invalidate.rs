@@ -424,13 +424,18 @@ fn move_clock(cluster: &Cluster, node: usize, version: Version) {
     assert_eq!(peer.request("POST", MEMBERSHIP_PATH, "", &body).status, 200);
 }
 
-#[test]
-#[ignore = "slow"]
-fn an_invalidation_through_a_non_owner_covers_versions_far_ahead_of_the_clock() {
+/// Four nodes, and the path of a key that the last one does not own.
+fn cluster_with_non_owner() -> (Cluster, String) {
     let cluster = Cluster::start(4, &[("HYPERCACHE_HEARTBEAT", "2s")]);
     let mut keys = (0..).map(|number| format!("k{number}"));
     let key = keys.find(|key| !cluster.owners(key).contains(&3)).unwrap();
-    let path = format!("/v1/cache/{key}");
+    (cluster, format!("/v1/cache/{key}"))
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_invalidation_through_a_non_owner_covers_versions_far_ahead_of_the_clock() {
+    let (cluster, path) = cluster_with_non_owner();
     let (mut owner, mut other) = (cluster.connect(0), cluster.connect(3));
     let mut management = cluster.connect_management(3);
     for round in 0..8 {
@@ -450,19 +455,14 @@ fn an_invalidation_through_a_non_owner_covers_versions_far_ahead_of_the_clock() 
 #[test]
 #[ignore = "slow"]
 fn a_logged_tag_covers_versions_far_ahead_of_the_clock() {
-    let cluster = Cluster::start(4, &[("HYPERCACHE_HEARTBEAT", "2s")]);
-    let mut keys = (0..).map(|number| format!("k{number}"));
-    let key = keys.find(|key| !cluster.owners(key).contains(&3)).unwrap();
-    let path = format!("/v1/cache/{key}");
+    let (cluster, path) = cluster_with_non_owner();
     let (mut owner, mut other) = (cluster.connect(0), cluster.connect(3));
     let logged = || cluster.node(3).metric("dist_tag_log_tags");
     let mut round = 0;
     // The clear that moves the clock also frees the marks, if it reaches the other node in time.
     until("a tag has gone to the log", || {
         round += 1;
-        for from in (0..4096).step_by(128) {
-            assert_eq!(invalidate_tags(&mut other, "0", from..from + 128), 200);
-        }
+        use_up_marks(&mut other, "0");
         let last = invalidate(&mut other, r#"{"tags":["other"]}"#).json();
         let last = Version::new(last["version"].as_u64().unwrap()).unwrap();
         let (tag, before) = (format!("t{round}"), logged());
@@ -485,10 +485,14 @@ fn invalidate_tags(client: &mut Client, namespace: &str, numbers: std::ops::Rang
 /// As when the log is full.
 const NO_TAG_LOG: (&str, &str) = ("HYPERCACHE_TAG_LOG", "0");
 
-fn use_up_room(client: &mut Client, namespace: &str) {
+fn use_up_marks(client: &mut Client, namespace: &str) {
     for from in (0..4096).step_by(128) {
         assert_eq!(invalidate_tags(client, namespace, from..from + 128), 200);
     }
+}
+
+fn use_up_room(client: &mut Client, namespace: &str) {
+    use_up_marks(client, namespace);
     assert_eq!(invalidate_tags(client, namespace, 4096..4097), 409);
 }
 
