@@ -12,10 +12,12 @@
 //! `accept` fails with the kernel's error at once: pause before accepting again.
 
 use std::cell::{Cell, OnceCell};
+use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::ops::RangeInclusive;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -379,6 +381,9 @@ pub struct Stream {
     aborter: Aborter,
     /// Made by the first [`Transport::poll_input`].
     readable: Option<Readable>,
+    /// Whether the last read returned without waiting, as it can with epoll or glommio. The next one
+    /// then yields first, or a peer that keeps sending would hold the core.
+    must_yield: bool,
 }
 
 impl Stream {
@@ -388,6 +393,7 @@ impl Stream {
             raw,
             allowance: Allowance::FULL,
             readable: None,
+            must_yield: false,
         }
     }
 
@@ -508,8 +514,19 @@ impl Transport for Stream {
             let read = Box::pin(ahead.read(&mut buf)).await;
             return (read, buf);
         }
+        if self.must_yield {
+            // Boxed for the same reason.
+            Box::pin(super::yield_to_io()).await;
+        }
+        self.must_yield = true;
         let pending = PendingIo::new("read");
-        let done = self.raw.read(buf).await;
+        let mut read = pin!(self.raw.read(buf));
+        let done = poll_fn(|context| {
+            let polled = read.as_mut().poll(context);
+            self.must_yield &= polled.is_ready();
+            polled
+        })
+        .await;
         pending.finish();
         if let Ok(count) = done.0 {
             self.aborter.count_received(count);
@@ -529,10 +546,12 @@ impl Transport for Stream {
             });
             self.readable = watched.ok();
         }
-        match &self.readable {
+        let polled = match &self.readable {
             Some(readable) => readable.poll(self.aborter.received(), context),
             None => Poll::Ready(()),
-        }
+        };
+        self.must_yield &= polled.is_ready();
+        polled
     }
 
     async fn write_all(&mut self, mut buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {

@@ -371,7 +371,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             if pipeline.closes || !may_have_more {
                 return true;
             }
-            if self.input.may_be_whole() {
+            if self.input.may_be_whole() || self.protocol.must_finish() {
                 // With epoll or glommio, a write that the socket takes at once lets no other task run.
                 runtime::yield_to_io().await;
             }

@@ -1,4 +1,4 @@
-//! Taking turns: yielding tasks and busy mailboxes starve neither sockets nor timers.
+//! Taking turns: yielding tasks, busy mailboxes and busy sockets starve neither sockets nor timers.
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -72,6 +72,33 @@ fn a_task_that_yields_starves_neither_io_nor_timers_nor_mailboxes() {
         }
         stop.set(true);
         feeder.join().unwrap();
+    });
+}
+
+#[test]
+fn a_socket_that_always_has_input_starves_no_other() {
+    const FLOOD_BYTES: usize = 30_000;
+    on_each_driver(async || {
+        let (mut flooding, mut flooded) = pair().await;
+        let (mut asking, mut asked) = pair().await;
+        let is_asked = Rc::new(Cell::new(false));
+        spawn({
+            let is_asked = Rc::clone(&is_asked);
+            async move {
+                read_exactly(&mut asked, 1).await;
+                is_asked.set(true);
+            }
+        });
+        flooding.write_all(vec![7; FLOOD_BYTES]).await.0.unwrap();
+        read_exactly(&mut flooded, 1).await;
+        asking.write_all(vec![7]).await.0.unwrap();
+        for _ in 1..FLOOD_BYTES {
+            if is_asked.get() {
+                return;
+            }
+            read_exactly(&mut flooded, 1).await;
+        }
+        panic!("the other socket was not read");
     });
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use super::client::{Client, LISTENS, cluster, request};
+use crate::support::cluster::until;
 use crate::support::node::Node;
 
 const LOAD: &str = "SCRIPT LOAD 'return redis.call(\"incr\", KEYS[1])'";
@@ -99,6 +100,15 @@ fn assert_others_get_a_turn(driver: &str) {
     assert!(client.reply().starts_with("-ERR "));
     assert_eq!(other.ask("SET seen yes"), "OK");
     assert_eq!((0..60).map(|_| client.reply()).last().unwrap(), "yes");
+
+    // DBSIZE runs after all that is queued before it.
+    let queued = format!("SET begun yes\r\n{}DBSIZE\r\n", runaway.repeat(60));
+    client.send(format!("MULTI\r\n{queued}"));
+    assert_eq!((0..63).map(|_| client.reply()).last().unwrap(), "QUEUED");
+    client.send("EXEC\r\n");
+    until("the transaction begins", || other.ask("GET begun") == "yes");
+    assert_eq!(other.ask("SET meanwhile yes"), "OK");
+    assert!(client.reply().ends_with(" 3]"), "it kept its core");
 }
 
 #[test]
