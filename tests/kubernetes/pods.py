@@ -334,6 +334,12 @@ def survives_the_loss_of_a_zone(site):
         )
         expect("the Service keeps clients in their zone", any("hints" in it for it in endpoints["endpoints"]), True)
 
+        # The kubelet backs off only from the second crash on. A node that it restarted before its pod
+        # is deleted would leave the cluster, and never be dead.
+        for ordinal in (4, 5):
+            crash_once(site, ordinal)
+        site.await_size(6)
+
         with site.load() as load:
             lost = [site.pod(4), site.pod(5)]
             for pod in lost:
@@ -346,6 +352,17 @@ def survives_the_loss_of_a_zone(site):
             place(site, (4, 5), label, "c")
             site.await_size(6)
             return load.check()
+
+
+def crash_once(site, ordinal):
+    """Kills a pod's node, and waits until it is ready again."""
+
+    def is_back():
+        container = container_of(site.pod(ordinal))
+        return container["restartCount"] == 1 and container["ready"]
+
+    kill(site.pod(ordinal), signal.SIGKILL)
+    site.wait(f"pod {ordinal} to be back", is_back)
 
 
 def place(site, ordinals, label, zone):
