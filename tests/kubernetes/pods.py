@@ -337,7 +337,8 @@ def survives_the_loss_of_a_zone(site):
         # The kubelet backs off only from the second crash on. A node that it restarted before its pod
         # is deleted would leave the cluster, and never be dead.
         for ordinal in (4, 5):
-            crash_once(site, ordinal)
+            kill(site.pod(ordinal), signal.SIGKILL)
+            site.await_restart(ordinal)
         site.await_size(6)
 
         with site.load() as load:
@@ -352,17 +353,6 @@ def survives_the_loss_of_a_zone(site):
             place(site, (4, 5), label, "c")
             site.await_size(6)
             return load.check()
-
-
-def crash_once(site, ordinal):
-    """Kills a pod's node, and waits until it is ready again."""
-
-    def is_back():
-        container = container_of(site.pod(ordinal))
-        return container["restartCount"] == 1 and container["ready"]
-
-    kill(site.pod(ordinal), signal.SIGKILL)
-    site.wait(f"pod {ordinal} to be back", is_back)
 
 
 def place(site, ordinals, label, zone):
