@@ -180,15 +180,7 @@ impl FullCluster {
                 self.cluster.stop(FAULTY)?;
                 self.launch(FAULTY)
             }
-            Fault::Slow => {
-                while Instant::now() < end {
-                    self.cluster.signal(FAULTY, Signal::STOP)?;
-                    sleep(SLOW_STOPS);
-                    self.cluster.signal(FAULTY, Signal::CONT)?;
-                    sleep(SLOW_RUNS);
-                }
-                Ok(())
-            }
+            Fault::Slow => slow_down(&self.cluster, FAULTY, || Instant::now() >= end),
         }
     }
 
@@ -255,4 +247,15 @@ fn text(node: &mut Connection, words: &[&str]) -> io::Result<String> {
         Value::Text(text) => Ok(text),
         other => fail(format!("{words:?}: {other:?}")),
     }
+}
+
+/// Makes a node slow until `is_over`.
+pub fn slow_down(cluster: &Cluster, node: usize, is_over: impl Fn() -> bool) -> io::Result<()> {
+    while !is_over() {
+        cluster.signal(node, Signal::STOP)?;
+        sleep(SLOW_STOPS);
+        cluster.signal(node, Signal::CONT)?;
+        sleep(SLOW_RUNS);
+    }
+    Ok(())
 }

@@ -15,6 +15,7 @@ use hypercache_perf::fail;
 use hypercache_perf::http::PATIENCE;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 
+use crate::faults::slow_down;
 use crate::report::{Table, Targets};
 
 const NODES: usize = 5;
@@ -25,6 +26,8 @@ const SKEW: f64 = 0.9;
 /// Reads that a client sends together.
 const BATCH: usize = 32;
 const HOTTEST: usize = 1_000;
+/// The percentage of them that must stay.
+const KEPT_MIN: f64 = 99.9;
 
 /// Five pods in three zones: the last one owns every partition.
 const ZONES: [&str; NODES] = ["a", "b", "a", "b", "c"];
@@ -54,6 +57,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let mut measure = |row: &str, cluster: &Cluster, nodes: usize| {
         let hits = hit_ratio(cluster, nodes, trace)?;
         table.push(row, HITS, hits);
+        table.push(row, "hottest keys, %", share(cached_hottest(cluster)?));
         io::Result::Ok(hits)
     };
     let effective = NODES * ITEMS_PER_NODE / REPLICAS;
@@ -83,6 +87,20 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("points lost under even load", alone - even, 1.0);
     targets.at_most("points lost through one node", alone - skewed, 1.0);
 
+    let beside_slow = start(&[""; NODES], ITEMS_PER_NODE)?;
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| hit_ratio(&beside_slow, NODES - 1, trace));
+        slow_down(&beside_slow, NODES - 1, || load.is_finished())?;
+        load.join().or_else(|_| fail("the load has panicked"))?
+    })?;
+    let hottest = share(cached_hottest(&beside_slow)?);
+    targets.at_least(
+        "hottest keys cached beside a slow node, %",
+        hottest,
+        KEPT_MIN,
+    );
+    drop(beside_slow);
+
     let busy = last_comparison(&cluster)?.as_secs_f64();
     targets.at_most(
         "idle replicas last compare keys after, s",
@@ -91,7 +109,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     );
 
     let hottest = cached_hottest(&cluster)?;
-    targets.at_least("hottest keys cached at rest, %", share(hottest), 99.0);
+    targets.at_least("hottest keys cached at rest, %", share(hottest), KEPT_MIN);
     for node in 0..NODES {
         cluster.stop(node)?;
         cluster.launch(node)?;
@@ -99,13 +117,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_least(
         "after a rolling restart, %",
         share(cached_hottest(&cluster)?),
-        99.0,
+        KEPT_MIN,
     );
     lose_last_node(&mut cluster)?;
     targets.at_least(
         "after a node was lost for good, %",
         share(cached_hottest(&cluster)?),
-        99.0,
+        KEPT_MIN,
     );
     Ok(())
 }

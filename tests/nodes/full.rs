@@ -145,10 +145,10 @@ fn keys(prefix: &str, count: usize) -> Vec<String> {
 fn keys_read_through_one_node_stay_on_all_under_every_policy() {
     for policy in ["s3fifo", "sieve", "lru", "lfu", "clock"] {
         let mut nodes = Nodes::full(3, &[("HYPERCACHE_EVICTION", policy)]);
-        let hot = keys("hot", 100);
+        let hot = keys("hot", 600);
         nodes.make_hot(&hot);
         let hits = [0, 1, 2].map(|node| nodes.hits(node, &hot));
-        assert_eq!(hits, [100; 3], "{policy}");
+        assert_eq!(hits, [600; 3], "{policy}");
     }
 }
 
@@ -166,7 +166,7 @@ fn a_delete_through_any_protocol_reaches_the_node_that_serves_the_key() {
 #[test]
 fn a_counter_that_is_read_through_one_node_counts_on_through_another() {
     let mut nodes = Nodes::full(3, &[]);
-    let counters = keys("counter", 100);
+    let counters = keys("counter", 600);
     nodes.make_hot(&counters);
     let mut client = nodes.cluster.connect(1);
     for key in &counters {

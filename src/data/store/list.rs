@@ -35,6 +35,14 @@ impl List {
         self.back.some()
     }
 
+    pub(super) fn iter(&self, slab: &Slab) -> impl Iterator<Item = ItemId> {
+        std::iter::successors(self.front(), |&id| slab[id].next().some())
+    }
+
+    pub(super) fn iter_back(&self, slab: &Slab) -> impl Iterator<Item = ItemId> {
+        std::iter::successors(self.back(), |&id| slab[id].prev().some())
+    }
+
     /// Adds an item that is in no list.
     #[inline]
     pub(super) fn push_front(&mut self, slab: &mut Slab, id: ItemId) {

@@ -9,7 +9,7 @@
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
-use super::{Policy, SWEEP_MAX};
+use super::{Policy, SWEEP_MAX, YOUNG_MAX, young_and_unused};
 
 const REFERENCED: u8 = 1;
 
@@ -17,6 +17,19 @@ const REFERENCED: u8 = 1;
 #[derive(Default)]
 pub(in super::super) struct Clock {
     ring: List,
+}
+
+impl Clock {
+    /// Puts the young items behind those that a whole sweep has spared, which now look unused too.
+    fn keep_young_last(&mut self, slab: &mut Slab) {
+        let mut next = self.ring.iter_back(slab).nth(SWEEP_MAX + YOUNG_MAX - 1);
+        for _ in 0..YOUNG_MAX {
+            let Some(id) = next else { return };
+            next = slab[id].next().some();
+            self.ring.remove(slab, id);
+            self.ring.push_back(slab, id);
+        }
+    }
 }
 
 impl Policy for Clock {
@@ -53,8 +66,12 @@ impl Policy for Clock {
             self.ring.remove(slab, hand);
             self.ring.push_back(slab, hand);
         }
-        let hand = self.ring.front()?;
-        self.ring.remove(slab, hand);
-        Some(hand)
+        let mut victim = self.ring.front()?;
+        if slab[victim].state() == REFERENCED {
+            self.keep_young_last(slab);
+            victim = young_and_unused(slab, self.ring.iter_back(slab)).unwrap_or(victim);
+        }
+        self.ring.remove(slab, victim);
+        Some(victim)
     }
 }

@@ -5,10 +5,10 @@
 //! other of their hits, so they make much the same choices.
 //!
 //! Every operation is amortised O(1) and bounded. SIEVE, CLOCK and S3-FIFO give used items a second
-//! chance, so a sweep could pass over every item. Instead it stops after [`SWEEP_MAX`] items and
-//! evicts the next. The following sweep resumes there, so the whole list is still covered. This
-//! differs from the papers only when more than that many consecutive items were used since the hand
-//! last passed.
+//! chance, so a sweep could pass over every item. Instead it stops after [`SWEEP_MAX`] items, and the
+//! following sweep resumes there. The item under the hand is then likely hot, so a young one that
+//! nobody has used is evicted in its place ([`young_and_unused`]). This differs from the papers only
+//! when more than that many consecutive items were used since the hand last passed.
 //!
 //! Dispatch is by enum: a predictable branch instead of a virtual call.
 
@@ -29,8 +29,18 @@ use lru::Lru;
 use s3fifo::S3Fifo;
 use sieve::Sieve;
 
-/// How many items a sweep may spare before it evicts one regardless.
+/// How many items one sweep may spare.
 const SWEEP_MAX: usize = 128;
+
+/// How many of the newest items [`young_and_unused`] looks at.
+const YOUNG_MAX: usize = 2 * SWEEP_MAX;
+
+/// The victim of a sweep that met only used items. The very newest are passed over: their writers
+/// may be about to read them.
+fn young_and_unused(slab: &Slab, newest_first: impl Iterator<Item = ItemId>) -> Option<ItemId> {
+    let mut young = newest_first.take(YOUNG_MAX).skip(YOUNG_MAX / 2);
+    young.find(|&id| slab[id].state() == 0)
+}
 
 /// Which eviction policy a shard runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

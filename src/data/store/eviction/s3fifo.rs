@@ -15,7 +15,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
-use super::{Heat, Policy, SWEEP_MAX};
+use super::{Heat, Policy, SWEEP_MAX, young_and_unused};
 use crate::hash::KeyHash;
 
 const USES: u8 = 0b011;
@@ -154,7 +154,12 @@ impl Policy for S3Fifo {
                 return victim;
             }
         }
-        self.next_victim(slab, false)
+        let Some(id) = young_and_unused(slab, self.small.iter_back(slab)) else {
+            return self.next_victim(slab, false);
+        };
+        self.small.remove(slab, id);
+        self.remember(slab[id].hash());
+        Some(id)
     }
 
     fn bytes(&self) -> usize {

@@ -10,7 +10,7 @@
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
-use super::{Policy, SWEEP_MAX};
+use super::{Policy, SWEEP_MAX, young_and_unused};
 
 const VISITED: u8 = 1;
 
@@ -64,6 +64,9 @@ impl Policy for Sieve {
             at = item.prev().some().unwrap_or(back);
         }
         self.hand = at;
+        if slab[at].state() == VISITED {
+            at = young_and_unused(slab, self.queue.iter(slab)).unwrap_or(at);
+        }
         self.remove(slab, at);
         Some(at)
     }

@@ -370,6 +370,21 @@ fn a_sweep_over_items_that_were_all_used_stops() {
 }
 
 #[test]
+fn a_long_run_of_used_items_loses_none() {
+    const HOT: u64 = 5_000;
+    for policy in EvictionPolicy::ALL {
+        let mut policed = Policed::new(policy);
+        (0..2 * HOT).for_each(|number| policed.insert(number));
+        (0..3 * HOT).for_each(|number| policed.access(number % HOT));
+        for newest in 2 * HOT..2 * HOT + 1_000 {
+            let victim = policed.evict().unwrap();
+            assert!((HOT..newest - 100).contains(&victim), "{policy}: {victim}");
+            policed.insert(newest);
+        }
+    }
+}
+
+#[test]
 fn an_item_taken_out_and_put_back_keeps_its_standing() {
     let mut policed = Policed::new(EvictionPolicy::Lfu);
     for number in 0..3 {
