@@ -63,7 +63,7 @@ fn restore(file: &[u8]) -> Option<(Coordinator, Checkpoint, Result<(), Unusable>
     };
     let (saved, checkpoint) = Saved::open(read, file.len() as u64).ok()?;
     let mut core = lone_core(NOW, BYTES_MAX);
-    let restored = core.restore(&saved, NOW, &mut 0);
+    let restored = core.restore(&saved, NOW, &mut Default::default());
     Some((core, checkpoint, restored))
 }
 

@@ -31,7 +31,7 @@ use super::StartError;
 use crate::clock::UnixMs;
 use crate::cluster::Coordinator;
 use crate::cluster::membership::{Checkpoint, Identity, Membership};
-use crate::cluster::snapshot::{Saved, Unusable};
+use crate::cluster::snapshot::{Restored, Saved, Unusable};
 use crate::node::LocalNode;
 use crate::node::core::Core;
 use crate::runtime;
@@ -55,6 +55,7 @@ pub(super) struct Snapshot {
 #[derive(Default)]
 struct Outcome {
     items: u64,
+    too_large: u64,
     /// The files that could not be read to their end, and why.
     incomplete: BTreeMap<u16, Unusable>,
 }
@@ -107,14 +108,15 @@ impl Snapshot {
 
     /// Gives a core its items, before it serves.
     pub(super) fn restore(&self, core: &mut Coordinator, now: UnixMs) {
-        let (mut items, mut incomplete) = (0, Vec::new());
+        let (mut restored, mut incomplete) = (Restored::default(), Vec::new());
         for (&writer, file) in &self.files {
-            if let Err(problem) = core.restore(file, now, &mut items) {
+            if let Err(problem) = core.restore(file, now, &mut restored) {
                 incomplete.push((writer, problem));
             }
         }
         let mut outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
-        outcome.items += items;
+        outcome.items += restored.items;
+        outcome.too_large += restored.too_large;
         outcome.incomplete.extend(incomplete);
     }
 
@@ -128,17 +130,23 @@ impl Snapshot {
             return;
         }
         let (items, took_ms) = (outcome.items, self.began.elapsed().as_millis() as u64);
-        if files_failed == 0 {
+        let too_large = outcome.too_large;
+        if files_failed == 0 && too_large == 0 {
             return tracing::info!(items, took_ms, "snapshot restored");
         }
         let problem = match outcome.incomplete.values().next() {
             Some(problem) => problem.to_string(),
+            None if files_failed == 0 => {
+                "items are too large for a core's share of HYPERCACHE_MEMORY_LIMIT or of their quota"
+                    .to_owned()
+            }
             None => "files are missing or unusable".to_owned(),
         };
         tracing::error!(
             items,
             took_ms,
             files_failed,
+            too_large,
             problem,
             "snapshot partially restored"
         );

@@ -23,6 +23,7 @@ mod http_smuggling;
 mod identity;
 mod incompatible;
 mod invalidate;
+mod large_items;
 mod leases;
 mod lifecycle;
 mod lost_majority;

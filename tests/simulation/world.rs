@@ -618,7 +618,7 @@ impl World {
                 let seed = self.rng.next_u64();
                 let mut core = Coordinator::new(config, local, Arc::clone(&view), seed, now);
                 for file in &files {
-                    core.restore(file, now, &mut 0).unwrap();
+                    core.restore(file, now, &mut Default::default()).unwrap();
                 }
                 core
             })

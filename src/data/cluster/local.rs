@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::leases::{LeaseAnswer, Leases};
+use super::message::WriteOp;
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
@@ -164,7 +165,8 @@ impl LocalStore {
         self.shard.tombstone_expiry(now)
     }
 
-    /// Clears everything written up to `version`. Such writes that arrive later are stale.
+    /// Clears everything written up to `version`, except scripts. Such writes that arrive later are
+    /// stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
         self.clock.observe(version);
         self.shard.clear(version, now);
@@ -176,7 +178,7 @@ impl LocalStore {
         let version = self.clock.stamp(now).max(what.mark.version);
         self.clock.observe(version);
         if what.everything {
-            self.shard.clear(version, now);
+            self.clear(version, now);
         }
         let mark = Mark {
             version,
@@ -325,42 +327,83 @@ impl LocalStore {
         }
     }
 
-    /// Restores an item after a restart, unless it is now too large. Does not count as key use.
-    pub fn restore(&mut self, write: Write<'_>, now: UnixMs) {
-        self.clock.observe(write.version);
-        let _ = self.shard.apply(write, now);
+    /// Restores an item after a restart. Does not count as key use. Returns whether it fits.
+    pub fn restore(&mut self, write: Write<'_>, now: UnixMs) -> bool {
+        let Write { hash, key, .. } = write;
+        let version = write.version;
+        self.clock.observe(version);
+        let fits = self.shard.apply_admitted(write, now).is_ok();
+        if !fits {
+            let _ = self.shard.apply(eviction(hash, key, version), now);
+        }
+        fits
     }
 
-    /// Applies a write that was stamped here or elsewhere.
+    /// Applies a client's write, which was stamped here.
+    ///
+    /// # Errors
+    ///
+    /// [`TooLarge`] if the write exceeds the value limit or does not fit. The old item stays.
+    pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        self.apply_as_used(Shard::apply, write, now)
+    }
+
+    /// Applies a write that its coordinator has checked against its own value limit.
     ///
     /// # Errors
     ///
     /// [`TooLarge`] if the write does not fit. The old item stays.
-    pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+    pub fn apply_admitted(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        self.apply_as_used(Shard::apply_admitted, write, now)
+    }
+
+    /// Applies an item from anti-entropy, which comes with its heat. One that does not fit counts as
+    /// evicted here: otherwise its partition would never be complete.
+    ///
+    /// # Errors
+    ///
+    /// [`TooLarge`] if not even its key fits.
+    pub fn apply_copied(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        let evicted = eviction(write.hash, write.key, write.version);
+        self.apply_with(Shard::apply_admitted, write, now)
+            .or_else(|_| self.apply_with(Shard::apply, evicted, now))
+    }
+
+    fn apply_as_used(
+        &mut self,
+        apply: impl FnOnce(&mut Shard, Write<'_>, UnixMs) -> Result<Applied, TooLarge>,
+        write: Write<'_>,
+        now: UnixMs,
+    ) -> Result<Applied, TooLarge> {
         let Write { hash, key, .. } = write;
-        let applied = self.apply_copied(write, now)?;
+        let applied = self.apply_with(apply, write, now)?;
         if applied == Applied::Stored {
             self.shard.presume_used(hash, key);
         }
         Ok(applied)
     }
 
-    /// Like [`LocalStore::apply`], for an item that comes with its heat.
-    ///
-    /// # Errors
-    ///
-    /// The same.
-    pub fn apply_copied(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+    fn apply_with(
+        &mut self,
+        apply: impl FnOnce(&mut Shard, Write<'_>, UnixMs) -> Result<Applied, TooLarge>,
+        write: Write<'_>,
+        now: UnixMs,
+    ) -> Result<Applied, TooLarge> {
         let Write { hash, version, .. } = write;
         self.hot.touch(hash, write.key);
         let is_value = matches!(write.content, Content::Value { .. });
-        let applied = self.shard.apply(write, now)?;
+        let applied = apply(&mut self.shard, write, now)?;
         self.clock.observe(version);
         if applied == Applied::Stored {
             self.leases.written(hash, version, is_value);
         }
         Ok(applied)
     }
+}
+
+/// The denial that takes the place of an item which does not fit, so that no older value returns.
+fn eviction(hash: KeyHash, key: &[u8], version: Version) -> Write<'_> {
+    WriteOp::tombstone(key, Resident::denial(version)).for_store(hash)
 }
 
 /// Undoes the reaping of an expired value. Its tombstone is no delete, and voids no lease.

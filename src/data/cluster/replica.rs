@@ -280,7 +280,7 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        self.take_in_with(LocalStore::apply, hash, write, now)
+        self.take_in_with(LocalStore::apply_admitted, hash, write, now)
     }
 
     fn take_in_with(

@@ -183,6 +183,14 @@ impl<R: Fn(&mut [u8], u64) -> io::Result<()>> Saved<R> {
     }
 }
 
+/// What has come of the items in a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Restored {
+    pub items: u64,
+    /// Those that were dropped, because they fit in no shard or quota of the present size.
+    pub too_large: u64,
+}
+
 impl Coordinator {
     /// Streams this core's snapshot to `write`.
     ///
@@ -274,7 +282,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Loads this core's partitions from a file, adding the item count to `items`.
+    /// Loads this core's partitions from a file, and counts their items in `restored`.
     ///
     /// # Errors
     ///
@@ -283,7 +291,7 @@ impl Coordinator {
         &mut self,
         saved: &Saved<R>,
         now: UnixMs,
-        items: &mut u64,
+        restored: &mut Restored,
     ) -> Result<(), Unusable> {
         let (mut at, mut payload) = (saved.begin, Vec::new());
         loop {
@@ -294,7 +302,7 @@ impl Coordinator {
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
             if self.is_here(partition) {
                 saved.read_payload(&piece, at, &mut payload)?;
-                *items += self.restore_items(&payload, !self.view.joined(), now)?;
+                self.restore_items(&payload, !self.view.joined(), now, restored)?;
             }
             at += (PIECE_HEAD_BYTES + piece.length) as u64;
         }
@@ -310,8 +318,8 @@ impl Coordinator {
         frame: &[u8],
         tombstones_wait: bool,
         now: UnixMs,
-    ) -> Result<u64, Malformed> {
-        let mut items = 0;
+        counts: &mut Restored,
+    ) -> Result<(), Malformed> {
         for body in Frames::new(frame)? {
             let PeerOp::Apply(write) = PeerOp::decode(body?)? else {
                 return Err(Malformed);
@@ -320,7 +328,6 @@ impl Coordinator {
             if !self.is_here(hash.partition()) {
                 return Err(Malformed);
             }
-            items += 1;
             let mut restored = write.for_store(hash);
             if let Content::Tombstone { expires_at, .. } = &mut restored.content {
                 if tombstones_wait {
@@ -328,6 +335,7 @@ impl Coordinator {
                         self.tombstones.push(FORMAT);
                     }
                     write.encode(&mut self.tombstones);
+                    counts.items += 1;
                     continue;
                 }
                 // Renew the TTL: other replicas may not have this delete yet.
@@ -335,10 +343,13 @@ impl Coordinator {
                     *expires_at = self.local.tombstone_expiry(now).max(*expires_at);
                 }
             }
-            self.local.restore(restored, now);
+            match self.local.restore(restored, now) {
+                true => counts.items += 1,
+                false => counts.too_large += 1,
+            }
             self.local.shard_mut().set_heat(hash, write.key, write.heat);
         }
-        Ok(items)
+        Ok(())
     }
 
     /// Loads the deferred tombstones, whose expiry depends on the cluster time. If the snapshot is
@@ -353,7 +364,7 @@ impl Coordinator {
         let tombstones = std::mem::take(&mut self.tombstones);
         if !tombstones.is_empty() {
             // Cannot fail: this core encoded the frame.
-            let _ = self.restore_items(&tombstones, false, now);
+            let _ = self.restore_items(&tombstones, false, now, &mut Restored::default());
         }
     }
 }

@@ -103,7 +103,7 @@ pub struct ShardConfig {
     pub items_max: usize,
     /// Maximum bytes, including all overhead; capped at [`SHARD_BYTES_MAX`].
     pub bytes_max: usize,
-    /// Maximum value length.
+    /// Maximum length of a value that a client writes through this node.
     pub value_bytes_max: usize,
     /// Maximum tombstones, excluding overdue ones and those of kept items; 0 is treated as 1.
     pub tombstones_max: usize,
@@ -380,11 +380,28 @@ impl Shard {
         }
     }
 
-    /// Applies a write from any source. This is the only write path.
+    /// Applies a write. This is the only write path.
     ///
     /// The greatest (version, origin) wins. A duplicate is stale, so writes may arrive late, twice
     /// and in any order. An absent key counts as deleted at its floor.
+    #[inline]
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        self.apply_within(write, self.value_bytes_max, now)
+    }
+
+    /// Like [`Shard::apply`], for a write that another node or an earlier run has admitted under a
+    /// value limit of its own. It only has to fit.
+    #[inline]
+    pub fn apply_admitted(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
+        self.apply_within(write, u32::MAX as usize, now)
+    }
+
+    fn apply_within(
+        &mut self,
+        write: Write<'_>,
+        value_bytes_max: usize,
+        now: UnixMs,
+    ) -> Result<Applied, TooLarge> {
         // Declared first, because `write` may borrow it.
         let made_stale;
         let mut write = write;
@@ -395,7 +412,7 @@ impl Shard {
             made_stale = attributes.made_stale();
             *attributes = made_stale.get();
         }
-        if let Err(refused) = self.accepts(&write) {
+        if let Err(refused) = self.check_size(&write, value_bytes_max) {
             self.stats.too_large += 1;
             return Err(refused);
         }
@@ -469,6 +486,10 @@ impl Shard {
     ///
     /// [`TooLarge`] holds the offending size and its limit.
     pub fn accepts(&self, write: &Write<'_>) -> Result<(), TooLarge> {
+        self.check_size(write, self.value_bytes_max)
+    }
+
+    fn check_size(&self, write: &Write<'_>, value_bytes_max: usize) -> Result<(), TooLarge> {
         let check = |bytes, bytes_max| {
             if bytes > bytes_max {
                 Err(TooLarge { bytes, bytes_max })
@@ -478,7 +499,7 @@ impl Shard {
         };
         let shape = write.shape();
         check(write.key.len(), KEY_BYTES_MAX)?;
-        check(shape.value_len, self.value_bytes_max)?;
+        check(shape.value_len, value_bytes_max)?;
         match write.content {
             Content::Value { .. } => check(shape.charge(), self.charge_max_of(write.key)),
             Content::Tombstone { .. } => check(shape.charge(), self.charge_max),

@@ -364,7 +364,9 @@ impl Coordinator {
             counters.keys_copied_as_primary += if is_primary { pulled } else { 0 };
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
-            self.sync.progressed = self.steady.now();
+            if !refused {
+                self.sync.progressed = self.steady.now();
+            }
             let told = &mut self.sync.session(node).told;
             told.copied += pulled;
             told.copied_bytes += bytes as u64;

@@ -79,8 +79,9 @@ fn read(core: &mut Coordinator, file: &[u8]) -> Result<u64, Unusable> {
     };
     let (saved, found) = Saved::open(read, file.len() as u64)?;
     assert_eq!(found, checkpoint());
-    let mut items = 0;
-    core.restore(&saved, NOW, &mut items).map(|()| items)
+    let mut restored = Default::default();
+    core.restore(&saved, NOW, &mut restored)
+        .map(|()| restored.items)
 }
 
 fn known(core: &Coordinator) -> Vec<Known> {
