@@ -406,6 +406,10 @@ impl Admin {
 
     /// Clears everything, or one namespace.
     async fn clear(&self, namespace: Option<Namespace>) -> Result<Value, ApiError> {
+        if namespace.is_none() {
+            // Scripts would outlive the clear. It does not depend on room for this mark.
+            let _ = self.control.clear(Some(Namespace::SCRIPTS)).await;
+        }
         let cleared = self.control.clear(namespace).await;
         let version = cleared.map_err(ApiError::from)?.version;
         Ok(json!({"cleared": true, "version": version.get()}))

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::leases::{LeaseAnswer, Leases};
 use super::message::WriteOp;
+use super::scripts::StoredScripts;
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
@@ -32,6 +33,7 @@ pub struct LocalStore {
     origin: Origin,
     hot: HotKeys,
     leases: Leases,
+    scripts: StoredScripts,
 }
 
 impl LocalStore {
@@ -43,6 +45,7 @@ impl LocalStore {
             origin,
             hot: HotKeys::new(u64::from(origin.0)),
             leases: Leases::default(),
+            scripts: StoredScripts::default(),
         }
     }
 
@@ -169,6 +172,11 @@ impl LocalStore {
     /// stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
         self.clock.observe(version);
+        if !self.shard.has_cleared(version)
+            && self.scripts.carry_over(&mut self.shard, version, now)
+        {
+            self.clock.observe(version.next());
+        }
         self.shard.clear(version, now);
     }
 
@@ -332,6 +340,7 @@ impl LocalStore {
         let Write { hash, key, .. } = write;
         let version = write.version;
         self.clock.observe(version);
+        self.scripts.note(&self.shard, key);
         let fits = self.shard.apply_admitted(write, now).is_ok();
         if !fits {
             let _ = self.shard.apply(eviction(hash, key, version), now);
@@ -391,6 +400,7 @@ impl LocalStore {
     ) -> Result<Applied, TooLarge> {
         let Write { hash, version, .. } = write;
         self.hot.touch(hash, write.key);
+        self.scripts.note(&self.shard, write.key);
         let is_value = matches!(write.content, Content::Value { .. });
         let applied = apply(&mut self.shard, write, now)?;
         self.clock.observe(version);

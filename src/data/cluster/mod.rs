@@ -32,6 +32,7 @@ pub mod pubsub;
 mod replica;
 pub mod retire;
 pub mod rng;
+mod scripts;
 pub mod snapshot;
 pub mod sync;
 pub mod tracking;

@@ -66,7 +66,6 @@ impl service::Job<RedisFormat> for Job {
             Self::Script(work) => work.collected(),
             Self::Across(work) => work.collected,
             Self::Keys(work) => work.collected(),
-            Self::Clear(work) => work.collected(),
             _ => 0,
         }
     }

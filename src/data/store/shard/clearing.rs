@@ -211,12 +211,16 @@ impl Shard {
         self.rounds.covers.or(self.rounds.waits)
     }
 
+    /// Whether a clear up to `version` would change nothing.
+    pub fn has_cleared(&self, version: Version) -> bool {
+        version < self.kept_from
+    }
+
     /// Clears all writes up to `version`. They become invisible at once, [`Shard::clear_step`]
     /// frees them, and late arrivals are rejected as stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
-        let kept_from = version.next();
-        if kept_from > self.kept_from {
-            self.kept_from = kept_from;
+        if !self.has_cleared(version) {
+            self.kept_from = version.next();
             self.rounds.rests_until = UnixMs(0);
             self.curve.clear(None);
             self.begin_clearing(Scope::Any, now);
