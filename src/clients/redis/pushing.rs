@@ -127,7 +127,7 @@ fn track(command: &Command, args: Args<'_>, session: &mut Session, out: &mut Vec
                 keys_of(command, args)
                     .for_each(|key| tracking.will_write(&database, key, false, out));
             }
-            for (command, args, database) in requests.filter(|it| !it.0.writes()) {
+            for (command, args, database) in requests.filter(|it| is_tracked(it.0)) {
                 keys_of(command, args).for_each(|key| tracking.will_read(&database, key));
             }
         }
@@ -136,12 +136,21 @@ fn track(command: &Command, args: Args<'_>, session: &mut Session, out: &mut Vec
         (_, None) => {
             tracking.begin();
             let is_certain = always_writes(command, args);
-            keys_of(command, args).for_each(|key| match command.writes() {
-                true => tracking.will_write(&session.database, key, is_certain, out),
-                false => tracking.will_read(&session.database, key),
-            });
+            for key in keys_of(command, args) {
+                if command.writes() {
+                    tracking.will_write(&session.database, key, is_certain, out);
+                }
+                if is_tracked(command) {
+                    tracking.will_read(&session.database, key);
+                }
+            }
         }
     }
+}
+
+/// Whether a client may cache the reply. What a script reads is not known before it has run.
+fn is_tracked(command: &Command) -> bool {
+    !command.writes() || matches!(command.run, Run::Script(_))
 }
 
 /// Every key that a request may use. One on the whole database has an empty key.

@@ -54,6 +54,18 @@ fn a_key_that_was_read_is_invalidated_once() {
 }
 
 #[test]
+fn keys_that_scripts_read_are_tracked() {
+    let node = Node::start(&[LISTENS]);
+    let (mut client, mut writer) = (tracking(&node, ""), Client::of(&node));
+    let read = |key| format!("EVAL 'return redis.call(\"get\", KEYS[1])' 1 {key}");
+    client.ask(&read("a"));
+    client.transaction(&[read("b")]);
+    assert_eq!(invalidated(&mut client), "");
+    assert_eq!(writer.ask("MSET a 1 b 1 c 1"), "OK");
+    assert_eq!(invalidated(&mut client), "a b");
+}
+
+#[test]
 fn optin_and_optout_apply_to_the_next_command_or_transaction() {
     let node = Node::start(&[LISTENS]);
     let mut clients = [("OPTIN", "YES"), ("OPTOUT", "NO")].map(|(mode, answer)| {
