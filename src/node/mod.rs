@@ -25,7 +25,7 @@ pub mod usage;
 pub mod verifying;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
@@ -52,6 +52,8 @@ pub struct LocalNode {
     pub settings: Settings,
     /// Cluster time.
     pub clock: ClusterClock,
+    /// How far the wall clock is ahead of those of most members.
+    pub wall_offset_ms: AtomicI64,
     /// Whether it has its data and others reach it.
     pub readiness: Readiness,
     /// Set once it is about to leave: it refuses writes.
@@ -114,6 +116,7 @@ impl LocalNode {
         let security_counters = Arc::default();
         let node = Self {
             clock,
+            wall_offset_ms: AtomicI64::new(0),
             readiness: Readiness::new(cores.get()),
             draining: AtomicBool::new(false),
             checkpoint: OnceLock::new(),

@@ -12,10 +12,15 @@ use crate::hash::KeyHash;
 
 /// May step at any time.
 pub fn wall_time() -> UnixMs {
+    UnixMs(wall_micros() / 1000)
+}
+
+/// [`wall_time`] in microseconds.
+pub fn wall_micros() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    UnixMs(since.as_millis() as u64)
+    since.as_micros() as u64
 }
 
 /// Milliseconds since the machine started, suspended ones included. Nobody can set this clock.

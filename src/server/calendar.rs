@@ -12,11 +12,16 @@ use crate::http::{CALENDAR_END_S, HttpDate};
 /// Their difference varies by this, because the two clocks are read one after the other.
 const JITTER_MS: i64 = 20;
 
+/// A smaller skew between machines cannot be told from the delay of their messages.
+const SKEW_MS_MIN: u64 = 1_000;
+
 /// The wall clock, for people.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
     pub date: HttpDate,
     ahead_ms: i64,
+    /// How far this machine's wall clock is ahead of those of most members.
+    pub skew_ms: i64,
 }
 
 impl Calendar {
@@ -24,6 +29,7 @@ impl Calendar {
         Self {
             date: HttpDate::at(wall.0 / 1000),
             ahead_ms: (wall.0 as i64).wrapping_sub(now.0 as i64),
+            skew_ms: 0,
         }
     }
 
@@ -38,6 +44,20 @@ impl Calendar {
             newer.ahead_ms
         };
         Self { ahead_ms, ..newer }
+    }
+
+    #[must_use]
+    pub fn with_skew(self, skew_ms: i64) -> Self {
+        let is_certain = skew_ms.unsigned_abs() >= SKEW_MS_MIN;
+        let skew_ms = if is_certain { skew_ms } else { 0 };
+        Self { skew_ms, ..self }
+    }
+
+    /// Converts as most members do, even if this machine's wall clock is wrong.
+    #[must_use]
+    pub fn corrected(self) -> Self {
+        let ahead_ms = self.ahead_ms.wrapping_sub(self.skew_ms);
+        Self { ahead_ms, ..self }
     }
 
     /// A point in cluster time, as this node's wall clock has it.

@@ -56,9 +56,13 @@ struct IfCas {
 }
 
 impl Decide for IfCas {
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
         let change = self.change.map(|value| ValueIn::Bytes(value));
-        let made = change.make(resolve(self.condition, present), present);
+        let made = change.make(resolve(self.condition, present), present, now);
         made.map(Made::into_owned)
     }
 }
@@ -81,7 +85,7 @@ impl Touch {
 }
 
 impl Decide for Touch {
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let known = present.ok_or(Unchanged::Unmet)?;
         let mut made = known.touched(self.expires_at);
         if self.keeps_cas {

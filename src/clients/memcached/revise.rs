@@ -60,17 +60,21 @@ impl Revise {
 }
 
 impl Decide for Revise {
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
         let mut decided = self.decided.get();
         *decided = None;
         let (mut made, old_expires_at) = match self.revision {
             Revision::Touch(touch) => (
-                touch.decide(present)?,
+                touch.decide(present, now)?,
                 present.and_then(|known| known.expires_at),
             ),
             Revision::Add(condition, addition) => {
                 let change = Change::<ValueIn<'_>>::Add(addition);
-                let made = change.make(cas::resolve(condition, present), present)?;
+                let made = change.make(cas::resolve(condition, present), present, now)?;
                 let expires_at = made.expires_at;
                 (made.into_owned(), expires_at)
             }

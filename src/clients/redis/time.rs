@@ -39,18 +39,35 @@ impl Moment {
         }
     }
 
-    /// Writes the reply to TIME, with `micros` below 1000 added.
-    pub fn push_time(&self, micros: u64, out: &mut Vec<u8>) {
-        let ms = self.calendar.shown(self.now).0.0;
-        push_array(out, 2);
-        push_bulk(out, (ms / 1000).to_string().as_bytes());
-        push_bulk(out, (ms % 1000 * 1000 + micros).to_string().as_bytes());
+    /// The moment at which a request that has waited for its key gets its turn. By the time of their
+    /// arrival, the requests of one key would be out of order.
+    #[must_use]
+    pub fn at(self, now: UnixMs) -> Self {
+        let now = now.max(self.now);
+        Self { now, ..self }
+    }
+
+    /// The moment for a script, which may compare times that it has stored through other nodes.
+    #[must_use]
+    pub fn in_script(self) -> Self {
+        Self {
+            has_looked: true,
+            calendar: self.calendar.corrected(),
+            ..self
+        }
     }
 
     /// How many bytes one request may copy, replies included. That work blocks its core.
     pub fn work_bytes_max(&self) -> usize {
         (1 << 20) + 4 * self.value_bytes_max as usize
     }
+}
+
+/// Writes the reply to TIME.
+pub fn push_time(unix_micros: u64, out: &mut Vec<u8>) {
+    push_array(out, 2);
+    push_bulk(out, (unix_micros / 1_000_000).to_string().as_bytes());
+    push_bulk(out, (unix_micros % 1_000_000).to_string().as_bytes());
 }
 
 /// How an expiry is expressed.

@@ -310,6 +310,9 @@ impl Coordinator {
             held: held.map(|held| Held { made_from, ..held }),
         };
         let Some(ballot) = op.ballot else {
+            // A read, or a change that writes nothing, such as a limiter that refuses. Every owner
+            // is asked, so none need tell the others.
+            self.local.shard_mut().touch(hash);
             return told;
         };
         if !ballot.0.is_credible(now) {

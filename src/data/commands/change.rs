@@ -59,8 +59,10 @@ pub enum Change<V> {
 /// Computes a key's new state. Runs on the core that owns the key, possibly more than once; the
 /// last result counts.
 pub trait Decide: fmt::Debug + Send + Sync {
-    /// Returns the key's new state given `present`, or the reason it stays unchanged.
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged>;
+    /// Returns the key's new state given `present`, or the reason it stays unchanged. `now` is the
+    /// time of this decision, which may be well after the request arrived.
+    fn decide(&self, present: Option<Present<'_>>, now: UnixMs)
+    -> Result<Made<'static>, Unchanged>;
 
     /// Whether the decision may depend on [`Present::version`]. If not, it can share a write with
     /// the changes queued before it.
@@ -246,6 +248,7 @@ impl Change<ValueIn<'_>> {
         &self,
         condition: Condition,
         present: Option<Present<'_>>,
+        now: UnixMs,
     ) -> Result<Made<'_>, Unchanged> {
         if let (Self::Delete, Condition::Present, None) = (self, condition, present) {
             // The tombstone is written anyway: an owner outside the quorum may still have a value,
@@ -309,7 +312,7 @@ impl Change<ValueIn<'_>> {
             Self::Append(value) => Ok(joined([before, value.bytes()])),
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
             Self::Add(addition) => addition.make(present),
-            Self::Decided(decides) => decides.decide(present),
+            Self::Decided(decides) => decides.decide(present, now),
             Self::Touch { expires_at } => Ok(present.ok_or(Unchanged::Unmet)?.touched(*expires_at)),
             Self::Stale { expires_at: other } => {
                 let known = present.ok_or(Unchanged::Unmet)?;
@@ -399,6 +402,7 @@ mod tests {
     use super::*;
 
     const VERSION: Version = Version::ZERO;
+    const NOW: UnixMs = UnixMs(1);
 
     fn present(value: &[u8]) -> Option<Present<'_>> {
         Some(Present {
@@ -428,8 +432,12 @@ mod tests {
             (Condition::Version(VERSION), false, true),
             (Condition::Version(other), false, false),
         ] {
-            assert_eq!(put.make(condition, None).is_ok(), absent, "{condition:?}");
-            let made = put.make(condition, present(b"old"));
+            assert_eq!(
+                put.make(condition, None, NOW).is_ok(),
+                absent,
+                "{condition:?}"
+            );
+            let made = put.make(condition, present(b"old"), NOW);
             assert_eq!(made.is_ok(), held, "{condition:?}");
         }
     }
@@ -445,7 +453,7 @@ mod tests {
                 initial: None,
                 expires_at: None,
             };
-            text(Change::Add(addition).make(Condition::Any, present(value)))
+            text(Change::Add(addition).make(Condition::Any, present(value), NOW))
         };
         let (least, most) = (i128::from(i64::MIN), i128::from(i64::MAX));
         let redis = |by, value: &[u8]| add(by, least, most, Beyond::Refuse, value);
@@ -479,15 +487,15 @@ mod tests {
             initial: None,
             expires_at: Some(UnixMs(5)),
         };
-        let absent = Change::Add(addition).make(Condition::Any, None).err();
+        let absent = Change::Add(addition).make(Condition::Any, None, NOW).err();
         assert_eq!(absent, Some(Unchanged::Unmet));
         let begins = Change::Add(Addition {
             initial: Some(1),
             ..addition
         });
-        let made = begins.make(Condition::Any, None).unwrap();
+        let made = begins.make(Condition::Any, None, NOW).unwrap();
         assert_eq!((made.number, made.expires_at), (Some(1), Some(UnixMs(5))));
-        let made = begins.make(Condition::Any, present(b"1")).unwrap();
+        let made = begins.make(Condition::Any, present(b"1"), NOW).unwrap();
         assert_eq!((made.number, made.expires_at), (Some(4), Some(UnixMs(7))));
     }
 
@@ -509,7 +517,7 @@ mod tests {
             Change::Add(add),
             touch,
         ] {
-            let made = change.make(Condition::Any, present(b"1")).unwrap();
+            let made = change.make(Condition::Any, present(b"1"), NOW).unwrap();
             assert_eq!(&*made.attributes, b"carried", "{change:?}");
         }
         for (attributes, carried) in [(None, &b""[..]), (Some(ValueIn::Bytes(b"new")), b"new")] {
@@ -518,7 +526,7 @@ mod tests {
                 attributes,
                 expires_at: None,
             };
-            let made = put.make(Condition::Any, present(b"1")).unwrap();
+            let made = put.make(Condition::Any, present(b"1"), NOW).unwrap();
             assert_eq!(&*made.attributes, carried);
         }
     }
@@ -528,19 +536,19 @@ mod tests {
         let more = || ValueIn::Bytes(b"b");
         let (behind, before) = (Change::Append(more()), Change::Prepend(more()));
         let value = present(b"a");
-        let made = behind.make(Condition::Any, value).unwrap();
+        let made = behind.make(Condition::Any, value, NOW).unwrap();
         assert_eq!((made.number, made.expires_at), (Some(2), Some(UnixMs(7))));
         assert_eq!(text(Ok(made)).as_deref(), Ok("ab"));
-        let made = before.make(Condition::Any, value);
+        let made = before.make(Condition::Any, value, NOW);
         assert_eq!(text(made).as_deref(), Ok("ba"));
-        let alone = behind.make(Condition::Any, None);
+        let alone = behind.make(Condition::Any, None, NOW);
         assert_eq!(text(alone).as_deref(), Ok("b"));
         let touch = Change::Touch { expires_at: None };
-        let touched = touch.make(Condition::Any, value).unwrap();
+        let touched = touch.make(Condition::Any, value, NOW).unwrap();
         assert_eq!(touched.expires_at, None);
         assert_eq!(text(Ok(touched)).as_deref(), Ok("a"));
         assert_eq!(
-            touch.make(Condition::Any, None).err(),
+            touch.make(Condition::Any, None, NOW).err(),
             Some(Unchanged::Unmet)
         );
     }

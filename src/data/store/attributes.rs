@@ -34,6 +34,9 @@ const KEPT: u8 = 4;
 const TAGS: u8 = 5;
 const FRESH_UNTIL: u8 = 6;
 const VALUE_VERSION: u8 = 7;
+/// The length tells the two apart. Releases that know only the other one ignore this one, and leave
+/// it out of backups, whose readers would refuse an unknown tag.
+const SCRIPT_TIME: u8 = VALUE_VERSION;
 const PRESUMED_LOCK: u8 = 8;
 const COLLECTION: u8 = 9;
 
@@ -266,6 +269,18 @@ impl<'a> Attributes<'a> {
         let mut new = self.for_another_value();
         let noted = [&version.get().to_le_bytes()[..], &checksum_of(value)].concat();
         new.push(VALUE_VERSION, &noted);
+        new
+    }
+
+    /// The latest TIME that the scripts which wrote the item have seen, in Unix microseconds.
+    pub fn script_time(self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.find(SCRIPT_TIME)?.try_into().ok()?))
+    }
+
+    /// A copy that notes [`Attributes::script_time`], unless the other attributes leave no room.
+    pub fn with_script_time(self, unix_micros: u64) -> NewAttributes {
+        let mut new = self.for_another_value();
+        new.push(SCRIPT_TIME, &unix_micros.to_le_bytes());
         new
     }
 

@@ -1,5 +1,7 @@
 //! Logs cluster events on the control thread.
 
+use std::sync::atomic::Ordering;
+
 use super::Control;
 use crate::cluster::View;
 use crate::cluster::membership::{Stage, State};
@@ -39,6 +41,7 @@ impl Control {
         let mut membership = self.membership.borrow_mut();
         membership.set_wall(boot_ms(), wall_time());
         let offset_ms = membership.wall_offset_ms();
+        (self.node.wall_offset_ms).store(offset_ms, Ordering::Relaxed);
         let is_wrong = offset_ms.unsigned_abs() > self.node.settings.clock_skew.as_millis() as u64;
         match (self.wall_is_wrong.replace(is_wrong), is_wrong) {
             (false, true) => tracing::warn!(

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Core;
@@ -74,7 +75,9 @@ impl Core {
 
     pub(super) fn update_calendar(&self, now: UnixMs) {
         let wall = runtime::wall_time();
-        self.calendar.set(self.calendar.get().moved_on(wall, now));
+        let calendar = self.calendar.get().moved_on(wall, now);
+        let skew_ms = self.node.wall_offset_ms.load(Ordering::Relaxed);
+        self.calendar.set(calendar.with_skew(skew_ms));
         self.access.set_now(wall);
     }
 

@@ -3,8 +3,9 @@
 use std::collections::HashSet;
 
 use super::client::{Client, LISTENS, cluster, request};
-use crate::support::cluster::until;
+use crate::support::cluster::{Cluster, until};
 use crate::support::node::Node;
+use crate::support::wall_clocks::WallClocks;
 
 const LOAD: &str = "SCRIPT LOAD 'return redis.call(\"incr\", KEYS[1])'";
 
@@ -16,6 +17,109 @@ fn flushall_keeps_scripts_on_every_node() {
     assert_eq!(clients[0].ask("SET n 100"), "OK");
     assert_eq!(clients[1].ask("FLUSHALL"), "OK");
     assert_eq!(clients.map(|mut client| client.ask(&run)), ["1", "2", "3"]);
+}
+
+#[test]
+fn scripts_outlive_concurrent_flushes_but_not_a_clear() {
+    let cluster = Cluster::start(5, &[LISTENS]);
+    let hashes = std::thread::scope(|scope| {
+        let loaders = [0, 1, 2, 3, 4].map(|node| {
+            let mut client = Client::of(cluster.node(node));
+            scope.spawn(move || {
+                let load_and_flush = |turn| {
+                    let hash = client.ask(&format!("SCRIPT LOAD 'return {node}{turn}'"));
+                    assert_eq!(client.ask("FLUSHALL"), "OK");
+                    hash
+                };
+                Vec::from_iter((0..4).map(load_and_flush))
+            })
+        });
+        loaders.map(|loader| loader.join().unwrap()).concat()
+    });
+    let exists = format!("SCRIPT EXISTS {}", hashes.join(" "));
+    let all = |answer| format!("[{}]", [answer; 20].join(" "));
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask(&exists), all("1"));
+    assert_eq!(cluster.connect_management(1).post("/clear", "").status, 200);
+    assert_eq!(client.ask(&exists), all("0"));
+}
+
+#[test]
+fn flushall_brings_no_flushed_script_back() {
+    let cluster = cluster();
+    let mut clients = [0, 1, 2].map(|node| Client::of(cluster.node(node)));
+    let exists = format!("SCRIPT EXISTS {}", clients[0].ask(LOAD));
+    assert_eq!(clients[1].ask("SCRIPT FLUSH"), "OK");
+    assert_eq!(clients[2].ask("FLUSHALL"), "OK");
+    assert_eq!(clients.map(|mut client| client.ask(&exists)), ["[0]"; 3]);
+}
+
+#[test]
+fn a_stopped_script_runs_once() {
+    let cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    let runaway = "EVAL 'while true do end' 1 k";
+    assert!(client.ask(runaway).contains("was stopped"));
+    let reply = client.transaction(&["GET k", runaway]);
+    assert!(reply.contains("was stopped"), "{reply}");
+    assert_eq!(cluster.node(0).metric("scripts_stopped_total"), 2);
+}
+
+#[test]
+fn an_empty_declared_key_is_missing_and_takes_no_value() {
+    for scripts in ["single-key", "multi-key"] {
+        let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", scripts)]);
+        let mut client = Client::of(&node);
+        let look = "return {redis.call('exists', KEYS[1]), redis.call('del', KEYS[1])}";
+        let store = "return redis.call('set', KEYS[1], 1)";
+        for keys in [&[""][..], &["", ""], &["", "k"]] {
+            assert_eq!(eval(&mut client, look, keys), "[0 0]");
+            let refused = eval(&mut client, store, keys);
+            assert!(refused.starts_with(&client.ask("SET '' 1")), "{refused}");
+        }
+        if scripts == "multi-key" {
+            let count = "return redis.call('incr', KEYS[3])";
+            assert_eq!(eval(&mut client, count, &["", "a", "n"]), "1");
+            assert_eq!(eval(&mut client, count, &["a", "", "n"]), "2");
+        }
+    }
+}
+
+#[test]
+fn time_never_goes_back_for_a_key_on_skewed_clocks() {
+    let wall = WallClocks::new();
+    let [library, clocks] = wall.env();
+    let cluster = Cluster::start(3, &[LISTENS, library, clocks]);
+    let mut clients = [0, 1, 2].map(|node| Client::of(cluster.node(node)));
+    let now = "local t = redis.call('time') local now = t[1] * 1e6 + t[2]";
+    let step = format!(
+        "{now} local last = redis.call('get', KEYS[1]) or now
+        redis.call('set', KEYS[1], now) redis.call('pexpireat', KEYS[1], t[1] * 1000 + 600000)
+        return now - last"
+    );
+    let mut steps = |key| {
+        let step = |turn: usize| eval(&mut clients[turn % 3], &step, &[key]).parse();
+        Result::<Vec<i64>, _>::from_iter((0..30).map(step).skip(1)).unwrap()
+    };
+    // The others have not heard of this yet.
+    wall.set(&Cluster::id(0), 3);
+    let early = steps("early");
+    assert!(early.iter().all(|&micros| micros > 0), "{early:?}");
+
+    wall.set(&Cluster::id(0), -3_600);
+    let mut client = Client::of(cluster.node(0));
+    until("its scripts follow the other members", || {
+        let in_script = eval(&mut client, &format!("{now} return t[1]"), &[]);
+        let own = client.ask("TIME")[1..11].parse::<i64>().unwrap();
+        in_script.parse::<i64>().unwrap() - own > 3_590
+    });
+    let late = steps("late");
+    assert!(
+        late.iter().all(|it| (1..600_000_000).contains(it)),
+        "{late:?}"
+    );
+    let ttl: i64 = client.ask("TTL late").parse().unwrap();
+    assert!((500..=600).contains(&ttl), "{ttl}");
 }
 
 #[test]
@@ -128,6 +232,21 @@ fn a_lock_that_gets_its_expiry_from_a_second_command_is_not_evicted() {
     client.send(request(["MSET".to_owned()].into_iter().chain(pairs)));
     assert_eq!(client.reply(), "OK");
     assert_eq!(client.ask("MGET lock grown"), "[1 nil]");
+}
+
+#[test]
+fn a_key_that_only_scripts_read_is_not_evicted() {
+    for count in [1, 3] {
+        let cluster = Cluster::start(count, &[LISTENS, ("HYPERCACHE_CAPACITY", "500")]);
+        let mut client = Client::of(cluster.node(0));
+        assert_eq!(client.ask("SET limit reached"), "OK");
+        for turn in 0..30 {
+            let read = eval(&mut client, "return redis.call('get', KEYS[1])", &["limit"]);
+            assert_eq!(read, "reached", "{count} nodes, turn {turn}");
+            let pairs = String::from_iter((0..40).map(|key| format!(" {turn}-{key} v")));
+            assert_eq!(client.ask(&format!("MSET{pairs}")), "OK");
+        }
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::clients::redis::execution::{Call, Called, Command};
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_pair, push_word,
 };
+use crate::clients::redis::time::push_time;
 use crate::namespace::Namespace;
 use crate::telemetry::slow_log::SLOW_LOG_MAX;
 
@@ -39,8 +40,9 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
 
 /// TIME
 pub fn time(call: Call<'_, '_>) -> Called {
-    call.moment()
-        .push_time(0, &mut call.pipeline.responses.bytes);
+    let moment = call.moment();
+    let ms = moment.calendar.shown(moment.now).0.0;
+    push_time(ms * 1000, &mut call.pipeline.responses.bytes);
     Ok(None)
 }
 

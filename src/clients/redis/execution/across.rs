@@ -184,7 +184,7 @@ where
     F: Fn(&Lookup<'_>) -> Result<(Decision<'static>, T), Error> + Send + Sync,
     T: Send,
 {
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let lookup = Lookup {
             args: self.args.get(),
             present,
@@ -398,7 +398,9 @@ impl Work {
                     Ok(key) => key,
                     // A key that cannot exist is missing, and takes no value.
                     Err(error) => {
-                        let stores = change.decide(None).is_ok_and(|made| made.value.is_some());
+                        let stores = change
+                            .decide(None, UnixMs::default())
+                            .is_ok_and(|made| made.value.is_some());
                         return Some(if stores {
                             Err(error.into())
                         } else {

@@ -176,12 +176,10 @@ impl Call<'_, '_> {
     /// Answers a request on a key that cannot exist: like a miss, unless it would store a value.
     #[cold]
     fn miss(self, bad_key: Error) -> Called {
-        let mut draft = Draft::new(None, self.moment(), self.session.resp);
+        let draft = Draft::new(None, self.moment(), self.session.resp);
+        let mut draft = draft.with_bad_key(Some(bad_key.clone()));
         let mut reply = Vec::new();
-        let ran = draft.request(self.command, self.args, &mut reply);
-        if ran.is_err() || draft.finish().is_some_and(|made| made.value.is_some()) {
-            return Err(bad_key);
-        }
+        (draft.request(self.command, self.args, &mut reply)).map_err(|_| bad_key)?;
         self.pipeline.responses.bytes.extend_from_slice(&reply);
         Ok(None)
     }

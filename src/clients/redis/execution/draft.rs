@@ -26,6 +26,8 @@ pub struct Draft<'a> {
     present: Option<Present<'a>>,
     /// The pending write, if a request has changed the key.
     made: Option<Made<'static>>,
+    /// Why the key cannot exist. It is then missing, and takes no value.
+    bad_key: Option<Error>,
     /// How many bytes may still be copied.
     bytes_left: usize,
     moment: Moment,
@@ -36,12 +38,20 @@ impl<'a> Draft<'a> {
     /// Time stands still at `moment` for all requests on this draft.
     pub fn new(present: Option<Present<'a>>, moment: Moment, resp: Resp) -> Self {
         Self {
-            present,
+            // The core that found it may have read the clock a little earlier.
+            present: present.filter(|known| known.expires_at.is_none_or(|at| at > moment.now)),
             made: None,
+            bad_key: None,
             bytes_left: moment.work_bytes_max(),
             moment,
             resp,
         }
+    }
+
+    /// Makes this the draft of a key that cannot exist, if there is a reason.
+    #[must_use]
+    pub fn with_bad_key(self, bad_key: Option<Error>) -> Self {
+        Self { bad_key, ..self }
     }
 
     /// The item as modified so far.
@@ -63,6 +73,11 @@ impl<'a> Draft<'a> {
         self.bytes_left = left.unwrap_or(0);
         left.map(drop)
             .ok_or_else(|| Error::new("the script or transaction runs too many commands or copies too much data; nothing was changed"))
+    }
+
+    /// How many bytes may still be copied.
+    pub fn bytes_left(&self) -> usize {
+        self.bytes_left
     }
 
     /// Whether the copy budget has run out.
@@ -92,6 +107,21 @@ impl<'a> Draft<'a> {
     /// Continues with what is left of another draft's budget.
     pub fn take_budget_of(&mut self, other: &Self) {
         self.bytes_left = other.bytes_left;
+    }
+
+    /// See [`Attributes::script_time`].
+    pub fn script_time(&self) -> Option<u64> {
+        let made = self.made.as_ref();
+        let made = made.and_then(|made| Attributes::of(&made.attributes).script_time());
+        made.or_else(|| self.present?.attributes.script_time())
+    }
+
+    /// Notes a script's TIME in the value that it has written, if any.
+    pub fn note_script_time(&mut self, unix_micros: u64) {
+        if let Some(made) = self.made.as_mut().filter(|made| made.value.is_some()) {
+            let noted = Attributes::of(&made.attributes).with_script_time(unix_micros);
+            made.attributes = noted.get().bytes().to_vec().into();
+        }
     }
 
     /// Protects a script's result from eviction if it looks like a lock: it is short and expires. No
@@ -126,9 +156,10 @@ impl<'a> Draft<'a> {
         let before = self.made.clone();
         // Scripts read replies in RESP2, whatever their client speaks.
         let resp = std::mem::replace(&mut self.resp, Resp::V2);
-        let has_looked = std::mem::replace(&mut self.moment.has_looked, true);
+        let moment = self.moment;
+        self.moment = moment.in_script();
         let result = run(self);
-        (self.resp, self.moment.has_looked) = (resp, has_looked);
+        (self.resp, self.moment) = (resp, moment);
         if result.is_err() {
             self.made = before;
         }
@@ -187,7 +218,7 @@ impl<'a> Draft<'a> {
     /// As [`Draft::request`].
     pub fn change(&mut self, change: &dyn Decide) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
-        self.adopt(change.decide(self.present()).ok(), 0)
+        self.adopt(change.decide(self.present(), self.moment.now).ok(), 0)
     }
 
     fn lookup<'d>(&'d self, args: Args<'d>) -> Lookup<'d> {
@@ -211,6 +242,12 @@ impl<'a> Draft<'a> {
     /// Makes a request's write, if it has one, the state of the draft.
     fn adopt(&mut self, made: Option<Made<'static>>, reply_bytes: usize) -> Result<(), Error> {
         let value = made.as_ref().and_then(|made| made.value.as_ref());
+        if let Some(bad_key) = &self.bad_key {
+            return match value {
+                Some(_) => Err(bad_key.clone()),
+                None => self.charge(reply_bytes),
+            };
+        }
         let (bytes, bytes_max) = (
             value.map_or(0, |value| value.len()),
             self.moment.value_bytes_max as usize,
@@ -260,7 +297,7 @@ impl<'a> Draft<'a> {
                 (Condition::Any, put)
             }
         };
-        let made = change.make(condition, present);
+        let made = change.make(condition, present, self.moment.now);
         let outcome = match &made {
             Ok(made) => change.outcome(Version::ZERO, made.number),
             Err(unchanged) => unchanged.outcome(present.map(|known| known.version)),

@@ -12,7 +12,7 @@ use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
-use crate::clock::Version;
+use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::pipeline::Replier;
@@ -47,9 +47,13 @@ impl Decide for Plan {
         matches!(self.work, Work::Watch(_))
     }
 
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
         let version = present.map(|known| known.version);
-        let mut draft = Draft::new(present, self.moment, self.resp);
+        let mut draft = Draft::new(present, self.moment.at(now), self.resp);
         let reply = &mut *self.reply.get();
         reply.clear();
         let done = match &self.work {

@@ -8,8 +8,8 @@
 //! | [`recent`] | the scripts that a connection need not look up again |
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
-//! from SCRIPT LOAD is protected from eviction, and FLUSHALL stores them again. One from EVAL is
-//! evicted when unused, as in Redis: programs that generate scripts would fill the protected share.
+//! from SCRIPT LOAD is protected from eviction. One from EVAL is evicted when unused, as in Redis:
+//! programs that generate scripts would fill the protected share. Both outlive FLUSHALL.
 //!
 //! ```text
 //!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► on all its keys
@@ -154,6 +154,8 @@ struct Pending {
 struct ToRun {
     /// The first key, in stored form.
     key: Option<Box<[u8]>>,
+    /// Why the first key cannot exist. The script may still run, as long as it stores nothing there.
+    bad_key: Option<Error>,
     /// All keys, if the script may access more than the first.
     several: Option<several_keys::Keys>,
     command: &'static Row,
@@ -210,7 +212,8 @@ impl ToRun {
         let first = keys.from(0).next().map(|key| call.session.stored(key));
         let may_span = may_span_keys(call.command, call.args, &moment);
         Ok(Self {
-            key: first.transpose()?.map(|key| (&*key).into()),
+            bad_key: first.clone().and_then(Result::err),
+            key: first.and_then(Result::ok).map(|key| (&*key).into()),
             several: may_span.then(|| several_keys::Keys::of(call, keys)),
             command: call.command,
             args: OwnedArgs::new(call.args),
@@ -230,17 +233,17 @@ impl ToRun {
             publisher: self.publisher,
             seed: fresh_seed(),
         };
-        Invocation::new(request, self.args, self.moment)
+        Invocation::new(request, self.args, self.moment, self.bad_key)
     }
 
     /// Runs the script at once, if that needs no other core or node and overtakes no request.
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
         if lua::last_cpu_time().is_some() {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
-            return Ok(job(self.stage(script)));
+            return self.stage(script).map(job);
         }
         let (pipeline, config) = (call.pipeline, call.cluster.config());
-        if self.key.is_none() {
+        if self.key.is_none() && self.several.is_none() {
             let invocation = self.invocation(script);
             invocation.run_without_keys(&mut pipeline.responses);
             return Ok(Stage::after_reply(&invocation).and_then(job));
@@ -252,7 +255,7 @@ impl ToRun {
                 && KeyHash::of(key).partition().core(config.cores) == config.core
         };
         let Some(key) = self.key.take_if(is_here) else {
-            return Ok(job(self.stage(script)));
+            return self.stage(script).map(job);
         };
         let format = RedisFormat {
             reply: Reply::Number,
@@ -274,14 +277,17 @@ impl ToRun {
     }
 
     /// The stage that runs the script.
-    fn stage(mut self, script: Arc<Script>) -> Stage {
+    fn stage(mut self, script: Arc<Script>) -> Result<Stage, Error> {
         let (key, several) = (self.key.take(), self.several.take());
         let invocation = self.invocation(script);
         let Some(key) = key else {
-            return Stage::RunsWithoutKeys(Box::new(invocation));
+            return match several {
+                Some(keys) => Stage::on_all(Arc::new(invocation), keys),
+                None => Ok(Stage::RunsWithoutKeys(Box::new(invocation))),
+            };
         };
         let invocation = invocation.going_on_if(several.is_some());
-        Stage::Runs(Update::new(&key, invocation), several)
+        Ok(Stage::Runs(Update::new(&key, invocation), several))
     }
 }
 
@@ -322,10 +328,7 @@ impl Work {
                 (Stage::Publishes(messages), _) => return Ok(Step::Publish(Arc::new(messages))),
                 (Stage::Runs(mut update, several), _) => match update.step(pipeline, context) {
                     Step::Done => match several.filter(|_| update.decides.wants_other_keys()) {
-                        Some(keys) => Stage::RunsOnAll(Box::new(several_keys::Work::new(
-                            update.decides,
-                            keys,
-                        )?)),
+                        Some(keys) => Stage::on_all(update.decides, keys)?,
                         None => Stage::Replied(update.decides),
                     },
                     step => {
@@ -356,6 +359,11 @@ impl Work {
 }
 
 impl Stage {
+    fn on_all(invocation: Arc<Invocation>, keys: several_keys::Keys) -> Result<Self, Error> {
+        let work = several_keys::Work::new(invocation, keys)?;
+        Ok(Self::RunsOnAll(Box::new(work)))
+    }
+
     /// What is left to do for a script that has replied, if anything.
     fn after_reply(invocation: &Invocation) -> Option<Self> {
         let messages = invocation.take_messages();
@@ -409,7 +417,7 @@ impl Stage {
         if failure.is_none() {
             pending.note.is_stored(&script);
         }
-        Ok(pending.to_run.stage(script))
+        pending.to_run.stage(script)
     }
 }
 

@@ -73,6 +73,11 @@ pub fn stopped() -> Option<Stop> {
     STOP.get()
 }
 
+/// Whether this thread's last run was stopped for its CPU time or memory.
+pub fn exceeded_limit() -> bool {
+    matches!(stopped(), Some(Stop::CpuTime | Stop::Memory))
+}
+
 /// The CPU time of this thread's last run, roughly. `None` if it was too short to be measured.
 pub fn last_cpu_time() -> Option<Duration> {
     let (first, last) = CLOCKS.get()?.readings?;

@@ -32,7 +32,7 @@ mod values;
 use std::time::Duration;
 
 pub use interpreter::{compile, run};
-pub use meter::last_cpu_time;
+pub use meter::{exceeded_limit, last_cpu_time};
 pub use script::{HASH_DIGITS, Script, hash_of};
 
 use super::parser::Args;

@@ -46,7 +46,7 @@ impl Shard {
         self.hits.iter_mut().flat_map(|hits| hits.drain(..))
     }
 
-    /// Counts a hit on another owner as a use of the local item.
+    /// Counts a use of the item that was no [`Shard::get`], such as a hit on another owner.
     pub fn touch(&mut self, hash: KeyHash) {
         let found = self.partitions.with_hash(&self.slab, hash).next();
         match found.filter(|&id| !self.slab[id].is_tombstone()) {

@@ -1,8 +1,5 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
-use std::cell::Cell;
-
-use super::fresh_seed;
 use crate::clients::redis::execution::across::{self, Drafts, Procedure};
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
@@ -13,12 +10,17 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
 };
-use crate::clock::UnixMs;
+use crate::clients::redis::time::{Moment, push_time};
 use crate::cluster::pubsub::Messages;
+use crate::runtime::wall_micros;
 use crate::settings::Scripts;
 
 /// What a command without a key is charged, so that a loop of them ends like any other.
 const KEYLESS_BYTES: usize = 256;
+
+/// A stored time that is further ahead means that the clocks were set back. TIME then follows them,
+/// as in Redis: otherwise it would stand still until they had caught up.
+const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
 
 /// What a run did besides changing its drafts.
 #[derive(Debug, Default)]
@@ -41,8 +43,10 @@ pub struct Commands<'a, 'd> {
     current: usize,
     may_write: bool,
     publisher: &'a Publisher,
-    /// See [`micros_within`]. Set by the first TIME.
-    micros: Option<u64>,
+    /// The latest [`Draft::script_time`] when the run began.
+    stored_time: Option<u64>,
+    /// Set by the first TIME.
+    time: Option<u64>,
     effects: &'a mut Effects,
 }
 
@@ -67,19 +71,13 @@ pub fn runs_without_key(command: &Command) -> bool {
     )
 }
 
-/// The microseconds that TIME adds to a request's millisecond. Sliding windows name their entries by
-/// the time, and would count the requests of one millisecond as one.
-fn micros_within(now: UnixMs) -> u64 {
-    thread_local! {
-        static LAST: Cell<(UnixMs, u64)> = const { Cell::new((UnixMs(0), 0)) };
-    }
-    let micros = match LAST.get() {
-        (last, micros) if last == now => (micros + 1) % 1000,
-        // Other nodes most likely start elsewhere. Half of the range is left for counting up.
-        _ => fresh_seed() % 500,
-    };
-    LAST.set((now, micros));
-    micros
+/// What TIME replies in a script, in Unix microseconds: the wall clock, but later than `stored`, the
+/// time that the key's last script saw. That one may have run on a machine whose clock is ahead.
+fn time_after(stored: Option<u64>, moment: &Moment) -> u64 {
+    let skew_micros = moment.calendar.skew_ms.saturating_mul(1000);
+    let wall = wall_micros().saturating_add_signed(skew_micros.saturating_neg());
+    let stored = stored.filter(|stored| stored.saturating_sub(wall) <= TIME_LEAD_MICROS_MAX);
+    stored.map_or(wall, |stored| wall.max(stored + 1))
 }
 
 impl<'a, 'd> Commands<'a, 'd> {
@@ -94,19 +92,26 @@ impl<'a, 'd> Commands<'a, 'd> {
         Self {
             table,
             keys,
+            stored_time: drafts.iter().filter_map(Draft::script_time).max(),
             drafts,
             current: 0,
             may_write,
             publisher,
-            micros: None,
+            time: None,
             effects,
         }
     }
 
     /// Judges what the script has left in its keys. Call it once the script has succeeded.
-    pub fn protect_locks(&mut self) {
-        if self.effects.first_written.is_some() {
-            self.drafts.iter_mut().for_each(Draft::protect_lock);
+    pub fn finish(&mut self) {
+        if self.effects.first_written.is_none() {
+            return;
+        }
+        for draft in self.drafts.iter_mut() {
+            draft.protect_lock();
+            if let Some(time) = self.time.or(self.stored_time) {
+                draft.note_script_time(time);
+            }
         }
     }
 
@@ -143,8 +148,8 @@ impl<'a, 'd> Commands<'a, 'd> {
                 _ if command.writes() => self.publish(command, args, reply)?,
                 ("time", _) => {
                     let moment = self.drafts[0].moment();
-                    let micros = self.micros.get_or_insert_with(|| micros_within(moment.now));
-                    moment.push_time(*micros, reply);
+                    let first = || time_after(self.stored_time, &moment);
+                    push_time(*self.time.get_or_insert_with(first), reply);
                 }
                 (_, 1) => push_word(reply, "PONG"),
                 _ => push_bulk(reply, args.get(1)),

@@ -14,6 +14,7 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
+use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
@@ -111,7 +112,7 @@ impl Request {
             effects,
         );
         lua::run(&self.script, input, &mut commands, reply)?;
-        commands.protect_locks();
+        commands.finish();
         Ok(())
     }
 }
@@ -122,6 +123,8 @@ pub struct Invocation {
     pub request: Request,
     pub args: OwnedArgs,
     moment: Moment,
+    /// Why its first key cannot exist.
+    bad_key: Option<Error>,
     /// Whether its job goes on if the script turns to a second key.
     may_go_on: bool,
     ended: Shared<Ended>,
@@ -132,15 +135,18 @@ enum Ended {
     /// With the messages that it has published.
     Replied(Vec<u8>, Messages),
     Failed(Error),
+    /// It exceeded a limit. That is final: another run would hold the core as long again.
+    Stopped(Error),
     WantsOtherKeys,
 }
 
 impl Invocation {
-    pub fn new(request: Request, args: OwnedArgs, moment: Moment) -> Self {
+    pub fn new(request: Request, args: OwnedArgs, moment: Moment, bad_key: Option<Error>) -> Self {
         Self {
             request,
             args,
             moment,
+            bad_key,
             may_go_on: false,
             ended: Ended::Replied(Vec::new(), Messages::default()).into(),
         }
@@ -166,13 +172,13 @@ impl Invocation {
     pub fn take_messages(&self) -> Messages {
         match &mut *self.ended.get() {
             Ended::Replied(_, messages) => std::mem::take(messages),
-            Ended::Failed(_) | Ended::WantsOtherKeys => Messages::default(),
+            Ended::Failed(_) | Ended::Stopped(_) | Ended::WantsOtherKeys => Messages::default(),
         }
     }
 
-    /// Runs a script that declares no key, and writes its reply.
+    /// Runs a script that declares no key, or a first one that cannot exist, and writes its reply.
     pub fn run_without_keys(&self, responses: &mut Responses) {
-        let _unchanged = self.decide(None);
+        let _unchanged = self.decide(None, self.moment.now);
         self.answer(responses);
     }
 
@@ -180,7 +186,7 @@ impl Invocation {
     fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
             Ended::Replied(reply, _) => responses.bytes.extend_from_slice(reply),
-            Ended::Failed(error) => error.answer(responses),
+            Ended::Failed(error) | Ended::Stopped(error) => error.answer(responses),
             Ended::WantsOtherKeys => {}
         }
     }
@@ -195,14 +201,23 @@ impl Decide for Invocation {
         lua::last_cpu_time().is_some()
     }
 
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
-        let mut draft = Draft::new(present, self.moment, self.request.resp);
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
+        if matches!(*self.ended.get(), Ended::Stopped(_)) {
+            return Err(Unchanged::Unmet);
+        }
+        let draft = Draft::new(present, self.moment.at(now), self.request.resp);
+        let mut draft = draft.with_bad_key(self.bad_key.clone());
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
         *self.ended.get() = match ran {
             Ok(()) => Ended::Replied(reply, effects.messages),
             Err(_) if effects.wants_other_keys && self.may_go_on => Ended::WantsOtherKeys,
+            Err(error) if lua::exceeded_limit() || draft.is_exhausted() => Ended::Stopped(error),
             Err(error) => Ended::Failed(error),
         };
         draft.finish().ok_or(Unchanged::Unmet)

@@ -41,7 +41,10 @@ const ATTEMPTS_MAX: usize = 200;
 
 /// The declared keys of a script in stored form, or why it must not access them all.
 #[derive(Debug)]
-pub struct Keys(Result<Vec<Box<[u8]>>, Error>);
+pub struct Keys(Result<Arc<[Key]>, Error>);
+
+/// A key in stored form, or why it cannot exist.
+type Key = Result<Box<[u8]>, Error>;
 
 impl Keys {
     /// Checks every key. The connection has authorized only the first, which is all that a script
@@ -57,7 +60,7 @@ impl Keys {
             let database = &call.session.database;
             let may = |scope| (call.context.caller).is_some_and(|it| it.may(scope, database, key));
             match may(Scope::Read) && (may(Scope::Write) || !call.command.writes()) {
-                true => Ok((&*call.session.stored(key)?).into()),
+                true => Ok(call.session.stored(key).map(|key| (&*key).into())),
                 false => Err(Error::coded(
                     "NOPERM",
                     "this identity may not access every key that the script declares",
@@ -101,6 +104,7 @@ fn is_same(one: Option<Present<'_>>, other: Option<Present<'_>>) -> bool {
 #[derive(Debug)]
 struct Attempt {
     invocation: Arc<Invocation>,
+    keys: Arc<[Key]>,
     /// By the position of their keys.
     snapshots: Vec<Option<Snapshot>>,
     moment: Moment,
@@ -121,11 +125,10 @@ impl Attempt {
 
     /// Runs the script on the items that `present` gives for each position.
     fn run<'a>(&self, present: impl Fn(usize) -> Option<Present<'a>>) -> Ran {
-        let moment = Moment {
-            has_looked: true,
-            ..self.moment
+        let draft = |position| {
+            let draft = Draft::new(present(position), self.moment.in_script(), Resp::V2);
+            draft.with_bad_key(self.keys[position].as_ref().err().cloned())
         };
-        let draft = |position| Draft::new(present(position), moment, Resp::V2);
         let mut drafts: Vec<_> = (0..self.snapshots.len()).map(draft).collect();
         let (mut effects, mut reply) = (Effects::default(), Vec::new());
         let (request, args) = (&self.invocation.request, self.invocation.args.get());
@@ -159,7 +162,7 @@ enum Verdict {
 }
 
 impl Decide for Write {
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let (attempt, verdict) = (&self.attempt, &mut *self.verdict.get());
         if is_same(present, attempt.present(self.position)) {
             *verdict = Verdict::Unchanged;
@@ -190,10 +193,10 @@ impl Decide for Write {
 #[derive(Debug)]
 pub struct Work {
     invocation: Arc<Invocation>,
-    keys: Vec<Box<[u8]>>,
+    keys: Arc<[Key]>,
     stage: Stage,
     attempts: usize,
-    /// The commands in flight: one for each key, or for each write of the stage.
+    /// The commands in flight: one for each key that can exist, or for each write of the stage.
     asked: Vec<CommandId>,
     /// The writes of the last run, its reply and its messages.
     writes: Vec<Arc<Write>>,
@@ -246,7 +249,10 @@ impl Work {
     ) -> Result<Step, Error> {
         let (fanout, asked) = (&mut pipeline.fanout, std::mem::take(&mut self.asked));
         match self.stage {
-            Stage::Start => self.ask_to_read(fanout)?,
+            Stage::Start => {
+                self.ask_to_read(fanout)?;
+                return Ok(Step::Commands);
+            }
             Stage::Reads => {
                 self.run(&asked, fanout, Moment::of(context))?;
                 self.ask_to_write(Stage::FirstWrite, fanout);
@@ -291,13 +297,16 @@ impl Work {
         self.writes.clear();
         fanout.reset();
         let read = |key| Command::new(key, Action::Get, Consistency::Linearizable);
-        self.asked = self.keys.iter().map(|key| fanout.ask(read(key))).collect();
+        let keys = self.keys.iter().flatten();
+        self.asked = keys.map(|key| fanout.ask(read(key))).collect();
         Ok(())
     }
 
     /// Runs the script on what was read.
     fn run(&mut self, asked: &[CommandId], fanout: &Fanout, moment: Moment) -> Result<(), Error> {
-        let snapshot = |&read| match outcome(fanout, read) {
+        let mut outcomes = asked.iter().map(|&read| outcome(fanout, read));
+        let mut outcome_of = |key: &Key| key.as_ref().ok().and_then(|_| outcomes.next());
+        let snapshot = |key| match outcome_of(key).unwrap_or(Outcome::Missing) {
             Outcome::Found(found) => Ok(Some(Snapshot {
                 version: found.version,
                 value: found.value.bytes().into(),
@@ -308,7 +317,8 @@ impl Work {
         };
         let attempt = Arc::new(Attempt {
             invocation: Arc::clone(&self.invocation),
-            snapshots: asked.iter().map(snapshot).collect::<Result<_, _>>()?,
+            keys: Arc::clone(&self.keys),
+            snapshots: self.keys.iter().map(snapshot).collect::<Result<_, _>>()?,
             moment,
         });
         let Ran { reply, writes } = attempt.run(|position| attempt.present(position));
@@ -336,7 +346,10 @@ impl Work {
         for write in writes {
             let change = Change::Decided(Arc::clone(write) as Arc<dyn Decide>);
             let action = Action::Change(Condition::Any, change);
-            let key = &self.keys[write.position];
+            // The draft of a key that cannot exist has no write.
+            let Ok(key) = &self.keys[write.position] else {
+                continue;
+            };
             let command = Command::new(key, action, Consistency::Linearizable);
             self.asked.push(fanout.ask(command));
         }

@@ -160,6 +160,6 @@ impl Commit {
 
 /// Answers a group that changes nothing.
 fn end_read(group: &Group, present: Option<Present<'_>>) {
-    let _ = group.decide(present);
+    let _ = group.decide(present, group.moment().now);
     group.end(None);
 }

@@ -10,11 +10,12 @@ use crate::clients::redis::execution::Table;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::{self, Source};
+use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
-use crate::clock::Version;
+use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::ApiError;
@@ -95,6 +96,9 @@ struct Progress {
     published: Vec<(usize, Messages)>,
     messages: VecDeque<(usize, Messages)>,
     aborted: Option<Aborted>,
+    /// By request: the error of each script that exceeded a limit, and what its run was charged.
+    /// Later decisions do not run it again.
+    stopped: HashMap<usize, (Error, usize)>,
     /// The room for replies if the client waits for this group; `None` if it runs ahead.
     room: Option<usize>,
     /// What the last decision took of [`Common::spare_bytes`].
@@ -115,6 +119,11 @@ impl Group {
             common: Arc::clone(common),
             progress: Shared::default(),
         }
+    }
+
+    /// The time of the EXEC.
+    pub fn moment(&self) -> Moment {
+        self.common.moment
     }
 
     /// Whether none of its commands has run.
@@ -168,12 +177,7 @@ impl Group {
         self.progress.get().aborted.take()
     }
 
-    fn apply(
-        &self,
-        part: Part,
-        draft: &mut Draft<'_>,
-        published: &mut Vec<(usize, Messages)>,
-    ) -> PartReply {
+    fn apply(&self, part: Part, draft: &mut Draft<'_>, progress: &mut Progress) -> PartReply {
         let Common { table, resp, .. } = *self.common;
         let (command, args) = self.common.requests.get(part.request);
         let mut reply = Vec::new();
@@ -206,8 +210,19 @@ impl Group {
                     publisher: self.common.publisher.clone(),
                     seed: self.common.seed.wrapping_add(part.request as u64),
                 };
-                let messages = request.run(args, draft, &mut reply)?;
-                published.extend((!messages.is_empty()).then_some((part.request, messages)));
+                if let Some((error, charged)) = progress.stopped.get(&part.request) {
+                    let _ = draft.charge(*charged);
+                    return Err(error.clone());
+                }
+                let bytes_left = draft.bytes_left();
+                let messages = request.run(args, draft, &mut reply).inspect_err(|error| {
+                    if lua::exceeded_limit() {
+                        let stopped = (error.clone(), bytes_left - draft.bytes_left());
+                        progress.stopped.insert(part.request, stopped);
+                    }
+                })?;
+                let published = (!messages.is_empty()).then_some((part.request, messages));
+                progress.published.extend(published);
             }
             _ => draft.request(command, args, &mut reply)?,
         }
@@ -221,7 +236,7 @@ impl Group {
     /// If a watched transaction exceeds that budget. Any other one goes on in another write.
     fn apply_rest(&self, progress: &mut Progress, draft: &mut Draft<'_>) -> Result<(), Error> {
         for &part in &self.parts[progress.done..] {
-            match self.apply(part, draft, &mut progress.published) {
+            match self.apply(part, draft, progress) {
                 Err(error) if draft.is_exhausted() => {
                     if matches!(self.access, Access::Watched(_)) {
                         return Err(error);
@@ -261,10 +276,14 @@ impl Decide for Group {
     }
 
     fn was_slow(&self) -> bool {
-        crate::clients::redis::lua::last_cpu_time().is_some()
+        lua::last_cpu_time().is_some()
     }
 
-    fn decide(&self, present: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
         let progress = &mut *self.progress.get();
         progress.decided.clear();
         progress.published.clear();
@@ -276,7 +295,7 @@ impl Decide for Group {
             progress.aborted = Some(Aborted::KeyChanged);
             return Err(Unchanged::Unmet);
         }
-        let mut draft = Draft::new(present, self.common.moment, self.common.resp);
+        let mut draft = Draft::new(present, self.common.moment.at(now), self.common.resp);
         let error = match self.apply_rest(progress, &mut draft) {
             Ok(()) if self.reserve(progress) => return draft.finish().ok_or(Unchanged::Unmet),
             Ok(()) => ApiError::over_budget().into(),

@@ -141,7 +141,7 @@ impl Coordinator {
             else {
                 break;
             };
-            let after = change.make(condition, present);
+            let after = change.make(condition, present, now);
             was_slow = change.was_slow();
             let (mut after, outcome) = match after {
                 Ok(after) => {

@@ -24,7 +24,10 @@ impl Coordinator {
         };
         let mut made = match self.make_here(command, *condition, change, now) {
             Ok(made) => made,
-            Err(unchanged) => return unchanged,
+            Err(unchanged) => {
+                self.local.shard_mut().touch(hash);
+                return unchanged;
+            }
         };
         if !made.attributes.is_empty() {
             let shard = self.local.shard();
@@ -60,7 +63,7 @@ impl Coordinator {
         });
         let resident = || self.local.known(command.hash, command.key);
         let made = match self.is_untouched(command, resident, now) {
-            true => change.make(condition, present),
+            true => change.make(condition, present, now),
             false => Err(Unchanged::Unmet),
         };
         made.map_err(|unchanged| unchanged.outcome(present.map(|known| known.version)))
@@ -125,7 +128,7 @@ impl Coordinator {
             attributes,
             expires_at: newest.expires_at,
         });
-        Some(change.make(*condition, present))
+        Some(change.make(*condition, present, now))
     }
 
     /// An item's value and attributes, if they are on this core.

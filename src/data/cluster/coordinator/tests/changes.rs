@@ -546,7 +546,7 @@ fn increments_whose_write_got_no_answer_are_all_unknown_and_not_repeated() {
 struct SlowScript;
 
 impl Decide for SlowScript {
-    fn decide(&self, _: Option<Present<'_>>) -> Result<Made<'static>, Unchanged> {
+    fn decide(&self, _: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         Ok(Made::default())
     }
 
