@@ -70,6 +70,20 @@ def connect(address):
             time.sleep(0.05)
 
 
+def start_valkey(tests, address, work):
+    """Runs it until the class `tests` is done. Returns its address."""
+    host, port = address.split(":")
+    process = subprocess.Popen(
+        [os.environ["SERVER"], "--bind", host, "--port", port, "--save", "", "--protected-mode", "no"],
+        cwd=work,
+        stdout=subprocess.DEVNULL,
+        preexec_fn=dies_with_us,
+    )
+    tests.addClassCleanup(process.wait)
+    tests.addClassCleanup(process.kill)
+    return address
+
+
 def scripts(name):
     lines = (CORPUS / name).read_text().splitlines()
     return [line.replace("\\N", "\n") for line in lines if line and not line.startswith("-- ")]
@@ -93,16 +107,7 @@ class Compared:
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
         settings = dict(cls.settings, HYPERCACHE_REDIS_CONSISTENCY="QUORUM")
         cls.cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores, **settings))
-        cls.valkey = cls.cluster.address(200, REDIS)
-        host, port = cls.valkey.split(":")
-        process = subprocess.Popen(
-            [os.environ["SERVER"], "--bind", host, "--port", port, "--save", "", "--protected-mode", "no"],
-            cwd=work,
-            stdout=subprocess.DEVNULL,
-            preexec_fn=dies_with_us,
-        )
-        cls.addClassCleanup(process.wait)
-        cls.addClassCleanup(process.kill)
+        cls.valkey = start_valkey(cls, cls.cluster.address(200, REDIS), work)
 
     def clients(self, resp=2):
         clients = [connect(self.cluster.address(1, REDIS)), connect(self.valkey)]
