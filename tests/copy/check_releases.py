@@ -100,10 +100,11 @@ class FromReleases(Check):
         described = {"Content-Type": "text/html", "Content-Encoding": "br"}
         self.client(old).ask("PUT", path(b"page") + "?ttl=1h", b"<p>", described)
 
-        summary = self.copy(url(old), "/dev/null")
+        summary = self.copy(url(old), "/dev/null", exits=1)
         self.assertEqual(summary["copied"], len(odd) + 3)
         self.assertIn("only 0 to 15", " ".join(summary["warnings"]))
-        summary = self.copy(url(old), url(new), "--source-management", url(old, MANAGEMENT))
+        summary = self.copy(url(old), url(new), "--source-management", url(old, MANAGEMENT), exits=1)
+        self.assertIn("memcached flags", summary["warnings"][0])
         self.assertEqual(summary["copied"], len(odd) + 5)
         again = self.cluster(1, SECOND)
         self.copy(url(new), url(again))

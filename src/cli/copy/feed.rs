@@ -118,4 +118,8 @@ impl Observer for Feed<'_> {
     fn warn(&mut self, text: &str) {
         self.report.warn(text);
     }
+
+    fn doubt(&mut self, text: &str) {
+        self.report.doubt(text);
+    }
 }

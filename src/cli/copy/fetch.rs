@@ -61,9 +61,9 @@ impl<'a> Fetcher<'a> {
         report: &'a Report,
     ) -> Self {
         if generation == Generation::Namespaces {
-            report.warn(
+            report.doubt(
                 "this release of the source does not give out tags, memcached flags, keep=true and \
-                 stale periods; upgrade it in place first if its values have any",
+                 stale periods, so the copy lacks them; upgrade it in place first if its values have any",
             );
         }
         Self {

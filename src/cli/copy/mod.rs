@@ -158,7 +158,10 @@ fn copy(
     destination: Destination,
     report: &Report,
 ) -> Result<(), Failure> {
-    let filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
+    let consistency = &options.source_connection.source_consistency;
+    let consistency = consistency.to_ascii_uppercase();
+    let mut filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
+    filter.needs_quorum = consistency != "ONE";
     let first_failure = OnceLock::new();
     let run = |fetcher: Option<Fetcher<'_>>,
                read: &mut dyn FnMut(&mut Feed<'_>) -> Result<(), Failure>| {
@@ -188,10 +191,6 @@ fn copy(
             generation,
             management,
         } => {
-            let consistency = options
-                .source_connection
-                .source_consistency
-                .to_ascii_uppercase();
             let fetcher = Fetcher::new(&server, generation, &consistency, report);
             run(Some(fetcher), &mut |feed| {
                 listing::list(&server, generation, &management, &filter, feed)

@@ -266,8 +266,13 @@ impl Destination {
             .take_while(|_| started.elapsed() < SAMPLE_TIME_MAX)
         {
             let is_there = match self.has(&path) {
-                // The caller may write only.
-                Err(Failure::Denied(_)) => return Ok(()),
+                Err(Failure::Denied(_)) => {
+                    report.warn(
+                        "this identity may not read the destination, \
+                         so the copy cannot tell whether it had room for all keys",
+                    );
+                    return Ok(());
+                }
                 result => result?,
             };
             if expires_at.is_none_or(|at| at > wall_time()) {

@@ -44,7 +44,7 @@ enum Stop {
 
 /// Whether a key that is shown as `text` may match the glob.
 fn has_match(
-    lister: &Lister<'_>,
+    lister: &mut Lister<'_>,
     namespace: &Namespace,
     glob: &[u8],
     text: &str,

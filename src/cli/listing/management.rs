@@ -57,7 +57,7 @@ pub fn list(
         *cursor = Some(next).filter(|next| next > cursor).ok_or(malformed)?;
         for stored in &page.keys {
             let marked = stored.strip_prefix(char::REPLACEMENT_CHARACTER);
-            let marked = marked.filter(|_| generation == Generation::Namespaces);
+            let marked = marked.filter(|_| generation != Generation::Plain);
             has_markers |= marked.is_some();
             match marked.map_or(Some((Namespace::DEFAULT, stored.as_str())), in_namespace) {
                 Some((namespace, text)) if is_lossy(text) => lister.found_lossy(namespace, text)?,
@@ -91,7 +91,7 @@ fn in_namespace(marked: &str) -> Option<(Namespace, &str)> {
 }
 
 /// Finds the members whose listeners are not given: on their own hosts, at the port of the first.
-fn other_members(lister: &Lister<'_>, given: &[Server]) -> Result<Vec<Server>, Failure> {
+fn other_members(lister: &mut Lister<'_>, given: &[Server]) -> Result<Vec<Server>, Failure> {
     let mut known = BTreeSet::new();
     for node in given {
         let id = id_of(node)?;

@@ -20,7 +20,7 @@ use crate::namespace::Namespace;
 use pages::Lister;
 
 /// The namespaces that Redis clients can select.
-const REDIS_DATABASES: u32 = 16;
+pub const REDIS_DATABASES: u32 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
@@ -34,6 +34,8 @@ pub struct Filter {
     pub namespaces: Vec<Namespace>,
     /// In the syntax of Redis.
     pub pattern: Vec<u8>,
+    /// Without it, the keys of the nodes that answer are listed, however few those are.
+    pub needs_quorum: bool,
     matcher: KeyFilter,
 }
 
@@ -44,6 +46,7 @@ impl Filter {
         Self {
             namespaces,
             pattern: pattern.to_vec(),
+            needs_quorum: true,
             matcher: KeyFilter::Redis(pattern.to_vec()),
         }
     }
@@ -57,7 +60,7 @@ impl Filter {
     }
 
     /// What every matching key begins with.
-    fn prefix(&self) -> &[u8] {
+    pub fn prefix(&self) -> &[u8] {
         let mut literals = self.pattern.split(|byte| b"*?[\\".contains(byte));
         literals.next().unwrap_or_default()
     }
@@ -75,6 +78,29 @@ pub trait Observer {
 
     /// Something that the user should know.
     fn warn(&mut self, _text: &str) {}
+
+    /// The listing may lack keys that cannot be named.
+    fn doubt(&mut self, _text: &str) {}
+}
+
+/// Tells what a listing without a quorum lacks. `is_lossy` if some partitions have no owner left.
+fn note_lost_quorum(observer: &mut dyn Observer, is_lossy: bool) {
+    match is_lossy {
+        true => observer.doubt(
+            "no owner of some of the source's keys answers, so those are missing; \
+             bring more of its nodes back, and run the copy again",
+        ),
+        false => observer.warn(
+            "the source has no quorum, so writes that reached only its missing nodes are not copied",
+        ),
+    }
+}
+
+/// The failure of a listing that needs more nodes.
+fn without_quorum(why: &str) -> Failure {
+    Failure::Unavailable(format!(
+        "{why}; copy --source-consistency ONE reads what the other nodes have"
+    ))
 }
 
 pub fn list(
@@ -84,7 +110,8 @@ pub fn list(
     filter: &Filter,
     observer: &mut dyn Observer,
 ) -> Result<(), Failure> {
-    if generation == Generation::Transfer {
+    // Release 0.3.0 scans only with a quorum, but its management listeners list keys without one.
+    if generation == Generation::Transfer && (filter.needs_quorum || management.is_empty()) {
         return partitions::list(server, filter, observer);
     }
     let mut lister = Lister::new(server, filter, observer)?;
@@ -109,7 +136,7 @@ fn namespaces_to_try(
             Vec::from_iter(Some(Namespace::DEFAULT).filter(|one| filter.has_namespace(one)))
         }
         _ if filter.namespaces.is_empty() => {
-            observer.warn(
+            observer.doubt(
                 "the source does not tell its namespaces, so only 0 to 15 are copied; \
                  give --source-management to find all, or name them with --namespace",
             );

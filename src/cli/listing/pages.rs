@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::{Filter, Key, Observer};
+use super::{Filter, Key, Observer, note_lost_quorum, without_quorum};
 use crate::cli::failure::Failure;
 use crate::cli::retry::retrying;
 use crate::cli::server::{Server, cache_path, encoded};
@@ -57,8 +57,8 @@ pub struct Lister<'a> {
     pub filter: &'a Filter,
     pub observer: &'a mut dyn Observer,
     pub members: Vec<Member>,
-    /// How many replicas have each acknowledged write.
-    quorum: usize,
+    /// How many nodes own each key.
+    owners: usize,
     /// Listed keys that have U+FFFD, which may stand for bytes that are not UTF-8.
     pub lossy: BTreeSet<(Namespace, String)>,
 }
@@ -87,26 +87,28 @@ impl<'a> Lister<'a> {
             server,
             filter,
             observer,
-            quorum: cluster.replication.min(cluster.members.len()) / 2 + 1,
+            owners: cluster.replication.min(cluster.members.len()),
             members: cluster.members,
             lossy: BTreeSet::new(),
         })
     }
 
-    /// Fails if some keys may be only on these nodes.
-    pub fn check_silent(&self, silent: &[String]) -> Result<(), Failure> {
-        match silent.len() < self.quorum {
-            true => Ok(()),
-            false => Err(Failure::Unavailable(format!(
-                "cannot list all keys: {} did not answer",
-                silent.join(", ")
-            ))),
+    /// Fails if some keys may be only on these nodes, unless the listing needs no quorum.
+    pub fn check_silent(&mut self, silent: &[String]) -> Result<(), Failure> {
+        if silent.len() <= self.owners / 2 {
+            return Ok(());
         }
+        if self.filter.needs_quorum {
+            let why = format!("cannot list all keys: {} did not answer", silent.join(", "));
+            return Err(without_quorum(&why));
+        }
+        note_lost_quorum(self.observer, silent.len() >= self.owners);
+        Ok(())
     }
 
     /// A page of the keys that match `query`. `None` if the server cannot take this query.
     pub fn page(
-        &self,
+        &mut self,
         namespace: &Namespace,
         query: &[u8],
         cursor: usize,

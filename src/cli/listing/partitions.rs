@@ -4,9 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::{Filter, Key, Observer};
+use super::{Filter, Key, Observer, note_lost_quorum, without_quorum};
 use crate::cli::failure::Failure;
-use crate::cli::server::{Server, encoded};
+use crate::cli::retry::retrying;
+use crate::cli::server::{Response, Server, encoded, is_transient};
 use crate::hash::PARTITION_COUNT;
 use crate::namespace::Namespace;
 
@@ -17,6 +18,8 @@ const KEYS_PER_PAGE: usize = 2000;
 struct Page {
     keys: Vec<Listed>,
     next_cursor: Option<usize>,
+    /// Only a scan without a quorum has it.
+    missing_partitions: Option<usize>,
 }
 
 #[derive(Deserialize)]
@@ -50,13 +53,16 @@ pub fn list(server: &Server, filter: &Filter, observer: &mut dyn Observer) -> Re
             let target = format!(
                 "/v1/scan?cursor={cursor}&partitions={partitions}&match={pattern}{namespace}"
             );
-            let response = server.send_retrying("GET", &target, &[], &[])?;
+            let response = retrying(|| scan(server, &target, filter.needs_quorum))?;
             if response.status == 413 && partitions > 1 {
                 partitions /= 2;
                 continue;
             }
             let malformed = response.malformed();
             let page: Page = response.json()?;
+            if let Some(missing) = page.missing_partitions {
+                note_lost_quorum(observer, missing > 0);
+            }
             if page.keys.len() < KEYS_PER_PAGE / 2 {
                 partitions = PARTITION_COUNT.min(2 * partitions);
             }
@@ -69,4 +75,23 @@ pub fn list(server: &Server, filter: &Filter, observer: &mut dyn Observer) -> Re
         }
     }
     Ok(())
+}
+
+fn scan(server: &Server, target: &str, needs_quorum: bool) -> Result<Response, Failure> {
+    let level = if needs_quorum { "QUORUM" } else { "ONE" };
+    let headers = [("X-Cache-Consistency", level.as_bytes())];
+    let response = server.send("GET", target, &headers, &[])?;
+    if !is_transient(response.status) {
+        return Ok(response);
+    }
+    let failure = response.failure();
+    Err(
+        match response.message().starts_with("cannot list all keys") {
+            false => failure,
+            true if needs_quorum => without_quorum(&failure.to_string()),
+            true => Failure::Unavailable(format!(
+                "{failure}; this release lists keys without a quorum only with --source-management"
+            )),
+        },
+    )
 }

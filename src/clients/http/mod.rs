@@ -257,7 +257,7 @@ fn respond_otherwise(
         Operation::BatchPut => return batch(Kind::Put, request.body),
         Operation::BatchDelete => return batch(Kind::Delete, request.body),
         Operation::Scan => {
-            let request = scan::Request::parse(head.query, caller, context.view)?;
+            let request = scan::Request::parse(head, caller, context.view)?;
             return Ok(Some(Job::Scan(Box::new(request))));
         }
         Operation::Export | Operation::Import => {

@@ -394,6 +394,7 @@ paths:
         - { name: partitions, in: query, description: How many partitions to scan., schema: { type: integer, minimum: 1, default: 16 } }
         - { name: match, in: query, description: A pattern as in Redis. At most 1024 bytes., schema: { type: string, default: "*" } }
         - { name: namespace, in: query, description: All namespaces if absent., schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" } }
+        - { name: X-Cache-Consistency, in: header, description: "With ONE, a scan without a quorum lists what the nodes that answer have. Any other value, or none, needs a quorum.", schema: { type: string } }
       responses:
         "200":
           description: OK
@@ -413,6 +414,7 @@ paths:
                         key: { type: string }
                         key_base64: { type: string, description: In place of a key that is not UTF-8. }
                   next_cursor: { type: [ integer, "null" ], description: Null after the last partition. }
+                  missing_partitions: { type: integer, description: Only without a quorum. How many of the partitions have no owner that answered. }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }

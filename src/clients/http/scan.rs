@@ -2,8 +2,11 @@
 //!
 //! Unlike a [listing](super::list), a scan has no limit, keeps keys that are not UTF-8 intact, and
 //! returns every key that exists throughout it, because keys never change partition.
+//!
+//! It needs a quorum, unless the request itself asks for ONE: the node's default does not count.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,10 +15,10 @@ use serde::Serialize;
 use crate::auth::{Identity, Scope};
 use crate::clients::keyspace::keys;
 use crate::clients::keyspace::scan::{self, KeyScan, number};
-use crate::cluster::View;
+use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId};
-use crate::http::{Query, Status};
+use crate::http::{Head, Query, Status};
 use crate::namespace::{self, Namespace};
 use crate::server::{ApiError, ResponseWriter};
 
@@ -26,13 +29,17 @@ pub struct Request {
     pub scan: scan::Request,
     /// `None` for all.
     namespace: Option<Namespace>,
-    next_cursor: Option<usize>,
+    partitions: Range<usize>,
+    needs_quorum: bool,
 }
 
 #[derive(Serialize)]
 struct ScanResponse<'a> {
     keys: Vec<Listed<'a>>,
     next_cursor: Option<usize>,
+    /// Without a quorum: how many of the partitions have no owner that answered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    missing_partitions: Option<usize>,
 }
 
 #[derive(Serialize)]
@@ -50,11 +57,11 @@ impl Request {
     /// 400 for an invalid parameter, or for all namespaces while a node is too old to scan them.
     /// 403 unless the caller may read all keys that are scanned. 503 before this node has joined.
     pub fn parse(
-        query: Option<&[u8]>,
+        head: &Head<'_>,
         caller: Option<&Identity>,
         view: &View,
     ) -> Result<Self, ApiError> {
-        let given = |name: &str| Query::first(query, name.as_bytes());
+        let given = |name: &str| Query::first(head.query, name.as_bytes());
         let number = |name, least| {
             given(name)
                 .map(|value| number(name, &value, least))
@@ -90,15 +97,18 @@ impl Request {
         Ok(Self {
             scan,
             namespace,
-            next_cursor: (end < PARTITION_COUNT).then_some(end),
+            partitions: start..end,
+            needs_quorum: head.consistency.and_then(Consistency::parse) != Some(Consistency::One),
         })
     }
 
     /// Merges the finished scans and writes the page; `silent` names the nodes that did not answer.
     pub fn respond(&self, scans: Vec<KeyScan>, silent: &[String], writer: &mut ResponseWriter<'_>) {
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
-        let owners = writer.context.view.owners(PartitionId::FIRST).len();
-        if silent.len() >= Consistency::Quorum.needed(owners) {
+        let view = writer.context.view;
+        let has_quorum =
+            silent.len() < Consistency::Quorum.needed(view.owners(PartitionId::FIRST).len());
+        if !has_quorum && self.needs_quorum {
             let message = format!("cannot list all keys: {} did not answer", silent.join(", "));
             return writer.error(&ApiError::unavailable(message));
         }
@@ -110,9 +120,24 @@ impl Request {
         }
         let body = ScanResponse {
             keys: keys.iter().filter_map(|key| self.listed(key)).collect(),
-            next_cursor: self.next_cursor,
+            next_cursor: Some(self.partitions.end).filter(|&end| end < PARTITION_COUNT),
+            missing_partitions: (!has_quorum).then(|| self.missing_partitions(view, silent)),
         };
         writer.json(Status::Ok, &body);
+    }
+
+    /// An owner that restarted empty, and has not copied its data since, does not count.
+    fn missing_partitions(&self, view: &View, silent: &[String]) -> usize {
+        let has_keys = |&owner: &NodeIx| {
+            view.node(owner)
+                .is_some_and(|node| node.holding && !silent.iter().any(|id| **id == *node.id))
+        };
+        let scanned = PartitionId::all()
+            .take(self.partitions.end)
+            .skip(self.partitions.start);
+        scanned
+            .filter(|&partition| !view.owners(partition).iter().any(has_keys))
+            .count()
     }
 
     /// `None` for a key that clients cannot address, such as a script's.

@@ -319,6 +319,7 @@ fn a_destination_that_evicts_what_it_got_is_reported() {
 fn each_end_has_its_own_token_and_scopes_are_enforced() {
     let folder = Folder::new();
     let tokens = "tokens: [{id: all, token: all, scopes: [read, write]}, \
+        {id: writer, token: writer, scopes: [write]}, \
         {id: shop, token: shop, scopes: [read:shop, write:shop]}]";
     let policy = folder.file("policy", tokens);
     let [source, destination] =
@@ -342,6 +343,9 @@ fn each_end_has_its_own_token_and_scopes_are_enforced() {
         (&json!(1), &json!({"refused": 1}))
     );
     copy(&from, &to, &["--token", "shop", "-n", "shop"]).exits(0);
+    copy(&from, &to, &["--source-token", "all", "--token", "writer"])
+        .exits(0)
+        .complains("cannot tell whether it had room");
 }
 
 #[test]
@@ -434,4 +438,36 @@ fn a_copy_between_clusters_survives_the_loss_of_a_node_at_each_end() {
             "v"
         );
     }
+}
+
+/// Copies at ONE from the only node that is left of a cluster with 200 keys. Also returns how many
+/// of them it owns.
+fn rescue(nodes: usize) -> (Ran, usize) {
+    let mut source = Cluster::start(nodes, &[("HYPERCACHE_WRITE_CONSISTENCY", "ALL")]);
+    fill(&mut source.connect(0), 200);
+    let owned = (0..200).filter(|key| source.owners(&format!("k{key}")).contains(&0));
+    let owned = owned.count();
+    (1..nodes).for_each(|node| source.kill(node));
+    source.await_state(0, 1, "dead");
+    assert_eq!(source.connect(0).get("/v1/scan").status, 503);
+    let from = format!("http://{}", source.address(0, API));
+    (
+        copy(&from, "/dev/null", &["--source-consistency", "ONE"]),
+        owned,
+    )
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_source_without_quorum_is_read_at_one() {
+    let copied = rescue(3).0.exits(0).complains("no quorum");
+    assert_eq!(copied.json()["copied"], 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_without_an_owner_make_a_copy_at_one_incomplete() {
+    let (copied, owned) = rescue(5);
+    let copied = copied.exits(1).complains("no owner");
+    assert_eq!(copied.json()["copied"], owned);
 }
