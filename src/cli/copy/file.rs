@@ -5,7 +5,8 @@
 //!  block: length, its complement, records, checksum
 //! ```
 //!
-//! Each checksum is the seed of the next, so a lost or misplaced block is noticed too.
+//! Each checksum is the seed of the next, so a lost or misplaced block is noticed too. The whole
+//! may be inside gzip.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, ErrorKind, IsTerminal, Read, Seek, Write};
@@ -13,6 +14,9 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use flate2::Compression;
+use flate2::bufread::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Item;
@@ -25,6 +29,16 @@ use crate::clients::keyspace::record;
 const MAGIC: &[u8; 8] = b"HCBACKUP";
 const VERSION: u32 = 1;
 
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+
+/// The compressors that are not built in, and how their files begin.
+const COMPRESSORS: [(&str, &[u8]); 4] = [
+    ("zstd", b"\x28\xb5\x2f\xfd"),
+    ("xz", b"\xfd7zXZ\0"),
+    ("bzip2", b"BZh"),
+    ("lz4", b"\x04\x22\x4d\x18"),
+];
+
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error)]
 enum Flaw {
@@ -32,6 +46,8 @@ enum Flaw {
     Foreign,
     #[error("is a Redis dump; load it into a Redis server, and copy from there")]
     RedisDump,
+    #[error("is compressed with {0}; use a pipe: {0} -dc FILE | hypercache copy - DESTINATION")]
+    Compressed(&'static str),
     #[error(
         "has format version {0}, and this release reads version {VERSION}; use a later release"
     )]
@@ -42,6 +58,8 @@ enum Flaw {
     Damaged(u64),
     #[error("is damaged: more data follows its last block")]
     Overlong,
+    #[error("does not exist; for a server, write http:// or redis:// before its address")]
+    Missing,
     #[error("cannot be read: {0}")]
     Unreadable(io::Error),
 }
@@ -50,6 +68,7 @@ impl From<io::Error> for Flaw {
     fn from(error: io::Error) -> Self {
         match error.kind() {
             ErrorKind::UnexpectedEof => Self::Torn,
+            ErrorKind::NotFound => Self::Missing,
             _ => Self::Unreadable(error),
         }
     }
@@ -73,6 +92,8 @@ impl<R: Read> Blocks<R> {
             .read_to_end(&mut magic)?;
         if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
             return Err(Flaw::RedisDump);
+        } else if let Some((name, _)) = COMPRESSORS.iter().find(|(_, own)| magic.starts_with(own)) {
+            return Err(Flaw::Compressed(name));
         } else if !MAGIC.starts_with(&magic) {
             return Err(Flaw::Foreign);
         }
@@ -121,10 +142,24 @@ fn array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
     input.read_exact(&mut bytes).map(|()| bytes)
 }
 
+/// The contents decide, not the name: a pipe has none.
+fn decompressed(mut file: File) -> io::Result<Box<dyn Read>> {
+    let mut magic = Vec::new();
+    (&mut file)
+        .take(GZIP_MAGIC.len() as u64)
+        .read_to_end(&mut magic)?;
+    let is_gzip = magic == GZIP_MAGIC;
+    let input = BufReader::new(io::Cursor::new(magic).chain(file));
+    Ok(match is_gzip {
+        true => Box::new(MultiGzDecoder::new(input)),
+        false => Box::new(input),
+    })
+}
+
 pub struct Reader {
     name: String,
-    blocks: Blocks<BufReader<File>>,
-    /// `None` for a stream.
+    blocks: Blocks<Box<dyn Read>>,
+    /// Without compression. `None` for a stream.
     bytes: Option<u64>,
 }
 
@@ -151,12 +186,12 @@ impl Reader {
             let mut bytes = None;
             if file.metadata()?.is_file() {
                 let start = file.stream_position()?;
-                let mut blocks = Blocks::start(BufReader::new(&file))?;
+                let mut blocks = Blocks::start(decompressed(file.try_clone()?)?)?;
                 while blocks.next()?.is_some() {}
                 bytes = Some(blocks.offset);
                 file.seek(io::SeekFrom::Start(start))?;
             }
-            Ok((Blocks::start(BufReader::new(file))?, bytes))
+            Ok((Blocks::start(decompressed(file)?)?, bytes))
         };
         match start() {
             Ok((blocks, bytes)) => Ok(Self {
@@ -193,9 +228,39 @@ fn refused(name: &str, flaw: &Flaw) -> Failure {
     Failure::Failed(format!("{name} {flaw}"))
 }
 
+enum Output {
+    Plain(File),
+    Gzip(Box<GzEncoder<File>>),
+}
+
+impl Output {
+    /// A name that ends in `.gz` asks for compression.
+    fn new(name: &str, file: File) -> Self {
+        match name.ends_with(".gz") {
+            // The workers take turns at the file, so a higher level would slow the whole copy.
+            true => Self::Gzip(GzEncoder::new(file, Compression::fast()).into()),
+            false => Self::Plain(file),
+        }
+    }
+
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(file) => file.write_all(bytes),
+            Self::Gzip(encoder) => encoder.write_all(bytes),
+        }
+    }
+
+    fn finish(self) -> io::Result<File> {
+        match self {
+            Self::Plain(file) => Ok(file),
+            Self::Gzip(encoder) => encoder.finish(),
+        }
+    }
+}
+
 pub struct Writer {
     name: String,
-    output: File,
+    output: Output,
     /// `None` for a stream.
     draft: Option<Draft>,
     checksum: u64,
@@ -274,6 +339,7 @@ impl Writer {
 
     fn new(name: String, output: io::Result<File>, draft: Option<Draft>) -> Result<Self, Failure> {
         let head = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
+        let output = output.map(|file| Output::new(&name, file));
         let output = output.and_then(|mut output| output.write_all(&head).map(|()| output));
         Ok(Self {
             output: output.map_err(|error| unwritable(&name, &error))?,
@@ -314,10 +380,8 @@ impl Writer {
             self.write_block()?;
         }
         self.write_block()?;
-        let published = self
-            .draft
-            .as_ref()
-            .map_or(Ok(()), |draft| draft.publish(&self.output));
+        let publish = |file| self.draft.map_or(Ok(()), |draft| draft.publish(&file));
+        let published = self.output.finish().and_then(publish);
         published.map_err(|error| unwritable(&self.name, &error))
     }
 }

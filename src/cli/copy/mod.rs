@@ -11,7 +11,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`place`] | what the arguments name |
+//! | [`place`], [`overlap`] | what the arguments name, and that no file has two roles |
 //! | [`feed`] | cuts what is read into batches, at the allowed rate |
 //! | [`fetch`], [`store`] | read and write the items of an HTTP server |
 //! | [`redis`], [`mod@file`] | Redis as a source; backup files |
@@ -20,6 +20,7 @@
 mod feed;
 mod fetch;
 mod file;
+mod overlap;
 mod place;
 mod redis;
 mod report;
@@ -69,8 +70,10 @@ enum Destination {
 }
 
 pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
+    let to = Place::of(&options.destination).map(overlap::destination);
     // Standard output may carry the backup.
-    let print = |text: &str| match options.destination == "-" {
+    let carries_backup = matches!(to, Ok(Place::Standard));
+    let print = |text: &str| match carries_backup {
         true => output::to_standard_error(text),
         false => drop(output::line(text)),
     };
@@ -79,7 +82,7 @@ pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
             print(&json!({"complete": false, "error": failure.to_string()}).to_string());
         }
     };
-    let (source, destination, report) = open(options).inspect_err(refuse)?;
+    let (source, destination, report) = to.and_then(|to| open(options, to)).inspect_err(refuse)?;
     let copied = copy(options, source, destination, &report);
     let summary = report.finish(copied.as_ref().err());
     print(&if json {
@@ -92,11 +95,10 @@ pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
 }
 
 /// Checks both ends before anything is written.
-fn open(options: &Copy) -> Result<(Source, Destination, Report), Failure> {
-    let (from, to) = (
-        Place::of(&options.source)?,
-        Place::of(&options.destination)?,
-    );
+fn open(options: &Copy, to: Place) -> Result<(Source, Destination, Report), Failure> {
+    let from = Place::of(&options.source)?;
+    overlap::check(&from, &to, options)?;
+    let warning = to.may_mean_a_host(&from);
     let access = Access::of(&options.connection)?;
     let source = open_source(from, options, access.clone())?;
     retry::catch_signals()
@@ -116,11 +118,11 @@ fn open(options: &Copy) -> Result<(Source, Destination, Report), Failure> {
             ));
         }
     };
-    Ok((
-        source,
-        destination,
-        Report::start(options.report.as_deref(), options.quiet)?,
-    ))
+    let report = Report::start(options.report.as_deref(), options.quiet)?;
+    if let Some(warning) = warning {
+        report.warn(&warning);
+    }
+    Ok((source, destination, report))
 }
 
 fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, Failure> {

@@ -1,6 +1,7 @@
 //! What the source or the destination of a copy is.
 
 use std::ffi::OsStr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::cli::failure::Failure;
@@ -45,13 +46,39 @@ impl Place {
             _ => Ok(Self::File(argument.into())),
         }
     }
+
+    /// A warning for a destination that is taken for a file, in what looks like a restore. Only DNS
+    /// could tell `cache` the host from `cache` the file.
+    pub fn may_mean_a_host(&self, source: &Self) -> Option<String> {
+        let (Self::File(path), Self::File(_) | Self::Standard) = (self, source) else {
+            return None;
+        };
+        let name = path.to_str()?;
+        let is_file = name.contains('/') || name.ends_with(".gz") || name.ends_with(".backup");
+        (!is_file).then(|| {
+            format!("{name} is taken for a file; to restore to a server, write http://{name}:8080")
+        })
+    }
 }
 
 fn looks_like_address(text: &str) -> bool {
     let first = text.split('/').next().unwrap_or_default();
-    first
+    let has_port = first
         .rsplit_once(':')
-        .is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port >= 80))
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port >= 80));
+    // Only the whole text counts, because folders of backups are often named after hosts.
+    let host = text
+        .rsplit('@')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let is_host = host == "localhost"
+        || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+        || [".svc", ".cluster.local"]
+            .iter()
+            .any(|end| host.ends_with(end));
+    let has_torn_scheme = ["http:", "https:", "redis:", "rediss:"].contains(&first);
+    has_port || has_torn_scheme || is_host && first == text
 }
 
 #[cfg(test)]
@@ -66,6 +93,11 @@ mod tests {
             "10.0.0.1:6379/2",
             "[::1]:8080",
             "ftp://host",
+            "localhost",
+            "user:password@10.0.0.1",
+            "[::1]",
+            "cache.prod.svc",
+            "http:/host",
         ] {
             assert_eq!(place(address), None, "{address}");
         }
@@ -75,6 +107,9 @@ mod tests {
             "/tmp/a:8080",
             "backup-12:30",
             "./local",
+            "./localhost",
+            "10.0.0.1/backup",
+            "backups/cache.prod.svc",
         ] {
             assert_eq!(place(file), Some(Place::File(file.into())));
         }

@@ -1,9 +1,13 @@
 //! `copy` between nodes and files.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use super::{Ran, closed_port, command, run, run_with, url};
@@ -207,6 +211,7 @@ fn a_torn_damaged_or_foreign_file_is_refused_by_name_before_anything_is_written(
         (changed(whole.len() - 100), "is damaged"),
         (changed(8), "has format version 3"),
         (b"REDIS0011".to_vec(), "is a Redis dump"),
+        (b"\x28\xb5\x2f\xfd".to_vec(), "is compressed with zstd"),
         (b"key,value\n".to_vec(), "is not a hypercache backup"),
     ] {
         fs::write(&file, bytes).unwrap();
@@ -238,6 +243,89 @@ fn a_backup_can_go_through_a_pipe_from_and_to_the_local_node() {
         .complains("standard input is torn");
     restore(&backup).exits(0);
     assert_eq!(count(&mut destination.connect()), 3);
+}
+
+#[test]
+fn gzip_is_written_by_name_and_read_by_contents() {
+    let (source, folder) = (filled(3), Folder::new());
+    let (file, mut plain) = (folder.path("backup.gz"), Vec::new());
+    copy(&url(&source), &file, &[]).exits(0);
+    let written = fs::read(&file).unwrap();
+    GzDecoder::new(&written[..])
+        .read_to_end(&mut plain)
+        .unwrap();
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+    encoder.write_all(&plain).unwrap();
+    let packed = encoder.finish().unwrap();
+    // Release 0.3.0 did not compress, whatever the name.
+    for bytes in [&written, &plain, &packed] {
+        fs::write(&file, bytes).unwrap();
+        assert_eq!(copy(&file, "/dev/null", &[]).exits(0).json()["copied"], 3);
+        let piped = run_with(&["copy", "--json", "-", "/dev/null"], &[], bytes);
+        assert_eq!(piped.exits(0).json()["copied"], 3);
+    }
+    fs::write(&file, &written[..written.len() - 1]).unwrap();
+    copy(&file, "/dev/null", &[]).exits(3).complains("is torn");
+}
+
+#[test]
+fn standard_output_by_another_name_gets_only_the_backup() {
+    let (source, folder) = (filled(3), Folder::new());
+    for name in ["/dev/stdout", "/dev/fd/1"] {
+        let piped = copy(&url(&source), name, &[]).exits(0).0.stdout;
+        run_with(&["copy", "-", "/dev/null"], &[], &piped).exits(0);
+        let file = folder.path("backup");
+        let mut redirected = command(&["copy", &url(&source), name], &[]);
+        redirected.stdout(File::create(&file).unwrap());
+        Ran(redirected.output().unwrap()).exits(0);
+        assert_eq!(copy(&file, "/dev/null", &[]).exits(0).json()["copied"], 3);
+    }
+    copy(&url(&source), "/dev/stderr", &[])
+        .exits(2)
+        .complains("standard error");
+}
+
+#[test]
+fn a_report_overwrites_no_other_file_of_the_copy() {
+    let (source, folder) = (filled(3), Folder::new());
+    let (node, token) = (url(&source), folder.file("token", "secret"));
+    let [file, link, new] = ["backup", "link", "new"].map(|name| folder.path(name));
+    copy(&node, &file, &[]).exits(0);
+    fs::hard_link(&file, &link).unwrap();
+    let whole = fs::read(&file).unwrap();
+    for (from, to, report, role) in [
+        (&*file, &*node, &*link, "the source"),
+        ("-", &node, &file, "the source"),
+        (&node, &file, &file, "the destination"),
+        (&node, &new, &new, "the destination"),
+        (&node, "-", "/dev/stdout", "the destination"),
+        (&node, &new, &token, "a file of credentials"),
+    ] {
+        let options = ["--report", report, "--overwrite", "--token-file", &token];
+        let mut copy = command(&[&["copy", from, to], &options[..]].concat(), &[]);
+        let ran = Ran(copy.stdin(File::open(&file).unwrap()).output().unwrap());
+        ran.exits(2).complains(&format!("would overwrite {role}"));
+        assert_eq!(fs::read(&file).unwrap(), whole);
+    }
+    copy(&file, "/dev/null", &["--report", "/dev/null"]).exits(0);
+}
+
+#[test]
+fn a_bare_host_is_not_silently_a_file() {
+    let (source, folder) = (filled(1), Folder::new());
+    copy(&url(&source), &folder.path("backup"), &[]).exits(0);
+    let restore = |to| {
+        let mut restore = command(&["copy", "backup", to], &[]);
+        Ran(restore.current_dir(folder.path("")).output().unwrap())
+    };
+    for host in ["localhost", "127.0.0.1"] {
+        restore(host).exits(2).complains("write http://");
+    }
+    assert_eq!(fs::read_dir(folder.path("")).unwrap().count(), 1);
+    restore("cache").exits(0).complains("http://cache:8080");
+    copy("old-cache", "/dev/null", &[])
+        .exits(3)
+        .complains("write http://");
 }
 
 #[test]
