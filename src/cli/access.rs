@@ -10,7 +10,7 @@ use crate::auth::token_file;
 
 #[derive(Clone)]
 pub struct Access {
-    /// A bearer token, or a Redis password.
+    /// A bearer token.
     pub token: Option<String>,
     pub ca_pem: Option<Vec<u8>>,
     pub cert_and_key_pem: Option<(Vec<u8>, Vec<u8>)>,
@@ -42,6 +42,10 @@ impl Access {
     pub fn for_source(mut self, options: &SourceConnection) -> Result<Self, Failure> {
         let file = options.source_token_file.as_deref();
         self.token = token("--source-token-file", file, &options.source_token)?.or(self.token);
+        self.with_source_tls(options)
+    }
+
+    pub fn with_source_tls(mut self, options: &SourceConnection) -> Result<Self, Failure> {
         if let Some(path) = &options.source_cacert {
             self.ca_pem = Some(read("--source-cacert", path)?);
         }

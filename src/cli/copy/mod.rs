@@ -60,7 +60,7 @@ enum Source {
         generation: Generation,
         management: Vec<Server>,
     },
-    Redis(redis::Source),
+    Redis(Box<redis::Source>),
     File(file::Reader),
 }
 
@@ -142,12 +142,7 @@ fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, F
             }
         }
         Place::Redis(url) => {
-            // A token of hypercache is not for Redis to see.
-            let access = Access {
-                token: None,
-                ..access
-            };
-            Source::Redis(redis::Source::open(&url, &access.for_source(own)?)?)
+            Source::Redis(redis::Source::open(&url, access, own, &options.namespaces)?.into())
         }
         Place::File(path) => Source::File(file::Reader::open(&path)?),
         Place::Standard => Source::File(file::Reader::of_standard_input()?),
@@ -198,7 +193,7 @@ fn copy(
                 listing::list(&server, generation, &management, &filter, feed)
             });
         }
-        Source::Redis(redis) => run(None, &mut |feed| redis.read(&filter, feed)),
+        Source::Redis(mut redis) => run(None, &mut |feed| redis.read(&filter, feed)),
         Source::File(mut file) => run(None, &mut |feed| file.read(&filter, feed)),
     }
     match (first_failure.into_inner(), destination) {

@@ -1,416 +1,311 @@
 //! Reads Redis or Valkey, alone or as a cluster, with SCAN. The server keeps serving its clients.
+//!
+//! | file | |
+//! |---|---|
+//! | [`connection`], [`tls`] | sockets and the login |
+//! | [`session`], [`members`] | what each server allows; new connections after closed ones |
+//! | [`databases`], [`slots`] | where keys are |
+//! | [`values`], [`collections`] | from keys to items |
 
 mod collections;
+mod connection;
+mod databases;
+mod members;
+mod session;
+mod slots;
+mod tls;
+mod values;
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
-use redis::{
-    Client, ClientTlsConfig, Connection, ConnectionAddr, ConnectionInfo, ErrorKind, InfoDict,
-    IntoConnectionInfo, Pipeline, ProtocolVersion, RedisError, TlsCertificates, Value,
-};
+use redis::{Cmd, IntoConnectionInfo, Value};
 
-use super::Item;
-use super::feed::{BATCH_BYTES_MAX, Feed};
-use super::report::{Reason, Report};
-use crate::cli::access::Access;
+use super::feed::Feed;
+use super::report::Report;
+use crate::cli::access::{self, Access};
+use crate::cli::arguments::SourceConnection;
 use crate::cli::failure::Failure;
-use crate::cli::listing::Filter;
-use crate::cli::retry::check_interrupt;
-use crate::clients::keyspace::record::{Record, STRING};
-use crate::clock::UnixMs;
+use crate::cli::listing::{Filter, REDIS_DATABASES};
 use crate::namespace::Namespace;
-use crate::runtime::wall_time;
+use connection::{Address, Dialer, passwords_in};
+use members::Members;
+use session::Greeting;
+use slots::{Layout, SLOT_COUNT, slot_of};
+use values::Route;
 
-/// The first and last slot of a range, and the host and port of its primary.
-type Slots = BTreeSet<(i64, i64, String, u16)>;
+/// How often keys are listed anew, because their slots moved or a cursor may have become invalid.
+const RESCANS_MAX: usize = 5;
 
 pub struct Source {
-    /// The server of the URL.
-    seed: ConnectionInfo,
-    /// The database that the URL names, if it names one.
-    database: Option<u32>,
-    timeout: Duration,
-    /// `None` without cluster mode.
-    slots: Option<Slots>,
-}
-
-/// A connection to one server.
-struct Node {
-    connection: Connection,
-    address: String,
+    members: Members,
+    /// The databases that the user named; empty for all.
+    named: Vec<u32>,
+    /// For the progress: how many keys the servers have, and how many of them have been listed.
+    total: u64,
+    listed: u64,
 }
 
 impl Source {
-    pub fn open(url: &str, access: &Access) -> Result<Self, Failure> {
+    pub fn open(
+        url: &str,
+        access: Access,
+        options: &SourceConnection,
+        namespaces: &[Namespace],
+    ) -> Result<Self, Failure> {
         let expected = "expected a URL such as redis://user:password@host:6379/0";
         let invalid = || Failure::Usage(format!("the Redis source is malformed: {expected}"));
-        let mut seed = url.into_connection_info().map_err(|_| invalid())?;
-        let mut login = seed.redis_settings().clone();
-        let database = u32::try_from(login.db()).map_err(|_| invalid())?;
+        let parsed = url.into_connection_info().map_err(|_| invalid())?;
+        let database = u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
         let after_host = url
             .split(['?', '#'])
             .next()
             .and_then(|url| url.splitn(4, '/').nth(3));
-        if let Some(password) = access.token.as_ref().filter(|_| login.password().is_none()) {
-            login = login.set_password(password);
-        }
-        seed = seed.set_redis_settings(login.set_db(0).set_protocol(ProtocolVersion::RESP2));
-        let mut source = Self {
-            seed: with_tls(seed, access)?,
-            database: after_host.filter(|path| !path.is_empty()).map(|_| database),
-            timeout: access.timeout,
-            slots: None,
+        let in_url = after_host.filter(|path| !path.is_empty()).map(|_| database);
+        let named = named_databases(in_url, namespaces)?;
+        // The token of hypercache in `access` is not for Redis to see.
+        let passwords = match (&options.source_token_file, &options.source_token) {
+            (Some(path), _) => passwords_in(&access::read("--source-token-file", path)?),
+            (None, Some(password)) if !password.is_empty() => vec![password.clone().into_bytes()],
+            (None, _) => Vec::new(),
         };
-        source.slots = source.ask_slots()?;
-        Ok(source)
+        let dialer = Dialer::new(&parsed, &access.with_source_tls(options)?, passwords)?;
+        Ok(Self {
+            members: Members::open(dialer)?,
+            named,
+            total: 0,
+            listed: 0,
+        })
     }
 
-    fn connect(&self, info: ConnectionInfo) -> Result<Node, Failure> {
-        let address = info.addr().to_string();
-        let connect = || {
-            let connection = Client::open(info)?.get_connection_with_timeout(self.timeout)?;
-            connection.set_read_timeout(Some(self.timeout))?;
-            connection.set_write_timeout(Some(self.timeout))?;
-            Ok(connection)
+    pub fn read(&mut self, filter: &Filter, feed: &mut Feed<'_>) -> Result<(), Failure> {
+        let seed = self.members.dialer.seed.clone();
+        // A server that does not tell is read as a cluster: it then confirms all slots as its own.
+        if self.members.get(&seed)?.0.greeting.is_cluster() != Some(false) {
+            return self.read_cluster(filter, feed);
+        }
+        self.count(&seed)?;
+        let route = Route {
+            address: seed.clone(),
+            is_importer: false,
         };
-        match connect() {
-            Ok(connection) => Ok(Node {
-                connection,
-                address,
-            }),
-            Err(error) => Err(failure(&address, &error)),
-        }
-    }
-
-    fn ask_slots(&self) -> Result<Option<Slots>, Failure> {
-        let mut node = self.connect(self.seed.clone())?;
-        let info = node.info()?;
-        let is_cluster = info
-            .and_then(|info| info.get::<u8>("cluster_enabled"))
-            .map(|flag| flag == 1);
-        if is_cluster == Some(false) {
-            return Ok(None);
-        }
-        match redis::cmd("CLUSTER")
-            .arg("SLOTS")
-            .query::<Vec<Vec<Value>>>(&mut node.connection)
-        {
-            Ok(ranges) => {
-                let slots: Option<Slots> = ranges.iter().map(|range| slot_range(range)).collect();
-                let malformed =
-                    || Failure::Failed(format!("{} sent malformed slots", node.address));
-                slots.map(Some).ok_or_else(malformed)
-            }
-            Err(error) if is_cluster.is_none() && error.code().is_some() => Ok(None),
-            Err(error) => Err(failure(&node.address, &error)),
-        }
-    }
-
-    /// Every primary. An empty host in the slots means the host that was asked.
-    fn primaries(&self) -> Vec<ConnectionInfo> {
-        let Some(slots) = &self.slots else {
-            return vec![self.seed.clone()];
-        };
-        let addresses = BTreeSet::from_iter(slots.iter().map(|(_, _, host, port)| (host, *port)));
-        let primary = |(own_host, own_port): (&String, u16)| {
-            let mut address = self.seed.addr().clone();
-            if let ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } =
-                &mut address
-            {
-                *port = own_port;
-                if !own_host.is_empty() {
-                    host.clone_from(own_host);
-                }
-            }
-            self.seed.clone().set_addr(address)
-        };
-        addresses.into_iter().map(primary).collect()
-    }
-
-    pub fn read(&self, filter: &Filter, feed: &mut Feed<'_>) -> Result<(), Failure> {
-        // Every primary is asked first, so that an unreachable one fails the copy early.
-        let mut parts = Vec::new();
-        for primary in self.primaries() {
-            let databases =
-                self.databases(&mut self.connect(primary.clone())?, filter, feed.report)?;
-            parts.extend(
-                databases
-                    .into_iter()
-                    .map(|(database, keys)| (primary.clone(), database, keys)),
-            );
-        }
-        let total: u64 = parts.iter().map(|(_, _, keys)| keys).sum();
-        let mut listed = 0;
-        for (primary, database, _) in parts {
-            let mut node = self.connect(primary)?;
-            if database != 0 {
-                node.query::<()>(redis::cmd("SELECT").arg(database))?;
-            }
-            let mut cursor = 0_u64;
-            loop {
-                check_interrupt()?;
-                let mut scan = redis::cmd("SCAN");
-                scan.arg(cursor)
-                    .arg("MATCH")
-                    .arg(&filter.pattern[..])
-                    .arg("COUNT")
-                    .arg(feed.batch_keys());
-                let keys: Vec<Vec<u8>>;
-                (cursor, keys) = node.query(&scan)?;
-                for keys in keys.chunks(feed.batch_keys()) {
-                    node.read_keys(Namespace::of_database(database), keys, feed)?;
-                }
-                listed += keys.len() as u64;
-                if filter.pattern == b"*" && total > 0 {
-                    feed.report.progress(listed as f64 / total as f64);
-                }
-                if cursor == 0 {
-                    break;
-                }
-            }
-        }
-        if self.slots.is_some() && self.ask_slots()? != self.slots {
-            feed.report.doubt(
-                "the cluster's slots moved during the copy, so keys may be missing; run it again",
-            );
-        }
+        check_replica(&seed, &self.members.get(&seed)?.0.greeting, feed.report);
+        self.read_server(&route, &|_| true, filter, feed)?;
+        let (session, dialer) = self.members.get(&seed)?;
+        session.refresh(dialer)?;
+        check_replica(&seed, &session.greeting, feed.report);
         Ok(())
     }
 
-    /// The databases to read, each with its number of keys, or 0 if that is unknown.
-    fn databases(
-        &self,
-        node: &mut Node,
+    /// A key that migrates is on the owner throughout its scan, or on the importer throughout the
+    /// later one. Only slots that began to migrate meanwhile must be read again.
+    fn read_cluster(&mut self, filter: &Filter, feed: &mut Feed<'_>) -> Result<(), Failure> {
+        let all = BTreeSet::from_iter(0..SLOT_COUNT);
+        let mut layout = slots::find(&mut self.members, &all, filter.prefix())?;
+        if let unserved @ 1.. = all.len() - layout.len() {
+            feed.report.doubt(&format!(
+                "no primary serves {unserved} of the cluster's slots, so their keys are missing; \
+                 repair the cluster, and run the copy again"
+            ));
+        }
+        for route in routes(&layout).keys().filter(|route| !route.is_importer) {
+            self.count(&route.address)?;
+        }
+        for _ in 0..=RESCANS_MAX {
+            let mut routes = Vec::from_iter(routes(&layout));
+            routes.sort_by_key(|(route, _)| route.is_importer);
+            for (route, slots) in routes {
+                self.read_server(&route, &|key| slots.contains(&slot_of(key)), filter, feed)?;
+            }
+            let read = layout.keys().copied().collect();
+            let mut now = slots::find(&mut self.members, &read, filter.prefix())?;
+            if now.len() < layout.len() {
+                break;
+            }
+            now.retain(|slot, holders| holders.last() != layout[slot].last());
+            if now.is_empty() {
+                return Ok(());
+            }
+            layout = now;
+        }
+        feed.report.doubt(
+            "the cluster's slots moved throughout the copy, so keys may be missing; run it again",
+        );
+        Ok(())
+    }
+
+    /// Adds the keys of a server to the total.
+    fn count(&mut self, address: &Address) -> Result<(), Failure> {
+        let mut sizes = databases::sizes(self.members.get(address)?.0);
+        sizes.retain(|database, _| self.named.is_empty() || self.named.contains(database));
+        self.total += sizes.values().sum::<u64>();
+        Ok(())
+    }
+
+    fn read_server(
+        &mut self,
+        route: &Route,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
         filter: &Filter,
-        report: &Report,
-    ) -> Result<Vec<(u32, u64)>, Failure> {
-        let info = node.info()?;
-        let sizes = Vec::from_iter(info.iter().flat_map(|info| info.keys()).filter_map(|name| {
-            let counts: String = info.as_ref()?.get(name)?;
-            let keys = counts.split(',').next()?.strip_prefix("keys=")?;
-            Some((
-                name.strip_prefix("db")?.parse::<u32>().ok()?,
-                keys.parse::<u64>().ok()?,
-            ))
-        }));
-        let mut databases: BTreeSet<u32> = match self.database {
-            Some(database) => [database].into(),
-            None if !filter.namespaces.is_empty() => filter
-                .namespaces
-                .iter()
-                .filter_map(|namespace| namespace.name().parse().ok())
-                .collect(),
-            None => sizes
-                .iter()
-                .map(|(database, _)| *database)
-                .chain([0])
-                .collect(),
-        };
-        databases.retain(|&database| filter.has_namespace(&Namespace::of_database(database)));
-        if info.is_none() && self.database.is_none() && filter.namespaces.is_empty() {
-            report.warn("the source refuses INFO, so only database 0 is copied; name others with --namespace");
-        }
-        if info.is_some_and(|info| info.contains_key(&"hypercache_version")) {
-            report.warn("the source is a hypercache node; give its http:// address to copy all namespaces, flags and tags");
-        }
-        let size = |database| {
-            sizes
-                .iter()
-                .find(|(known, _)| *known == database)
-                .map_or(0, |(_, keys)| *keys)
-        };
-        Ok(databases
-            .into_iter()
-            .map(|database| (database, size(database)))
-            .collect())
-    }
-}
-
-fn with_tls(mut info: ConnectionInfo, access: &Access) -> Result<ConnectionInfo, Failure> {
-    let mut address = info.addr().clone();
-    let ConnectionAddr::TcpTls { insecure, .. } = &mut address else {
-        return Ok(info);
-    };
-    *insecure |= !access.verifies_server;
-    info = info.set_addr(address);
-    let identity = |(client_cert, client_key)| ClientTlsConfig {
-        client_cert,
-        client_key,
-    };
-    let certificates = TlsCertificates {
-        client_tls: access.cert_and_key_pem.clone().map(identity),
-        root_cert: access.ca_pem.clone(),
-    };
-    match Client::build_with_tls(info, certificates) {
-        Ok(client) => Ok(client.get_connection_info().clone()),
-        // The error may quote a line of the private key.
-        Err(_) => Err(Failure::Usage(
-            "a TLS file of the source cannot be used".into(),
-        )),
-    }
-}
-
-fn slot_range(range: &[Value]) -> Option<(i64, i64, String, u16)> {
-    let [
-        Value::Int(first),
-        Value::Int(last),
-        Value::Array(primary),
-        ..,
-    ] = range
-    else {
-        return None;
-    };
-    let (host, port) = match &primary[..] {
-        [Value::BulkString(host), Value::Int(port), ..] => {
-            (String::from_utf8(host.clone()).ok()?, port)
-        }
-        [Value::Nil, Value::Int(port), ..] => (String::new(), port),
-        _ => return None,
-    };
-    Some((*first, *last, host, u16::try_from(*port).ok()?))
-}
-
-fn failure(address: &str, error: &RedisError) -> Failure {
-    let is_denied = matches!(error.code(), Some("NOAUTH" | "WRONGPASS" | "NOPERM"));
-    match is_denied || error.kind() == ErrorKind::AuthenticationFailed {
-        true => Failure::Denied(format!("Redis at {address}: {error}; see --source-token")),
-        false => Failure::Failed(format!("Redis at {address}: {error}")),
-    }
-}
-
-impl Node {
-    fn query<T: redis::FromRedisValue>(&mut self, command: &redis::Cmd) -> Result<T, Failure> {
-        command
-            .query(&mut self.connection)
-            .map_err(|error| failure(&self.address, &error))
-    }
-
-    /// `None` if the server does not allow INFO, as some hosted ones do not.
-    fn info(&mut self) -> Result<Option<InfoDict>, Failure> {
-        match redis::cmd("INFO").query(&mut self.connection) {
-            Ok(info) => Ok(Some(info)),
-            Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => Ok(None),
-            Err(error) => Err(failure(&self.address, &error)),
-        }
-    }
-
-    /// One reply for each command, errors included.
-    fn pipelined(&mut self, commands: &Pipeline) -> Result<Vec<Value>, Failure> {
-        if commands.is_empty() {
-            return Ok(Vec::new());
-        }
-        // The crate's own pipelines wait for a timeout once per command if the server hangs.
-        let mut exchange = || {
-            self.connection
-                .send_packed_command(&commands.get_packed_pipeline())?;
-            (0..commands.len())
-                .map(|_| self.connection.recv_response())
-                .collect::<Result<_, _>>()
-        };
-        exchange().map_err(|error| failure(&self.address, &error))
-    }
-
-    /// Asks for the lengths first, so that only a bounded amount of values is in memory at once.
-    fn read_keys(
-        &mut self,
-        namespace: Namespace,
-        keys: &[Vec<u8>],
         feed: &mut Feed<'_>,
     ) -> Result<(), Failure> {
-        let lengths = self.for_each_key(&["STRLEN"], keys)?;
-        let (mut strings, mut others, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (key, length) in keys.iter().zip(lengths) {
-            match length {
-                Value::Int(length) => {
-                    strings.push(key);
-                    bytes += length as usize;
+        let (session, dialer) = self.members.get(&route.address)?;
+        session.refresh(dialer)?;
+        check_server(&session.greeting, feed.report);
+        let databases = match self.named.is_empty() {
+            true => databases::find(session, dialer, feed.report)?,
+            false => self.named.clone(),
+        };
+        for database in databases {
+            let has_keys = self.read_database(route, database, is_wanted, filter, feed)?;
+            if has_keys && database >= REDIS_DATABASES {
+                let text = format!(
+                    "database {database} became namespace {database}, which only HTTP clients can \
+                     reach: SELECT takes 0 to {}",
+                    REDIS_DATABASES - 1
+                );
+                match filter.namespaces.is_empty() {
+                    true => feed.report.doubt(&format!(
+                        "{text}; MOVE its keys to a lower database first, or accept this with --namespace {database}"
+                    )),
+                    false => feed.report.warn(&text),
                 }
-                Value::ServerError(error) if error.code() == "WRONGTYPE" => others.push(key),
-                reply => unreadable(&namespace, key, &reply, feed.report)?,
-            }
-            if bytes >= BATCH_BYTES_MAX {
-                self.read_strings(namespace, &std::mem::take(&mut strings), feed)?;
-                bytes = 0;
-            }
-        }
-        self.read_strings(namespace, &strings, feed)?;
-        self.read_others(namespace, &others, feed)
-    }
-
-    /// The replies to these commands for the first key, then for the second, and so on.
-    fn for_each_key(
-        &mut self,
-        commands: &[&str],
-        keys: &[impl AsRef<[u8]>],
-    ) -> Result<Vec<Value>, Failure> {
-        let mut pipeline = redis::pipe();
-        for key in keys {
-            for command in commands {
-                pipeline.cmd(command).arg(key.as_ref());
-            }
-        }
-        self.pipelined(&pipeline)
-    }
-
-    fn read_strings(
-        &mut self,
-        namespace: Namespace,
-        keys: &[&Vec<u8>],
-        feed: &mut Feed<'_>,
-    ) -> Result<(), Failure> {
-        let asked_at = wall_time();
-        let mut replies = self.for_each_key(&["GET", "PTTL"], keys)?.into_iter();
-        for key in keys {
-            match (
-                replies.next().unwrap_or_default(),
-                replies.next().unwrap_or_default(),
-            ) {
-                (Value::BulkString(value), ttl) => {
-                    found(namespace, key, (STRING, value), &ttl, asked_at, feed)?
-                }
-                (reply, _) => unreadable(&namespace, key, &reply, feed.report)?,
             }
         }
         Ok(())
     }
-}
 
-/// Passes on a value and its kind, with the reply to its PTTL.
-fn found(
-    namespace: Namespace,
-    key: &[u8],
-    (kind, value): (u8, Vec<u8>),
-    ttl: &Value,
-    asked_at: UnixMs,
-    feed: &mut Feed<'_>,
-) -> Result<(), Failure> {
-    let expires_at = match *ttl {
-        Value::Int(-1) => None,
-        Value::Int(ttl_ms @ 0..) => Some(UnixMs(asked_at.0.saturating_add(ttl_ms as u64))),
-        _ => return unreadable(&namespace, key, ttl, feed.report),
-    };
-    feed.item(Item {
-        kind,
-        value: value.into(),
-        expires_at,
-        ..Record::of_key(namespace, key).into_owned()
-    })
-}
-
-/// Reports a key for which the server gave this reply instead of data.
-fn unreadable(
-    namespace: &Namespace,
-    key: &[u8],
-    reply: &Value,
-    report: &Report,
-) -> Result<(), Failure> {
-    match reply {
-        Value::Nil | Value::Int(-2) => report.skip(namespace, key, Reason::Expired, ""),
-        Value::ServerError(error) => {
-            let why = format!("{} {}", error.code(), error.details().unwrap_or_default());
-            report.skip(namespace, key, Reason::Unreadable, &why)
+    /// Returns whether it has any key that is wanted.
+    fn read_database(
+        &mut self,
+        route: &Route,
+        database: u32,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+        filter: &Filter,
+        feed: &mut Feed<'_>,
+    ) -> Result<bool, Failure> {
+        let (mut cursor, mut has_keys) = (0_u64, false);
+        let (session, dialer) = self.members.get(&route.address)?;
+        session.enter(dialer, database)?;
+        let (mut reconnects, mut rescans) = (session.unverified_reconnects, 0);
+        loop {
+            let (session, dialer) = self.members.get(&route.address)?;
+            let mut scan = command("SCAN");
+            scan.arg(cursor).arg("MATCH").arg(&filter.pattern[..]);
+            scan.arg("COUNT").arg(feed.batch_keys());
+            let reply = session.ask(dialer, scan)?;
+            let known = std::mem::replace(&mut reconnects, session.unverified_reconnects);
+            if known != reconnects && cursor != 0 {
+                (cursor, rescans) = (0, rescans + 1);
+                if rescans > RESCANS_MAX {
+                    return Err(Failure::Failed(format!(
+                        "Redis at {} keeps closing the connection; \
+                         allow +info, so that the copy can go on where it stopped",
+                        route.address
+                    )));
+                }
+                continue;
+            }
+            let page = redis::from_redis_value_ref(&reply);
+            let mut keys: Vec<Vec<u8>>;
+            (cursor, keys) = page.map_err(|_| route.address.unexpected(&reply))?;
+            keys.retain(|key| is_wanted(key));
+            for keys in keys.chunks(feed.batch_keys()) {
+                values::read(&mut self.members, route, database, keys, feed)?;
+            }
+            has_keys |= !keys.is_empty();
+            self.listed += keys.len() as u64;
+            if filter.pattern == b"*" && self.total > 0 {
+                feed.report.progress(self.listed as f64 / self.total as f64);
+            }
+            if cursor == 0 {
+                return Ok(has_keys);
+            }
         }
-        _ => report.skip(namespace, key, Reason::Unreadable, "the reply is malformed"),
     }
+}
+
+/// The databases that the URL and `--namespace` select; none for all.
+fn named_databases(in_url: Option<u32>, namespaces: &[Namespace]) -> Result<Vec<u32>, Failure> {
+    let database = |namespace: &Namespace| {
+        let number = namespace.name().parse().ok();
+        number.filter(|&number| Namespace::of_database(number) == *namespace)
+    };
+    let mut named = BTreeSet::from_iter(namespaces.iter().filter_map(database));
+    named.retain(|&number| in_url.is_none_or(|only| only == number));
+    match namespaces.first() {
+        None => Ok(Vec::from_iter(in_url)),
+        Some(first) if named.is_empty() => Err(Failure::Usage(format!(
+            "--namespace {} selects nothing: it takes the number of a Redis database, \
+             and the same as the URL if that has one",
+            first.name()
+        ))),
+        Some(_) => Ok(Vec::from_iter(named)),
+    }
+}
+
+/// The slots to read from each member.
+fn routes(layout: &Layout) -> BTreeMap<Route, BTreeSet<u16>> {
+    let mut routes = BTreeMap::<_, BTreeSet<_>>::new();
+    for (&slot, holders) in layout {
+        let importer = holders.importer.iter().map(|address| (address, true));
+        for (address, is_importer) in importer.chain([(&holders.owner, false)]) {
+            let route = Route {
+                address: address.clone(),
+                is_importer,
+            };
+            routes.entry(route).or_default().insert(slot);
+        }
+    }
+    routes
+}
+
+fn check_server(greeting: &Greeting, report: &Report) {
+    let policy = greeting.info("maxmemory_policy");
+    let evicts_by_use = policy.is_none_or(|name| name.ends_with("lru") || name.ends_with("lfu"));
+    if greeting.info("hypercache_version").is_some() {
+        report.doubt(
+            "the source is a hypercache node, whose Redis port does not give out all namespaces, \
+             flags and tags; give its http:// address",
+        );
+    } else if evicts_by_use && !greeting.is_untouched {
+        report.warn(
+            "the copy counts as a use of every key, which changes what the source evicts next; \
+             since Redis 7.2, allowing +client|no-touch prevents that",
+        );
+    }
+}
+
+fn check_replica(address: &Address, greeting: &Greeting, report: &Report) {
+    let why = match greeting.info("master_link_status").as_deref() {
+        Some("up") => return,
+        Some(_) => {
+            "is not in sync with its primary, so keys may be missing or old; copy from the primary, or once it is in sync"
+        }
+        None if greeting.info.is_none() && greeting.hello("role") == Some("replica") => {
+            "refuses INFO, so it may be out of sync; copy from the primary, or allow +info"
+        }
+        None => return,
+    };
+    report.doubt(&format!("the replica at {address} {why}"));
+}
+
+/// A command of these words, to which arguments can be added.
+fn command(words: &str) -> Cmd {
+    let mut command = Cmd::new();
+    for word in words.split(' ') {
+        command.arg(word);
+    }
+    command
+}
+
+fn text(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        _ => None,
+    }
+}
+
+/// Whether the reply is an error that has these words.
+fn says(reply: &Value, words: &str) -> bool {
+    matches!(reply, Value::ServerError(error) if error.details().is_some_and(|all| all.contains(words)))
 }

@@ -1,0 +1,133 @@
+//! TLS with Redis.
+//!
+//! A cluster usually announces IP addresses, while its certificates have host names. So a member
+//! may also prove a name that is not its address.
+
+use std::net::TcpStream;
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    StreamOwned,
+};
+
+use crate::cli::access::Access;
+use crate::tls::config::{ConfigError, certified_key, provider, roots};
+
+pub struct Tls {
+    authorities: Arc<WebPkiServerVerifier>,
+    identity: Option<Arc<CertifiedKey>>,
+    verifies_server: bool,
+}
+
+impl Tls {
+    pub fn new(access: &Access, verifies_server: bool) -> Result<Self, ConfigError> {
+        let roots = match &access.ca_pem {
+            Some(pem) => roots(pem)?,
+            None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
+        };
+        let authorities = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+        let identity = access.cert_and_key_pem.as_ref();
+        let identity = identity.map(|(cert, key)| certified_key(cert, key));
+        Ok(Self {
+            authorities: authorities
+                .build()
+                .map_err(|error| ConfigError::Other(error.to_string()))?,
+            identity: identity.transpose()?.map(|(key, _)| key.into()),
+            verifies_server,
+        })
+    }
+
+    /// The server must have a certificate for `host`, or for one of the `aliases`.
+    pub fn start(
+        &self,
+        socket: TcpStream,
+        host: &str,
+        aliases: &[&str],
+    ) -> Result<StreamOwned<ClientConnection, TcpStream>, Error> {
+        let name = |host: &str| ServerName::try_from(host.to_owned()).ok();
+        let verifier = Verifier {
+            authorities: Arc::clone(&self.authorities),
+            aliases: aliases.iter().copied().filter_map(name).collect(),
+            verifies_server: self.verifies_server,
+        };
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let config = match self.identity.clone() {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+            None => builder.with_no_client_auth(),
+        };
+        let host = name(host).ok_or(Error::UnsupportedNameType)?;
+        let session = ClientConnection::new(config.into(), host)?;
+        Ok(StreamOwned::new(session, socket))
+    }
+}
+
+#[derive(Debug)]
+struct Verifier {
+    authorities: Arc<WebPkiServerVerifier>,
+    aliases: Vec<ServerName<'static>>,
+    verifies_server: bool,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if !self.verifies_server {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let verify = |name: &ServerName<'_>| {
+            self.authorities
+                .verify_server_cert(own, others, name, ocsp, now)
+        };
+        verify(host).or_else(|error| {
+            let verified = self.aliases.iter().find_map(|alias| verify(alias).ok());
+            verified.ok_or(error)
+        })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        match self.verifies_server {
+            true => self
+                .authorities
+                .verify_tls12_signature(message, own, signed),
+            // webpki cannot read the X.509 version 1 that many self-made certificates have.
+            false => Ok(HandshakeSignatureValid::assertion()),
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        own: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        match self.verifies_server {
+            true => self
+                .authorities
+                .verify_tls13_signature(message, own, signed),
+            false => Ok(HandshakeSignatureValid::assertion()),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authorities.supported_verify_schemes()
+    }
+}
