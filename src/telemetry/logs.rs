@@ -28,7 +28,7 @@ const LINES_WAITING_MAX: usize = 1024;
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 enum Entry {
-    Line(Vec<u8>),
+    Line(String),
     /// Answered once everything before it is written.
     Mark(Sender<()>),
 }
@@ -37,16 +37,33 @@ enum Entry {
 static QUEUE: OnceLock<Sender<Entry>> = OnceLock::new();
 static LOST: AtomicU64 = AtomicU64::new(0);
 
+fn enqueue(text: String) {
+    let sent = QUEUE.get().map(|queue| queue.try_send(Entry::Line(text)));
+    if !matches!(sent, Some(Ok(()))) {
+        LOST.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// An event's line with its control characters as JSON escapes, which suit both formats. Any field
+/// can hold a client's bytes, and those must neither steer a terminal nor begin another line.
+fn printable(line: &str) -> String {
+    let mut out = String::with_capacity(line.len());
+    for character in line.strip_suffix('\n').unwrap_or(line).chars() {
+        match character {
+            '\n' => out.push_str("\\n"),
+            _ if character.is_control() => out += &format!("\\u{:04x}", u32::from(character)),
+            _ => out.push(character),
+        }
+    }
+    out + "\n"
+}
+
 /// Takes one event's line per write.
 struct Queue;
 
 impl Write for Queue {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let queue = QUEUE.get();
-        let sent = queue.map(|queue| queue.try_send(Entry::Line(bytes.to_vec())));
-        if !matches!(sent, Some(Ok(()))) {
-            LOST.fetch_add(1, Ordering::Relaxed);
-        }
+        enqueue(printable(&String::from_utf8_lossy(bytes)));
         Ok(bytes.len())
     }
 
@@ -85,7 +102,7 @@ fn time_of_day(writer: &mut Writer<'_>) -> fmt::Result {
 /// Writes text between the log lines, but only to a terminal.
 pub fn tell_person(text: &str) {
     if io::stderr().is_terminal() {
-        let _ = Queue.write_all(text.as_bytes());
+        enqueue(text.to_owned());
     }
 }
 
@@ -95,7 +112,7 @@ fn write_lines(entries: &Receiver<Entry>) {
         match entry {
             // A node outlives its log reader.
             Entry::Line(line) => {
-                let _ = stderr.write_all(&line);
+                let _ = stderr.write_all(line.as_bytes());
             }
             Entry::Mark(reached) => {
                 let _ = reached.try_send(());

@@ -76,6 +76,22 @@ fn a_node_logs_plain_lines_and_offers_a_dashboard_and_a_command_that_work() {
 }
 
 #[test]
+fn a_clients_control_characters_are_logged_as_escapes() {
+    let settings = [
+        ("HYPERCACHE_LOG_LEVEL", "debug"),
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+    ];
+    let (_node, screen) = on_terminal(node::command(&settings));
+    let mut lines = screen.lines().map(Result::unwrap);
+    let address = lines.find_map(|line| Some(line.strip_prefix("  Redis")?.trim().to_owned()));
+    let mut client = Client::connect(&address.unwrap());
+    client.send("EVAL \"redis.log(0, string.char(27, 91, 50, 74, 13, 10, 194, 155, 33))\" 0\r\n");
+    assert_eq!(client.line().trim_end(), "$-1");
+    let line = lines.find(|line| line.contains("redis.log")).unwrap();
+    assert!(line.ends_with(r"text=\u001b[2J\u000d\n\u009b!"), "{line:?}");
+}
+
+#[test]
 fn a_copy_shows_its_progress() {
     let (node, folder) = (Node::start(&[]), Folder::new());
     for key in 0..10 {
