@@ -157,6 +157,13 @@ class OnOneNode(Compared, unittest.TestCase):
     def test_scripts_without_keys(self):
         self.compare("libraries.txt", key_count=0)
 
+    def test_the_limit_of_unpack_without_keys_and_arguments(self):
+        clients = self.clients()
+        doubling = "local n = 999 while pcall(unpack, {}, 1, 2 * n) do n = 2 * n end return n"
+        counting = "local t = {} for i = 1, 8000 do t[i] = i end return {pcall(function() return #{unpack(t, %s)} end)}"
+        for script in [doubling, *(counting % bounds for bounds in ("1", "3", "1, 7997", "1, 7998", "1, 8000"))]:
+            self.assertEqual(*(client("EVAL", script, 0) for client in clients), script)
+
     def test_random_numbers_are_printed_alike(self):
         script = """local n = struct.unpack('<d', ARGV[1])
             return {'' .. n, tostring(n), table.concat({n}), string.format('%s %.3f %g', n, n, n), cjson.encode(n), cmsgpack.pack(n)}"""

@@ -19,9 +19,10 @@ pub const FUNCTIONS: &[Native] = &[
     ("tohex", tohex),
 ];
 
-/// An argument, rounded and reduced modulo 2^32.
+/// An argument, rounded and reduced modulo 2^32. Adding 1.5 × 2^52 leaves that in the lowest bits.
+/// Beyond 2^51 it leaves other bits, as in Redis, and hash functions that multiply depend on them.
 fn bits(arguments: &Arguments<'_>, place: usize) -> mlua::Result<i32> {
-    Ok(arguments.number(place)?.round_ties_even() as i64 as i32)
+    Ok((arguments.number(place)? + (3_u64 << 51) as f64).to_bits() as i32)
 }
 
 fn fold(arguments: &Arguments<'_>, combine: fn(i32, i32) -> i32) -> Returned {

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua};
 
+use super::garbage::{SCHEDULE, Schedule};
 use super::meter::{self, MEMORY_BYTES_MAX, Stop};
 use super::script::{Hash, Script};
 use super::stack::{self, Functions, Item, Stack};
 use super::values::{Writer, push_reply};
-use super::{Host, Input, lenient, library, numbers};
+use super::{Host, Input, adapters, lenient, library, numbers, varargs};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
 use crate::telemetry::protocols;
@@ -127,16 +128,12 @@ impl Interpreter {
     }
 
     fn add(&mut self, script: &Arc<Script>) -> Result<(), Error> {
-        let (compiler, source) = (Compiler::new(), script.source());
-        let bytecode = compiler
-            .compile(&source)
-            .or_else(|error| (compiler.compile(lenient::rewrite(&source))).map_err(|_| error))
-            .map_err(|error| match error {
-                mlua::Error::SyntaxError { message, .. } => Error::new(format!(
-                    "Error compiling script (new function): user_script:{message}"
-                )),
-                error => internal(error),
-            })?;
+        let bytecode = bytecode_of(&script.source()).map_err(|error| match error {
+            mlua::Error::SyntaxError { message, .. } => Error::new(format!(
+                "Error compiling script (new function): user_script:{message}"
+            )),
+            error => internal(error),
+        })?;
         if self.compiled.len() == SCRIPTS_MAX || self.script_bytes > SCRIPT_BYTES_MAX {
             self.compiled.clear();
             self.script_bytes = 0;
@@ -168,11 +165,13 @@ impl Interpreter {
         let bytes_max = bytes_max.min(i32::MAX as usize);
         let (mut result, mut refusal) = (Ok(()), None);
         library::begin_run(input.seed);
+        adapters::begin_run(input.keys.len() + input.arguments.len() > 0);
         let ran = stack::with(lua, &self.on_error, function, |stack| {
             push_texts(stack, input.keys);
             push_texts(stack, input.arguments);
             // This fails only for an allocator that is not mlua's.
             let _ = lua.set_memory_limit(lua.used_memory() + bytes_max);
+            SCHEDULE.set(Some(Schedule::new(stack.heap_bytes(), bytes_max)));
             meter::start(input.cpu_limit);
             let ended = stack.call(&mut |stack| {
                 let called = meter::command(|| buffers.command(stack, host, bytes_max));
@@ -184,6 +183,7 @@ impl Interpreter {
                 })
             });
             let _ = lua.set_memory_limit(0);
+            SCHEDULE.set(None);
             let mut writer = Writer {
                 host,
                 resp: input.resp,
@@ -216,6 +216,21 @@ impl Interpreter {
             self.live_bytes = self.lua.used_memory();
         }
     }
+}
+
+fn bytecode_of(source: &[u8]) -> mlua::Result<Vec<u8>> {
+    let compiler = Compiler::new().set_disabled_builtins(adapters::WITHOUT_SHORTCUT);
+    let compile = |source: &[u8]| {
+        compiler.compile(source).or_else(|error| {
+            let source = lenient::strings(source);
+            (compiler.compile(&source))
+                .or_else(|_| compiler.compile(lenient::statements(&source)))
+                .map_err(|_| error)
+        })
+    };
+    // A declaration does not fit before a return type, which is Luau's own syntax.
+    let with_arg = varargs::declare_arg(source).and_then(|source| compile(&source).ok());
+    with_arg.map_or_else(|| compile(source), Ok)
 }
 
 fn push_texts(stack: &mut Stack, texts: Args<'_>) {

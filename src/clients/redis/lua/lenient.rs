@@ -1,54 +1,55 @@
-//! Rewrites what release 0.2.0 accepted and Luau does not: empty statements, a keyword directly
-//! after a number, and line ends or zero bytes in quotes.
+//! Rewrites what Lua 5.1 or release 0.2.0 accepts and Luau does not. It is tried only if the original
+//! does not compile.
 
-use memchr::memmem;
+use super::tokens;
 
-/// The source without those forms. It is tried only if the original does not compile.
-pub fn rewrite(source: &[u8]) -> Vec<u8> {
+/// The source without these forms in quotes: line ends, zero bytes, and a `\x` or `\u` that is no escape.
+pub fn strings(source: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(source.len());
-    let mut rest = source;
-    while !rest.is_empty() {
-        let span = |is_part: fn(&u8) -> bool| rest.iter().take_while(|byte| is_part(byte)).count();
-        let up_to = |end: &[u8]| memmem::find(rest, end).map_or(rest.len(), |at| at + end.len());
-        let length = match rest {
-            [b'"' | b'\'', ..] => {
-                rest = copy_quoted(rest, &mut out);
-                continue;
-            }
-            [b';', after @ ..] => {
-                out.push(b' ');
-                rest = after;
-                continue;
-            }
-            [b'[', b'[', ..] | [b'-', b'-', b'[', b'[', ..] => up_to(b"]]"),
-            [b'-', b'-', ..] => up_to(b"\n"),
-            [b'0'..=b'9', ..] => span(|byte| byte.is_ascii_digit() || *byte == b'.'),
-            _ => span(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').max(1),
-        };
-        let (token, after) = rest.split_at(length);
-        out.extend_from_slice(token);
-        let keywords: [&[u8]; 6] = [b"and", b"do", b"else", b"end", b"or", b"then"];
-        if token[0].is_ascii_digit() && keywords.iter().any(|word| after.starts_with(word)) {
-            out.push(b' ');
+    for token in tokens::of(source) {
+        match token {
+            [b'"' | b'\'', ..] => copy_quoted(token, &mut out),
+            _ => out.extend_from_slice(token),
         }
-        rest = after;
     }
     out
 }
 
-/// Copies the string that `text` begins with, and returns what follows it.
-fn copy_quoted<'a>(text: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
-    out.push(text[0]);
-    let mut bytes = text[1..].iter();
+/// The source without semicolons, which may be empty statements, and with a space between a number
+/// and a keyword.
+pub fn statements(source: &[u8]) -> Vec<u8> {
+    let keywords: [&[u8]; 6] = [b"and", b"do", b"else", b"end", b"or", b"then"];
+    let mut out = Vec::with_capacity(source.len());
+    let mut follows_number = false;
+    for token in tokens::of(source) {
+        if follows_number && keywords.iter().any(|word| token.starts_with(word)) {
+            out.push(b' ');
+        }
+        out.extend_from_slice(if token == b";" { b" " } else { token });
+        follows_number = token[0].is_ascii_digit();
+    }
+    out
+}
+
+fn copy_quoted(text: &[u8], out: &mut Vec<u8>) {
+    let mut bytes = text.iter();
     while let Some(&byte) = bytes.next() {
         match byte {
             b'\0' | b'\n' | b'\r' => out.extend(format!("\\{byte:03}").bytes()),
+            // Lua 5.1 drops the backslash.
+            b'\\' if is_malformed_escape(bytes.as_slice()) => {}
             b'\\' => out.extend([byte].iter().chain(bytes.next())),
             _ => out.push(byte),
         }
-        if byte == text[0] {
-            break;
-        }
     }
-    bytes.as_slice()
+}
+
+/// Whether Luau refuses this text after a backslash.
+fn is_malformed_escape(text: &[u8]) -> bool {
+    let digits = |text: &[u8]| text.iter().take_while(|it| it.is_ascii_hexdigit()).count();
+    match text {
+        [b'x', code @ ..] => digits(code) < 2,
+        [b'u', b'{', code @ ..] => digits(code) == 0 || code.get(digits(code)) != Some(&b'}'),
+        _ => text.starts_with(b"u"),
+    }
 }

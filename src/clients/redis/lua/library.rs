@@ -1,13 +1,16 @@
 //! The functions that Rust provides to scripts. `prelude.lua` builds the globals from them.
 
 use std::cell::Cell;
+use std::sync::Once;
 
 use mlua::chunk::Compiler;
-use mlua::{IntoLuaMulti, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
+use mlua::{
+    IntoLuaMulti, LightUserData, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value,
+};
 
 use super::meter::{self, MEMORY_BYTES_MAX, Stop};
 use super::stack::Functions;
-use super::{bit, cjson, cmsgpack, hash_of, structs};
+use super::{adapters, bit, cjson, cmsgpack, hash_of, structs};
 use crate::clients::redis::reply::Resp;
 
 /// How many values a library function takes or returns. Lua 5.1 has the same limit.
@@ -18,6 +21,10 @@ pub const DEPTH_MAX: usize = 100;
 
 /// The longest message of `redis.log`.
 const LOG_BYTES_MAX: usize = 1 << 10;
+
+/// Luau's fixes for crashes that this release of it leaves off. The first keeps a table whole if its
+/// resizing runs out of memory. The second checks an array's size before it counts in 32 bits.
+const FIXES: [&str; 2] = ["LuauTableRobustOom", "LuauTableArrayAdjustCheck"];
 
 /// The result of a library function. An error from [`failure`] is raised in the script.
 pub type Returned = mlua::Result<MultiValue>;
@@ -44,12 +51,21 @@ pub fn script_resp() -> Resp {
 
 /// An interpreter with Luau's own libraries.
 pub fn interpreter() -> mlua::Result<Lua> {
+    // All threads share the flags, so they are written once, before any thread reads them.
+    static FIX: Once = Once::new();
+    FIX.call_once(|| {
+        for name in FIXES {
+            let is_known = Lua::set_fflag(name, true).is_ok();
+            debug_assert!(is_known, "Luau no longer has the flag {name}");
+        }
+    });
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
     Lua::new_with(libraries, LuaOptions::new())
 }
 
 /// Replaces the globals with those that scripts see, and makes them read-only.
 pub fn install(lua: &Lua, functions: &Functions) -> mlua::Result<()> {
+    adapters::install(lua)?;
     let natives = lua.create_table()?;
     let own: &[Native] = &[
         ("sha1hex", sha1hex),
@@ -58,7 +74,6 @@ pub fn install(lua: &Lua, functions: &Functions) -> mlua::Result<()> {
         ("random", random),
         ("randomseed", randomseed),
         ("find", find),
-        ("out_of_memory", |_| Err(out_of_memory())),
     ];
     for (name, functions) in [
         ("own", own),
@@ -69,6 +84,8 @@ pub fn install(lua: &Lua, functions: &Functions) -> mlua::Result<()> {
     ] {
         natives.set(name, library(lua, functions)?)?;
     }
+    // The only value of this type is `cjson.null`.
+    lua.set_type_metatable::<LightUserData>(Some(lua.create_table()?));
     let inputs = (
         natives,
         &functions.call,
@@ -115,10 +132,6 @@ pub fn failure(message: impl std::fmt::Display) -> mlua::Error {
     mlua::Error::runtime(message)
 }
 
-fn out_of_memory() -> mlua::Error {
-    mlua::Error::MemoryError(String::new())
-}
-
 /// Counts a step of a function that has written `bytes` so far.
 ///
 /// # Errors
@@ -126,7 +139,7 @@ fn out_of_memory() -> mlua::Error {
 /// If the run must end.
 pub fn step(bytes: usize) -> mlua::Result<()> {
     if bytes > MEMORY_BYTES_MAX {
-        return Err(out_of_memory());
+        return Err(mlua::Error::MemoryError(String::new()));
     }
     match meter::step() {
         true => Ok(()),

@@ -2,32 +2,43 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`script`], [`lenient`] | a script's text, and the source that is compiled for it |
+//! | [`script`], [`lenient`], [`varargs`], [`tokens`] | a script's text, and the source that is compiled for it |
 //! | [`interpreter`] | one interpreter for each thread, with its compiled scripts |
 //! | [`values`] | replies as Lua values, and Lua values as replies |
 //! | [`library`], `prelude.lua` | the globals that scripts see |
+//! | [`adapters`] | library functions whose arguments Luau reads otherwise |
 //! | [`cjson`], [`cmsgpack`], [`structs`], [`bit`] | the libraries that Redis adds to Lua |
-//! | [`meter`] | the limits of a run |
+//! | [`meter`], [`garbage`] | the limits of a run |
 //! | [`numbers`] | numbers as text |
 //! | [`stack`] | the calls into Luau that every run makes |
+//! | `allocations`, `out_of_memory` | tests in which each allocation fails in turn |
 //!
 //! A run affects only its [`Host`] and its reply, so it may be repeated or discarded. Nothing that
 //! a script can reach is writable, except what it made itself.
 
+mod adapters;
+#[cfg(wraps_allocations)]
+mod allocations;
 mod bit;
 mod cjson;
 mod cmsgpack;
+mod garbage;
 mod interpreter;
 mod lenient;
 mod library;
 mod meter;
 mod numbers;
+#[cfg(test)]
+#[cfg(wraps_allocations)]
+mod out_of_memory;
 mod script;
 mod stack;
 mod structs;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod values;
+mod varargs;
 
 use std::time::Duration;
 

@@ -42,19 +42,12 @@ local own = natives.own
 
 -- Errors
 
--- A script catches a command's error as a string, and cannot recover from a lack of memory.
-local function caught(problem)
-    if problem == "not enough memory" or type(problem) == "userdata" and problem ~= json_null then
-        own.out_of_memory()
-    end
-    return problem
-end
-
+-- A script catches a command's error as a string.
 local function outcome_of(has_succeeded, ...)
     if has_succeeded then
         return true, ...
     end
-    local problem = caught((...))
+    local problem = ...
     if type(problem) == "table" and type(rawget(problem, "err")) == "string" then
         return false, problem.err
     end
@@ -68,16 +61,9 @@ function globals.pcall(...)
 end
 
 function globals.xpcall(body, handler)
-    local function handle(problem)
-        return handler(caught(problem))
-    end
-    local function checked(has_succeeded, ...)
-        if not has_succeeded then
-            caught((...))
-        end
-        return has_succeeded, ...
-    end
-    return checked(raw_xpcall(body, handle))
+    return raw_xpcall(body, function(problem)
+        return handler(problem)
+    end)
 end
 
 -- The first error of a process loads the tables for unwinding. No script should pay for that.
@@ -201,6 +187,9 @@ keep_only(globals, [[_G assert error getmetatable ipairs math next pairs pcall r
 string.gfind = string.gmatch
 math.mod, math.random, math.randomseed = math.fmod, own.random, own.randomseed
 natives.cjson.null = json_null
+getmetatable(json_null).__tostring = function()
+    return "userdata: (nil)"
+end
 
 globals._VERSION = "Lua 5.1"
 globals.redis, globals.server = redis, redis
@@ -212,6 +201,7 @@ for name, library in next, globals do
     end
 end
 freeze(getmetatable(""))
+freeze(getmetatable(json_null))
 freeze(setmetatable(globals, freeze({
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)

@@ -11,8 +11,9 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 
-use mlua::{Function, Lua, ffi};
+use mlua::{Function, Lua, Table, ffi};
 
+use super::garbage::SCHEDULE;
 use super::meter::{self, Stop};
 use super::numbers::{self, LUA_DIGITS};
 
@@ -76,6 +77,28 @@ impl Functions {
     }
 }
 
+/// Prepares the arguments of a function in Luau's library.
+pub trait Adapter {
+    /// # Errors
+    ///
+    /// The message to raise instead of calling the function.
+    fn adapt(stack: &mut Stack) -> Result<(), &'static CStr>;
+}
+
+/// Puts an adapter before a function of `library` that Luau implements in C, without upvalues.
+pub fn adapt<A: Adapter>(lua: &Lua, library: &Table, name: &'static CStr) -> mlua::Result<()> {
+    let key = name.to_string_lossy();
+    // SAFETY: the original is on the stack, and the closure takes its place.
+    let function: Function = unsafe {
+        lua.exec_raw(library.get::<Function>(&*key)?, |state| {
+            assert!(ffi::lua_tocfunction(state, 1).is_some());
+            assert!(ffi::lua_getupvalue(state, 1, 1).is_null());
+            ffi::lua_pushcclosured(state, adapted::<A>, name.as_ptr(), 1);
+        })
+    }?;
+    library.set(key, function)
+}
+
 /// Makes the interpreter ask the [`meter`] at each call, turn of a loop and step of a pattern.
 pub fn meter_steps(lua: &Lua) {
     // SAFETY: the state lives as long as `lua`, and mlua sets this callback only when asked to.
@@ -135,6 +158,37 @@ impl Stack {
                 _ => Item::Other,
             }
         }
+    }
+
+    /// A number, or a string that holds one.
+    pub fn number(&self, slot: c_int) -> Option<f64> {
+        if !(1..=self.top()).contains(&slot) {
+            return None;
+        }
+        let mut is_number = 0;
+        // SAFETY: the slot exists, and Luau does not change it.
+        let number = unsafe { ffi::lua_tonumberx(self.0, slot, &raw mut is_number) };
+        (is_number != 0).then_some(number)
+    }
+
+    /// The length of a table's list.
+    pub fn length(&self, table: c_int) -> usize {
+        // SAFETY: the table exists.
+        unsafe { ffi::lua_objlen(self.with_table(table, 0), table) }
+    }
+
+    /// The size of all objects, garbage included.
+    pub fn heap_bytes(&self) -> usize {
+        // SAFETY: the state is that of a running function. A negative category stands for all.
+        unsafe { ffi::lua_totalbytes(self.0, -1) }
+    }
+
+    /// Overwrites a slot.
+    pub fn replace(&mut self, slot: c_int, item: Item<'_>) {
+        assert!((1..=self.top()).contains(&slot));
+        self.push(item);
+        // SAFETY: the slot and the value exist.
+        unsafe { ffi::lua_replace(self.0, slot) }
     }
 
     /// Pushes a value. [`Item::Table`] makes an empty table, and [`Item::Other`] nil.
@@ -225,11 +279,9 @@ impl Stack {
         FAILED_LINE.set(0);
         // SAFETY: the handler, the function and its arguments exist.
         match unsafe { ffi::lua_pcall(self.0, self.top() - 2, 1, 1) } {
-            ffi::LUA_OK => return Ok(()),
-            ffi::LUA_ERRMEM => meter::stop(Stop::Memory),
-            _ => {}
+            ffi::LUA_OK => Ok(()),
+            _ => Err(FAILED_LINE.get()),
         }
-        Err(FAILED_LINE.get())
     }
 }
 
@@ -248,6 +300,18 @@ extern "C-unwind" fn command<const RAISES: bool>(state: *mut ffi::lua_State) -> 
         unsafe { ffi::lua_error(state) }
     }
     1
+}
+
+extern "C-unwind" fn adapted<A: Adapter>(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: `adapt` has stored a C function that needs nothing but its arguments, so it can run in
+    // this frame.
+    unsafe {
+        match A::adapt(&mut Stack(state)) {
+            Ok(()) => ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1))
+                .map_or(0, |original| original(state)),
+            Err(message) => ffi::luaL_error(state, c"%s".as_ptr(), message.as_ptr()),
+        }
+    }
 }
 
 extern "C-unwind" fn note_line(state: *mut ffi::lua_State) -> c_int {
@@ -269,11 +333,61 @@ extern "C-unwind" fn interrupt(state: *mut ffi::lua_State, collector_phase: c_in
     if collector_phase >= 0 {
         // The collector must not be unwound. It runs after large allocations, which take time.
         meter::check_soon();
+        collect_if_due(state);
     } else if !meter::step() {
         Stack(state).push(Item::Text(b"the script was stopped"));
         // SAFETY: the error is on the stack, and Luau allows errors at these interrupts.
         unsafe { ffi::lua_error(state) }
     }
+}
+
+/// Follows the [`SCHEDULE`], before and after each step of Luau's collector.
+fn collect_if_due(state: *mut ffi::lua_State) {
+    let Some(mut schedule) = SCHEDULE.get() else {
+        return;
+    };
+    let stack = Stack(state);
+    // SAFETY: where a step may run, any step may, so a whole collection may too. It raises no error.
+    let collector = |order| unsafe { ffi::lua_gc(state, order, 0) };
+    if stack.heap_bytes() >= schedule.due {
+        collector(ffi::LUA_GCCOLLECT);
+        schedule = schedule.after(stack.heap_bytes());
+        SCHEDULE.set(Some(schedule));
+    }
+    // A collector that rests until the heap has doubled would not call in time.
+    if 2 * stack.heap_bytes() > schedule.due && collector(ffi::LUA_GCISPAUSED) != 0 {
+        collector(ffi::LUA_GCRESTART);
+    }
+}
+
+unsafe extern "C-unwind" {
+    #[link_name = "__real__Z10luaD_throwP9lua_Statei"]
+    fn throw(state: *mut ffi::lua_State, status: c_int) -> !;
+}
+
+/// Comes before Luau's `luaD_throw`, to stop a run as soon as an allocation fails. Later is too late:
+/// Luau and mlua turn some of these failures into errors that a script could take for others.
+// SAFETY: only the linker's `--wrap` uses this name, and the signature is that of the original.
+#[unsafe(export_name = "__wrap__Z10luaD_throwP9lua_Statei")]
+unsafe extern "C-unwind" fn note_and_throw(state: *mut ffi::lua_State, status: c_int) -> ! {
+    if status == ffi::LUA_ERRMEM {
+        meter::stop(Stop::Memory);
+    }
+    // SAFETY: these are Luau's own arguments.
+    unsafe { throw(state, status) }
+}
+
+/// Replaces Luau's `lua_tointegerx`, through which its library reads every position and count. The
+/// original casts to 32 bits, so on x86 every larger number becomes the most negative one.
+// SAFETY: only the linker's `--wrap` uses this name, and the signature is that of the original.
+#[unsafe(export_name = "__wrap_lua_tointegerx")]
+unsafe extern "C" fn saturated(
+    state: *mut ffi::lua_State,
+    slot: c_int,
+    is_number: *mut c_int,
+) -> c_int {
+    // SAFETY: both functions ask the same of their arguments.
+    unsafe { ffi::lua_tonumberx(state, slot, is_number) as c_int }
 }
 
 /// Replaces Luau's `luai_num2str`, through which every number becomes a string: in `..`, `tostring`,

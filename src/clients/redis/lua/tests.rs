@@ -195,6 +195,7 @@ fn nothing_that_a_script_sets_survives_its_run() {
         "rawset(cjson, 'x', 1)",
         "getmetatable('').x = 1",
         "getmetatable(_G).x = 1",
+        "getmetatable(cjson.null).x = 1",
         "setmetatable(_G, nil)",
         "table.insert(math, 1)",
     ] {
@@ -267,6 +268,46 @@ fn a_script_cannot_catch_a_lack_of_memory() {
         let error = run_within(Duration::from_secs(60), text, &[]).unwrap_err();
         assert!(error.contains("32 MiB"), "{text}: {error}");
     }
+}
+
+#[test]
+fn garbage_is_not_a_scripts_memory() {
+    for text in [
+        "local s = ('x'):rep(4e6) for i = 1, 20 do local t = s .. i end",
+        "local s = ('x'):rep(8e6) for i = 1, 6 do s = s .. i end",
+        "local s = ('x'):rep(4e6) local t = s .. 0 t = s .. 1 t = s .. 2 t = s .. 3 t = s .. 4 t = s .. 5 \
+         t = s .. 6 t = s .. 7 t = s .. 8 t = s .. 9",
+        "local live, s = ('x'):rep(25e6), ('y'):rep(1e4) for i = 1, 5000 do local t = s .. i end live:len()",
+        "local s = ('x'):rep(2e6) for i = 1, 30 do cmsgpack.unpack(cmsgpack.pack(s, i)) redis.call(s, i) end",
+    ] {
+        let reply = run_within(Duration::from_secs(60), text, &[]);
+        assert_eq!(reply, Ok(b"$-1\r\n".to_vec()), "{text}");
+    }
+}
+
+#[test]
+fn positions_and_counts_saturate() {
+    for (text, expected) in [
+        ("return ('hello'):sub(2, 9999999999)", "\"ello\""),
+        ("return string.sub('hello', 2, math.huge)", "\"ello\""),
+        ("return string.sub('hello', 2 ^ 32 + 1)", "\"\""),
+        ("return {string.byte('ab', 1, 2 ^ 53)}", "[97, 98]"),
+        ("return string.find('ab', 'b', 2 ^ 31)", "nil"),
+        ("return (string.gsub('aa', 'a', 'b', 2 ^ 32))", "\"bb\""),
+        ("return (pcall(string.rep, 'ab', 2 ^ 32))", "false"),
+        ("return {select(2 ^ 32, 1)}", "[]"),
+        ("return table.concat({1}, '', 2 ^ 32)", "\"\""),
+        ("return math.ldexp(1, 2 ^ 32)", "inf"),
+    ] {
+        returns(text, expected);
+    }
+}
+
+#[test]
+fn unpack_takes_long_lists_in_a_run_with_inputs() {
+    let text = "return #redis.call('SADD', unpack(ARGV))";
+    let reply = run_within(Duration::from_secs(60), text, &[&b"m"[..]; 9000]);
+    assert_eq!(reply, Ok(b":18004\r\n".to_vec()));
 }
 
 #[test]
