@@ -67,6 +67,15 @@ impl KeyFilter {
     }
 }
 
+/// The bytes of a Redis pattern that do not stand for themselves.
+pub const REDIS_SPECIALS: [u8; 4] = *b"*?[\\";
+
+/// How many bytes at the start of a Redis pattern stand for themselves.
+pub fn literal_len(pattern: &[u8]) -> usize {
+    let is_literal = |byte: &&u8| !REDIS_SPECIALS.contains(byte);
+    pattern.iter().take_while(is_literal).count()
+}
+
 /// Whether all of `text` matches a Redis pattern.
 pub fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // For backtracking: the pattern after the last star, and the text that the star has left.
@@ -75,8 +84,16 @@ pub fn matches_redis(mut pattern: &[u8], mut text: &[u8]) -> bool {
         let next = match (pattern, text) {
             ([], []) => return true,
             ([b'*', rest @ ..], _) => {
-                retry = Some((rest, text));
-                pattern = rest;
+                // Plain bytes up to the end or the next star need no backtracking.
+                let (literal, behind) = rest.split_at(literal_len(rest));
+                match behind {
+                    [] => return text.ends_with(literal),
+                    [b'*', ..] => match memchr::memmem::find(text, literal) {
+                        Some(at) => (pattern, text) = (behind, &text[at + literal.len()..]),
+                        None => return false,
+                    },
+                    _ => (pattern, retry) = (rest, Some((rest, text))),
+                }
                 continue;
             }
             (_, []) => return false,
@@ -265,6 +282,23 @@ impl Iterator for Chars<'_> {
     }
 }
 
+/// All words of these letters, up to a length.
+#[cfg(test)]
+pub fn words(letters: &[u8], len_max: usize) -> Vec<Vec<u8>> {
+    let mut words = vec![Vec::new()];
+    for word in len_max
+        .checked_sub(1)
+        .map_or(Vec::new(), |it| self::words(letters, it))
+    {
+        words.extend(
+            letters
+                .iter()
+                .map(|&letter| [&word[..], &[letter]].concat()),
+        );
+    }
+    words
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -342,6 +376,30 @@ mod tests {
                 matches,
                 "{pattern:?} {text:?}"
             );
+        }
+    }
+
+    #[test]
+    fn redis_stars_match_as_their_definition_says() {
+        fn defined(pattern: &[u8], text: &[u8]) -> bool {
+            match (pattern, text) {
+                ([b'*', rest @ ..], _) => (0..=text.len()).any(|at| defined(rest, &text[at..])),
+                ([one, rest @ ..], [byte, more @ ..]) => {
+                    (one == byte || *one == b'?') && defined(rest, more)
+                }
+                _ => pattern.is_empty() && text.is_empty(),
+            }
+        }
+        let texts = words(b"ab", 5);
+        for pattern in words(b"ab*?", 5) {
+            for text in &texts {
+                let expected = defined(&pattern, text);
+                assert_eq!(
+                    matches_redis(&pattern, text),
+                    expected,
+                    "{pattern:?} {text:?}"
+                );
+            }
         }
     }
 

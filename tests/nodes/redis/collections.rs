@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use super::client::{Client, LISTENS, cluster};
+use super::client::{Client, LISTENS, cluster, request};
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{self, Node};
@@ -279,4 +279,47 @@ fn copy_reaches_another_database() {
     );
     assert_eq!(client.ask("SELECT 3"), "OK");
     assert_samples(&mut client);
+}
+
+/// Sends a command with many arguments, and reads its reply.
+fn ask_with(client: &mut Client, first: &str, rest: impl IntoIterator<Item = String>) -> String {
+    client.send(request(first.split(' ').map(str::to_owned).chain(rest)));
+    client.reply()
+}
+
+/// Members times keys would take longer than the client waits.
+#[test]
+fn a_difference_takes_many_members_and_many_keys() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let members = (0..60_000).map(|member| member.to_string());
+    assert_eq!(ask_with(&mut client, "SADD all", members), "60000");
+    for seen in 0..100 {
+        assert_eq!(client.ask(&format!("SADD seen:{seen} {seen} other")), "2");
+    }
+    for command in ["SDIFFSTORE left all", "ZDIFFSTORE left 9001 all"] {
+        let keys = (0..9000).map(|seen| format!("seen:{seen}"));
+        assert_eq!(ask_with(&mut client, command, keys), "59900");
+    }
+}
+
+#[test]
+fn a_repeated_set_counts_once() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let members = (0..1000).map(|member| format!("{member:0100}"));
+    assert_eq!(ask_with(&mut client, "SADD big", members), "1000");
+    assert_eq!(client.ask("SADD small a"), "1");
+    for (command, count) in [
+        ("SUNIONSTORE result small", "1001"),
+        ("SINTERCARD 5000", "1000"),
+        ("ZINTERCARD 5000", "1000"),
+        ("SDIFFSTORE result", "0"),
+        ("ZDIFFSTORE result 5001 small", "1"),
+    ] {
+        let keys = vec!["big".to_owned(); 5000];
+        assert_eq!(ask_with(&mut client, command, keys), count, "{command}");
+    }
+    let weighted = client.ask("ZUNION 2 small small WEIGHTS 2 3 WITHSCORES");
+    assert_eq!(weighted, "[a 5]");
 }

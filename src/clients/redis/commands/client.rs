@@ -113,7 +113,6 @@ fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Erro
                 while let Some(next) = args.next_if(|next| integer(next).is_ok()) {
                     ids.push(id(next)?);
                 }
-                ids.sort_unstable();
             }
             b"ADDR" => filter.address = Some(address(value)?),
             b"LADDR" => filter.local_address = Some(address(value)?),
@@ -132,6 +131,7 @@ fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Erro
             _ => return Err(Error::syntax()),
         }
     }
+    filter.ids.iter_mut().for_each(|ids| ids.sort_unstable());
     if is_of_other_type {
         filter.ids = Some(Vec::new());
     }

@@ -1,5 +1,6 @@
 //! What the commands on hashes, lists, sets and sorted sets have in common.
 
+use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::clients::collections::{Collection, Editor, Element, Kind, score};
@@ -148,6 +149,12 @@ pub fn either(argument: &[u8], [first, second]: [&str; 2]) -> Result<bool, Error
         true => Ok(is(argument, second)),
         false => Err(Error::syntax()),
     }
+}
+
+/// Those of the `arguments` that repeat no earlier one.
+pub fn distinct(args: Args<'_>, arguments: Range<usize>) -> Vec<usize> {
+    let mut seen = HashSet::new();
+    arguments.filter(|&it| seen.insert(args.get(it))).collect()
 }
 
 /// The indexes from `first` to `last`, inclusive. Negative ones count from the end.
@@ -334,7 +341,7 @@ impl Draw {
             (picked.into_iter()).for_each(|element| layout.push(out, element, kind, resp));
             return Ok(());
         }
-        check_reply(lookup, size)?;
+        check_reply(lookup, size.saturating_mul(b"$0\r\n\r\n".len()))?;
         let (mut rng, start) = (Rng::new(lookup.seed), out.len());
         let elements = Vec::from_iter(from.iter());
         layout.begin(out, size);
@@ -398,7 +405,7 @@ pub async fn pop_first(keys: Keys, kind: Kind, ends: [&str; 2]) -> Result<Vec<u8
     if args.len() != end + if has_count { 3 } else { 1 } {
         return Err(Error::syntax());
     }
-    for argument in 2..end {
+    for argument in distinct(args, 2..end) {
         let pop = move |lookup: &Lookup<'_>| {
             let collection = open(lookup.present, kind)?;
             let (mut editor, mut reply) = (Editor::new(collection), Vec::new());

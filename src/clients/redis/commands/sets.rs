@@ -4,12 +4,13 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use super::collection::{
-    self, Changed, Draw, Replied, at_least, count_reply, edited, is, open, pop_count, push_count,
-    push_each, push_optional, push_set, sample,
+    self, Changed, Draw, Replied, at_least, count_reply, distinct, edited, is, open, pop_count,
+    push_count, push_each, push_optional, push_set, sample,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
 use crate::clients::redis::execution::across::{Item, Keys, Running};
 use crate::clients::redis::execution::{Decision, Lookup};
+use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_bulk, push_integer};
 
 fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
@@ -145,6 +146,18 @@ impl Operator {
         }
     }
 
+    /// The arguments among `sources` that matter to the members of the result.
+    pub fn operands(self, args: Args<'_>, sources: Range<usize>) -> Vec<usize> {
+        match self {
+            // A set that is taken from itself leaves nothing.
+            Self::Difference => {
+                let others = distinct(args, sources.start + 1..sources.end);
+                [sources.start].into_iter().chain(others).collect()
+            }
+            _ => distinct(args, sources),
+        }
+    }
+
     /// The members of the result, in the order in which they first occur.
     pub fn members<'a>(self, sets: &[Collection<'a>]) -> Vec<&'a [u8]> {
         let names = |set: &Collection<'a>| set.iter().map(|member| member.name);
@@ -154,7 +167,13 @@ impl Operator {
             return all.filter(|name| seen.insert(*name)).collect();
         };
         let mut members = Vec::from_iter(names(first));
-        for other in others {
+        // Searching a set costs the members that are left, too. In an intersection those are at most
+        // as many as the set before had. In a difference all may stay, so small sets are taken as one.
+        let is_small =
+            |other: &&Collection<'a>| self == Self::Difference && other.len() < first.len();
+        let excluded: HashSet<_> = others.iter().filter(is_small).flat_map(names).collect();
+        members.retain(|name| !excluded.contains(name));
+        for other in others.iter().filter(|other| !is_small(other)) {
             let mut located = other.locate(members.iter().copied()).into_iter();
             let mut is_in_other = || located.next().is_some_and(|it| it.element.is_some());
             members.retain(|_| is_in_other() == (self == Self::Intersection));
@@ -174,8 +193,9 @@ async fn combined<T>(
     sources: Range<usize>,
     run: impl FnOnce(Vec<&[u8]>) -> T,
 ) -> Result<T, Error> {
-    let items = keys.read(sources).await?;
-    Ok(run(Operator::of(keys.args().get(0)).members(&sets(&items)?)))
+    let operator = Operator::of(keys.args().get(0));
+    let items = keys.read(operator.operands(keys.args(), sources)).await?;
+    Ok(run(operator.members(&sets(&items)?)))
 }
 
 /// SUNION, SINTER and SDIFF

@@ -5,8 +5,8 @@
 //! resumes it after each step on the cluster, and a script runs it to its end on [`Drafts`].
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::fmt;
-use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl Item {
 
 enum Request {
     /// The keys in these arguments.
-    Read(Range<usize>),
+    Read(Vec<usize>),
     Change(Key, Arc<dyn Decide>),
 }
 
@@ -122,8 +122,11 @@ impl Keys {
     }
 
     /// Reads the keys in these arguments, each on its own.
-    pub async fn read(&self, arguments: Range<usize>) -> Result<Vec<Option<Item>>, Error> {
-        self.ask(Request::Read(arguments)).await
+    pub async fn read(
+        &self,
+        arguments: impl IntoIterator<Item = usize>,
+    ) -> Result<Vec<Option<Item>>, Error> {
+        self.ask(Request::Read(Vec::from_iter(arguments))).await
     }
 
     /// Changes one key atomically. `decide` may run several times, and its last result counts.
@@ -282,6 +285,7 @@ pub fn run_on<'a>(
         response = Some(match coroutine.resume(response)? {
             Yielded::Reply(reply) => return Ok(reply),
             Yielded::Request(Request::Read(arguments)) => arguments
+                .into_iter()
                 .map(|argument| drafts.draft(args.get(argument))?.copy())
                 .collect(),
             Yielded::Request(Request::Change(key, change)) => drafts
@@ -382,11 +386,15 @@ impl Work {
         fanout.reset();
         match request {
             Request::Read(arguments) => {
+                // A key that is named again is fetched only once.
+                let mut asked = HashMap::new();
                 let read = |argument| {
-                    let key = keys::stored(&self.database, args.get(argument)).ok()?;
-                    Some(fanout.ask(Command::new(&key, Action::Get, self.level)))
+                    *asked.entry(args.get(argument)).or_insert_with_key(|key| {
+                        let key = keys::stored(&self.database, key).ok()?;
+                        Some(fanout.ask(Command::new(&key, Action::Get, self.level)))
+                    })
                 };
-                let reads: Vec<_> = arguments.map(read).collect();
+                let reads: Vec<_> = arguments.into_iter().map(read).collect();
                 if reads.iter().all(Option::is_none) {
                     return Some(Ok(vec![None; reads.len()]));
                 }

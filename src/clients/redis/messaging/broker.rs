@@ -1,12 +1,13 @@
 //! The subscriptions of one core, and delivery to them.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::patterns::visit_candidates;
 use crate::budget::{Budget, CoreBudget};
 use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::redis::reply::{Resp, push_bulk, push_length};
@@ -39,7 +40,8 @@ impl Subscriber {
     }
 }
 
-type Table = HashMap<Rc<[u8]>, Vec<Subscriber>>;
+/// Sorted, so that patterns can be found by their beginning.
+type Table = BTreeMap<Rc<[u8]>, Vec<Subscriber>>;
 
 /// What delivering a message came to.
 #[derive(Clone, Copy, Debug, Default)]
@@ -96,10 +98,6 @@ impl Broker {
         }
         if subscribers.is_empty() {
             table.remove(name);
-            // Each message visits the whole capacity of the patterns' table.
-            if table.len() < table.capacity() / 8 {
-                table.shrink_to(2 * table.len());
-            }
         }
     }
 
@@ -117,14 +115,15 @@ impl Broker {
             self.send(subscribers, frame, message, &mut shared, &mut delivery);
         }
         if !message.is_sharded {
-            delivery.work += VISIT_BYTES * (1 + patterns.len());
-            for (pattern, subscribers) in patterns {
+            delivery.work += VISIT_BYTES;
+            visit_candidates(patterns, message.channel, |(pattern, subscribers)| {
+                delivery.work += VISIT_BYTES + pattern.len() * message.channel.len() / 8;
                 if matches_redis(pattern, message.channel) {
                     frame.extend_from_slice(b"4\r\n$8\r\npmessage\r\n");
                     push_bulk(frame, pattern);
                     self.send(subscribers, frame, message, &mut shared, &mut delivery);
                 }
-            }
+            });
         }
         let delivered = &self.counters.messages_delivered;
         delivered.add(delivery.receivers.into());

@@ -4,6 +4,7 @@
 //! name in database 0, whichever database its client has selected.
 
 use crate::auth::{Identity, Scope};
+use crate::clients::keyspace::glob::literal_len;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 use crate::cluster::pubsub::{CHANNEL_BYTES_MAX, Message, Topic};
@@ -53,8 +54,10 @@ impl Publisher {
 
 /// A pattern needs the scope for everything that begins like it.
 pub fn may_read(caller: &Identity, topic: Topic, name: &[u8]) -> bool {
-    let is_special = |byte: &u8| topic == Topic::Pattern && b"*?[\\".contains(byte);
-    let literal = name.iter().position(is_special).unwrap_or(name.len());
+    let literal = match topic {
+        Topic::Pattern => literal_len(name),
+        _ => name.len(),
+    };
     caller.may(Scope::Read, &Namespace::DEFAULT, &name[..literal])
 }
 

@@ -5,6 +5,7 @@
 //! | this one | the state of one connection, which it has only while it needs it |
 //! | [`broker`] | the subscriptions of one core, and delivery to them |
 //! | [`channels`] | who may use which channel |
+//! | [`patterns`] | which patterns a message has to try |
 //! | [`tracking`] | which keys a connection caches |
 //! | [`invalidator`] | the tracking clients of one core |
 //!
@@ -14,6 +15,7 @@
 mod broker;
 pub mod channels;
 mod invalidator;
+mod patterns;
 mod tracking;
 
 pub use broker::{Broker, Delivery};

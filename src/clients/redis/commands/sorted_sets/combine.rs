@@ -93,6 +93,9 @@ impl Options {
         let members = self.operator.members(sources).into_iter();
         let mut scores: HashMap<&[u8], Option<f64>> = members.map(|name| (name, None)).collect();
         let mut weighted = Vec::from_iter(sources.iter().zip(&self.weights));
+        if self.operator == Operator::Difference {
+            weighted.truncate(1);
+        }
         // Redis begins with the smallest set, and the order affects how sums are rounded.
         weighted.sort_by_key(|(source, _)| source.len());
         for (source, weight) in weighted {
@@ -132,7 +135,12 @@ impl Options {
 /// Reads the sources, and returns the options and the encoded result.
 async fn combined(keys: &Keys, stores: bool) -> Result<(Options, Option<Vec<u8>>), Error> {
     let arguments = source_arguments(keys.args(), 1 + usize::from(stores))?;
-    let items = keys.read(arguments.clone()).await?;
+    let operands = match Operator::of(keys.args().get(0)) {
+        Operator::Difference => Operator::Difference.operands(keys.args(), arguments.clone()),
+        // Each mention of a key adds to the scores.
+        _ => arguments.clone().collect(),
+    };
+    let items = keys.read(operands).await?;
     let sources = sources(&items)?;
     let options = Options::parse(keys.args(), &arguments, stores)?;
     let value = options.apply(&sources);
@@ -164,7 +172,8 @@ pub fn store(keys: Keys) -> Running {
 pub fn zintercard(keys: Keys) -> Running {
     Box::pin(async move {
         let arguments = source_arguments(keys.args(), 1)?;
-        let items = keys.read(arguments.clone()).await?;
+        let operands = Operator::Intersection.operands(keys.args(), arguments.clone());
+        let items = keys.read(operands).await?;
         let sources = sources(&items)?;
         let limit = cardinality_limit(keys.args().from(arguments.end))?;
         let count = Operator::Intersection.members(&sources).len();
