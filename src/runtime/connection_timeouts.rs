@@ -9,7 +9,8 @@
 //! few stores. Precision: one tick.
 //!
 //! A request or a response may take longer than its timeout while it moves: each time it is due, it
-//! gets another period if it has kept up [`BYTES_PER_S_MIN`] during the last one.
+//! gets another period if it has kept up [`BYTES_PER_S_MIN`] during the last one. A client that gets
+//! pushes may also read nothing, as long as the node has memory to spare ([`Watch::allow_pause`]).
 //!
 //! An idle core need not sweep so often: it pauses the sweeps ([`Deadlines::pause`]) until the
 //! next deadline, and an alarm wakes it when a sooner one is set. During a pause each new
@@ -82,6 +83,8 @@ struct Entry {
     moved: Option<u64>,
     /// Pays for reading ahead while a write is blocked; `None` if the client has to wait.
     read_ahead_budget: Option<Rc<CoreBudget>>,
+    /// Whether the pending write has no timeout while that budget has room.
+    may_pause: bool,
     aborter: Aborter,
 }
 
@@ -107,8 +110,14 @@ impl Entry {
         }
     }
 
-    /// Begins another period if the transfer was fast enough in the last one. Returns whether it was.
-    fn extend(&mut self, timeouts: &Timeouts, now_ms: u64) -> bool {
+    fn has_room_to_pause(&self) -> bool {
+        let node = self.read_ahead_budget.as_ref().map(|core| core.budget());
+        self.may_pause && node.is_some_and(|node| node.taken() < node.limit() / 2)
+    }
+
+    /// Begins another period if the transfer was fast enough in the last one, or may pause. Returns
+    /// whether it did.
+    fn extend(&mut self, timeouts: &Timeouts, now_ms: u64, is_stopping: bool) -> bool {
         let period_ms = match self.wait {
             Wait::Request => timeouts.read.as_millis() as u64,
             Wait::Write => timeouts.write.as_millis() as u64,
@@ -118,6 +127,7 @@ impl Entry {
         let moved = now.saturating_sub(self.moved.replace(now).unwrap_or(now));
         self.deadline_ms = now_ms.saturating_add(period_ms);
         moved > period_ms.saturating_mul(BYTES_PER_S_MIN) / 1000
+            || !is_stopping && self.has_room_to_pause()
     }
 }
 
@@ -167,6 +177,7 @@ impl Deadlines {
             expired: None,
             moved: None,
             read_ahead_budget: None,
+            may_pause: false,
             aborter,
         };
         let mut entries = self.entries.borrow_mut();
@@ -251,7 +262,8 @@ impl Deadlines {
             if entry.wait == Wait::Write {
                 entry.found_writing();
             }
-            if entry.deadline_ms <= now_ms && !entry.extend(&self.timeouts, now_ms) {
+            if entry.deadline_ms <= now_ms && !entry.extend(&self.timeouts, now_ms, self.stopping())
+            {
                 entry.deadline_ms = u64::MAX;
                 entry.expired = Some(entry.wait);
                 let expired = &self.expired[entry.wait as usize];
@@ -349,7 +361,7 @@ impl Watch {
         };
         let mut entries = self.deadlines.entries.borrow_mut();
         let entry = &mut entries[self.index];
-        entry.wait = wait;
+        (entry.wait, entry.may_pause) = (wait, false);
         if let Some(ahead) = entry.aborter.read_ahead().get() {
             ahead.end();
         }
@@ -373,6 +385,12 @@ impl Watch {
     /// Keeps receiving while a write is blocked: see [`read_ahead`](super::read_ahead).
     pub fn read_ahead_within(&self, budget: &Rc<CoreBudget>) {
         self.deadlines.entries.borrow_mut()[self.index].read_ahead_budget = Some(Rc::clone(budget));
+    }
+
+    /// Lifts the timeout of the write that has just begun, while less than half of the
+    /// [budget](Self::read_ahead_within) is in use.
+    pub fn allow_pause(&self) {
+        self.deadlines.entries.borrow_mut()[self.index].may_pause = true;
     }
 
     /// A small number that no other open connection of these deadlines has.
@@ -417,6 +435,7 @@ mod tests {
     use std::task::{Context, Waker};
 
     use super::*;
+    use crate::budget::Budget;
     use crate::runtime::Stream;
 
     const TIMEOUTS: Timeouts = Timeouts {
@@ -453,6 +472,21 @@ mod tests {
             assert_eq!(deadlines.next(), Some(TIMEOUTS.read));
             deadlines.sweep(3_000);
             assert_eq!(deadlines.next(), Some(Duration::from_secs(3)));
+        });
+    }
+
+    #[test]
+    fn a_pause_lasts_until_half_of_the_budget_is_used() {
+        with_watch(|deadlines, watch| {
+            let budget = Rc::new(CoreBudget::new(Budget::new(16 << 20)));
+            watch.read_ahead_within(&budget);
+            watch.wait_for(Wait::Write);
+            watch.allow_pause();
+            deadlines.sweep(60_000);
+            assert_eq!(watch.expired(), None);
+            budget.set_lent(8 << 20);
+            deadlines.sweep(65_000);
+            assert_eq!(watch.expired(), Some(Wait::Write));
         });
     }
 

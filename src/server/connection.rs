@@ -446,6 +446,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// False when the client is gone or too slow.
     async fn send(&mut self, responses: &mut Responses) -> bool {
         self.watch.wait_for(Wait::Write);
+        if let Some(pushes) = self.protocol.pushes() {
+            // It has not asked for this, so it may be busy. Its backlog has a limit instead.
+            self.watch.allow_pause();
+            pushes.set_sending(true);
+        }
         self.shared.counters.sent_bytes.add(responses.len() as u64);
         let written = if responses.has_shared() {
             let segments = responses.take_segments();
@@ -457,6 +462,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             written
         };
         self.watch.wait_for(Wait::Nothing);
+        if let Some(pushes) = self.protocol.pushes() {
+            pushes.set_sending(false);
+        }
         responses.clear(PIPELINE_BYTES_KEPT);
         if self.watch.expired() == Some(Wait::Write) {
             // The client does not read, so it is not worth waiting for its FIN.

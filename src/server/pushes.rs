@@ -5,7 +5,8 @@
 //!
 //! **Memory.** Pushes are charged to the node's budget. A client whose backlog is too long is
 //! disconnected, and the limit shrinks as the budget runs out, so that slow clients cannot take the
-//! memory that requests need.
+//! memory that requests need. Within that limit a client may pause for any time, unless half of the
+//! budget is in use: then the write timeout applies.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -74,6 +75,7 @@ pub struct Pushes {
     queued: Cell<u64>,
     taken: Cell<u64>,
     written: Cell<u64>,
+    is_sending: Cell<bool>,
     is_closed: Cell<bool>,
     socket: Aborter,
     waker: Cell<Option<Waker>>,
@@ -91,6 +93,7 @@ impl Pushes {
             queued: Cell::new(0),
             taken: Cell::new(0),
             written: Cell::new(0),
+            is_sending: Cell::new(false),
             is_closed: Cell::new(false),
             socket,
             waker: Cell::new(None),
@@ -176,6 +179,15 @@ impl Pushes {
     pub fn note_written(&self) {
         self.written.set(self.taken.get());
         self.queue.borrow_mut().writing.clear();
+    }
+
+    pub(super) fn set_sending(&self, is_sending: bool) {
+        self.is_sending.set(is_sending);
+    }
+
+    /// Whether the connection waits for its client to take what it has sent.
+    pub fn is_sending(&self) -> bool {
+        self.is_sending.get()
     }
 
     /// The end of what has been queued so far.

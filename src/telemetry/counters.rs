@@ -125,6 +125,8 @@ counters! {
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
     requests_over_budget = "requests_crowded": Counter "Client requests refused because requests in flight were over the memory budget";
     subscriptions = "pubsub_subscriptions": Gauge "Subscriptions to channels and patterns";
+    subscription_bytes = "pubsub_subscriptions.size": Gauge "Memory used by subscriptions" in BYTES;
+    subscribes_refused = "pubsub_subscribes_refused": Counter "Requests to subscribe refused because the connection or the node had reached its limit for subscriptions";
     messages_published = "pubsub_published": Counter "Messages that this node's clients published";
     messages_delivered = "pubsub_delivered": Counter "Messages queued for subscribers, counted once for each";
     subscriber_gaps = "pubsub_gap_disconnects": Counter "Subscribers disconnected because messages from another node may have been lost";

@@ -267,6 +267,95 @@ fn a_subscriber_that_does_not_read_is_dropped_and_holds_up_nobody() {
     });
 }
 
+/// Returns after the write timeout has passed: a client that asks for much and reads nothing is gone.
+pub fn await_write_timeout(node: &Node) {
+    let expired = || node.metric("connections_expired_write_total");
+    let (before, mut client) = (expired(), Client::of(node));
+    client.send(request(["SET", "large", &"x".repeat(1 << 20)]));
+    client.send("GET large\r\n".repeat(20));
+    until("a write has timed out", || expired() > before);
+}
+
+/// Publishes messages of 64 KiB to one subscriber, and returns the text of each.
+fn publish_large(node: &Node, channel: &str, count: usize) -> String {
+    let (mut publisher, text) = (Client::of(node), "x".repeat(64 << 10));
+    for _ in 0..count {
+        publisher.send(request(["PUBLISH", channel, &text]));
+        assert_eq!(publisher.reply(), "1");
+    }
+    text
+}
+
+#[test]
+fn a_paused_subscriber_outlasts_the_write_timeout() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_WRITE_TIMEOUT", "300ms")]);
+    let mut subscriber = subscribed(&node, "subscribe", "c");
+    let message = format!("[message c {}]", publish_large(&node, "c", 250));
+    await_write_timeout(&node);
+    (0..250).for_each(|_| assert!(subscriber.reply() == message));
+}
+
+const BUFFERS: (&str, &str) = ("HYPERCACHE_BUFFER_LIMIT", "32MiB");
+
+/// Subscribes to long names until that is refused. Returns the error.
+fn subscribe_to_the_limit(client: &mut Client, command: &str) -> String {
+    for round in 0.. {
+        let names = (0..20).map(|name| format!("{round}:{name:0900}"));
+        client.send(request([command.to_owned()].into_iter().chain(names)));
+        match client.reply() {
+            error if error.starts_with('-') => return error,
+            _ => (1..20).for_each(|_| drop(client.reply())),
+        }
+    }
+    unreachable!()
+}
+
+#[test]
+fn a_connections_subscriptions_have_a_limit() {
+    let node = Node::start(&[LISTENS, BUFFERS]);
+    let mut client = subscribed(&node, "subscribe", "c");
+    let error = subscribe_to_the_limit(&mut client, "SUBSCRIBE");
+    assert!(
+        error.contains("this connection would take more than 4194304 bytes"),
+        "{error}"
+    );
+    assert_eq!(node.metric("pubsub_subscribes_refused_total"), 1);
+    assert_eq!(
+        node.metric("pubsub_subscriptions") % 20,
+        1,
+        "all names or none"
+    );
+    assert_eq!(Client::of(&node).ask("PUBLISH c m"), "1");
+    assert_eq!(client.reply(), "[message c m]");
+    client.send("UNSUBSCRIBE\r\n");
+    while !client.reply().ends_with(" 0]") {}
+    assert_eq!(node.metric("pubsub_subscriptions_size_bytes"), 0);
+}
+
+#[test]
+fn subscriptions_of_many_connections_leave_room_for_others() {
+    let node = Node::start(&[LISTENS, BUFFERS]);
+    let commands = ["SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"].repeat(4);
+    let mut clients = Vec::from_iter(commands.iter().map(|_| Client::of(&node)));
+    let errors = clients.iter_mut().zip(commands);
+    let errors = Vec::from_iter(errors.map(|(client, it)| subscribe_to_the_limit(client, it)));
+    assert!(
+        errors[1..].iter().all(|it| it.contains("of this node")),
+        "{errors:?}"
+    );
+    assert_eq!(
+        node.connect()
+            .put("/v1/cache/k", &vec![0; 4_000_000])
+            .status,
+        200
+    );
+    let modest = subscribed(&node, "subscribe", "c");
+    drop((clients, modest));
+    until("all is released", || {
+        node.metric("pubsub_subscriptions_size_bytes") == 0
+    });
+}
+
 #[test]
 fn every_node_gets_each_publishers_messages_once_and_in_order() {
     const MESSAGES: usize = 1000;

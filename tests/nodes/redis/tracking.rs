@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use super::client::{Client, LISTENS, request};
+use super::pubsub::await_write_timeout;
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::Node;
@@ -179,6 +180,22 @@ fn tracking_is_refused_where_it_could_not_work_and_ends_with_off_and_reset() {
         assert_eq!(invalidated(&mut client), "");
         assert_eq!(client.ask("CLIENT GETREDIR"), "-1");
     }
+}
+
+#[test]
+fn a_paused_client_gets_its_invalidations_later() {
+    // Longer than an invalidation may wait for a stuck request.
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_WRITE_TIMEOUT", "1s")]);
+    let (mut client, mut writer) = (tracking(&node, ""), Client::of(&node));
+    writer.send(request(["SET", "page", &"x".repeat(1 << 20)]));
+    assert_eq!(writer.reply(), "OK");
+    assert_eq!(client.ask("GET k"), "nil");
+    client.send(request(["MGET"].into_iter().chain(["page"; 16])));
+    client.0.get_ref().peek(&mut [0]).unwrap();
+    assert_eq!(writer.ask("SET k new"), "OK");
+    await_write_timeout(&node);
+    assert!(client.reply().len() > 16 << 20);
+    assert_eq!(client.reply(), invalidation("k"));
 }
 
 #[test]

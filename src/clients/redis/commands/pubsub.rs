@@ -4,10 +4,13 @@ use std::sync::Arc;
 
 use crate::clients::redis::execution::pubsub::{Publish, Survey};
 use crate::clients::redis::execution::{Call, Called, Job};
-use crate::clients::redis::messaging::{SUBSCRIPTION_BYTES, channels};
+use crate::clients::redis::messaging::channels;
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_length, push_null};
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::server::ApiError;
+
+/// What a confirmation takes besides its name.
+const CONFIRMATION_BYTES: usize = 32;
 
 /// PUBLISH and SPUBLISH
 pub fn publish(call: Call<'_, '_>) -> Called {
@@ -43,9 +46,12 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
     }
     args.from(1)
         .try_for_each(|it| channels::check(it).map(drop))?;
-    if !(call.budget).may_grow(2 * args.size() + args.len() * SUBSCRIPTION_BYTES) {
+    if !(call.budget).may_grow(args.size() + args.len() * CONFIRMATION_BYTES) {
         return Err(ApiError::over_budget().into());
     }
+    let (caller, budget, cores) = (call.context.caller, call.budget, call.counters);
+    call.messaging()
+        .admit(topic, args.from(1), caller, budget, cores)?;
     let (command, resp, uptime) = (call.command.name, call.session.resp, (call.uptime)());
     for name in args.from(1) {
         let messaging = call.messaging();

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::patterns::visit_candidates;
-use crate::budget::{Budget, CoreBudget};
+use crate::budget::{Budget, CoreBudget, SMALL_BYTES_MAX};
 use crate::clients::keyspace::glob::matches_redis;
-use crate::clients::redis::reply::{Resp, push_bulk, push_length};
+use crate::clients::redis::reply::{Error, Resp, push_bulk, push_length};
 use crate::cluster::pubsub::{Census, Message, Question, Selection, Topic};
 use crate::server::pushes::{NotQueued, Pushes, SharedPayload};
 use crate::telemetry::counters::CoreCounters;
@@ -20,6 +20,15 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// The work of visiting a subscriber or a pattern, as a number of bytes copied.
 const VISIT_BYTES: usize = 128;
+
+/// One connection's subscriptions may take 1/N of the node's budget.
+const CONNECTION_SHARE: usize = 8;
+
+/// Those of all connections may take 1/N.
+const NODE_SHARE: usize = 4;
+
+/// Beyond 1/N, only connections with few subscriptions get more.
+const CROWDED_SHARE: usize = 5;
 
 /// One connection's subscription to one name.
 pub(super) struct Subscriber {
@@ -72,6 +81,45 @@ impl Broker {
 
     pub(super) fn budget(&self) -> &Rc<CoreBudget> {
         &self.budget
+    }
+
+    /// Reserves `more` bytes for the subscriptions of a connection that has `held`.
+    ///
+    /// # Errors
+    ///
+    /// If that exceeds the limit of the connection, or that of the node with these `cores`.
+    pub(super) fn reserve(
+        &self,
+        held: usize,
+        more: usize,
+        cores: &[Arc<CoreCounters>],
+    ) -> Result<(), Error> {
+        // Counted first, so that cores that reserve at the same time see each other.
+        self.counters.subscription_bytes.add(more as u64);
+        let on_node: u64 = cores.iter().map(|core| core.subscription_bytes.get()).sum();
+        let limit = self.budget.budget().limit();
+        let node_share = match held + more {
+            ..=SMALL_BYTES_MAX => NODE_SHARE,
+            _ => CROWDED_SHARE,
+        };
+        let (whose, share) = if held + more > limit / CONNECTION_SHARE {
+            ("connection", CONNECTION_SHARE)
+        } else if more > 0 && on_node as usize > limit / node_share {
+            ("node", node_share)
+        } else {
+            return Ok(());
+        };
+        self.release(more);
+        self.counters.subscribes_refused.add(1);
+        Err(Error::new(format!(
+            "too many subscriptions: those of this {whose} would take more than {} bytes, 1/{share} of HYPERCACHE_BUFFER_LIMIT; none was added",
+            limit / share
+        )))
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        let reserved = &self.counters.subscription_bytes;
+        reserved.set(reserved.get() - bytes as u64);
     }
 
     /// Returns the name as the table has it.

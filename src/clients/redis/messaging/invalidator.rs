@@ -19,9 +19,10 @@ use crate::server::pushes::{NotQueued, Position, Pushes};
 use crate::store::ChangeLog;
 use crate::telemetry::counters::CoreCounters;
 
-/// A client is disconnected if an invalidation has not reached its socket after this long: it does
-/// not read, or one of its requests is stuck. With [`SILENCE_MS`](crate::cluster::tracking::SILENCE_MS)
-/// and a few polls, this makes the two seconds that are promised.
+/// A client is disconnected if a stuck request has kept an invalidation from its socket for this long.
+/// With [`SILENCE_MS`](crate::cluster::tracking::SILENCE_MS) and a few polls, this makes the two
+/// seconds that are promised. The time for which the client does not read is its own: it would
+/// learn of a close no sooner than of the invalidation.
 const WRITE_MS_MAX: u64 = 800;
 
 /// Appends the push that invalidates `key`.
@@ -34,13 +35,37 @@ struct Client {
     pushes: Rc<Pushes>,
     /// The end of its last invalidation, if that was queued since the last tick.
     newest: Option<Position>,
-    /// Earlier ones that may not be written yet, and when they are overdue.
+    /// Earlier ones that may not be written yet, and at which `clock_ms` they are overdue.
     due: VecDeque<(Position, u64)>,
+    /// Stands still while the connection waits for the client to read.
+    clock_ms: u64,
+}
+
+impl Client {
+    /// Moves the client's clock on. Returns whether an invalidation has become overdue.
+    fn tick(&mut self, passed_ms: u64) -> bool {
+        let Self { pushes, due, .. } = self;
+        if !pushes.is_sending() {
+            self.clock_ms += passed_ms;
+        }
+        if let Some(end) = self.newest.take() {
+            let at_ms = self.clock_ms + WRITE_MS_MAX;
+            due.pop_back_if(|last| last.1 == at_ms);
+            due.push_back((end, at_ms));
+        }
+        while due
+            .pop_front_if(|(end, _)| pushes.has_written(*end))
+            .is_some()
+        {}
+        due.pop_front_if(|(_, at_ms)| *at_ms <= self.clock_ms)
+            .is_some()
+    }
 }
 
 struct Clients {
     by_id: HashMap<ClientId, Client>,
     next_id: u64,
+    ticked_ms: u64,
     counters: Arc<CoreCounters>,
 }
 
@@ -88,6 +113,7 @@ impl Invalidator {
             clients: RefCell::new(Clients {
                 by_id: HashMap::new(),
                 next_id: 0,
+                ticked_ms: 0,
                 counters: Arc::clone(counters),
             }),
             home,
@@ -100,6 +126,7 @@ impl Invalidator {
             pushes: Rc::clone(pushes),
             newest: None,
             due: VecDeque::new(),
+            clock_ms: 0,
         };
         let clients = &mut *self.clients.borrow_mut();
         let id = ClientId(clients.next_id);
@@ -166,23 +193,13 @@ impl Invalidator {
             &mut *self.clients.borrow_mut(),
         );
         tracker.tick(now_ms, clients.tell());
+        let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut clients.ticked_ms, now_ms));
         let Clients {
             by_id, counters, ..
         } = clients;
-        for Client {
-            pushes,
-            newest,
-            due,
-        } in by_id.values_mut()
-        {
-            due.extend(newest.take().map(|end| (end, now_ms + WRITE_MS_MAX)));
-            while due
-                .pop_front_if(|(end, _)| pushes.has_written(*end))
-                .is_some()
-            {}
-            if due.front().is_some_and(|&(_, at_ms)| at_ms <= now_ms) {
-                due.clear();
-                counters.slow_receivers.add(pushes.close().into());
+        for client in by_id.values_mut() {
+            if client.tick(passed_ms) {
+                counters.slow_receivers.add(client.pushes.close().into());
             }
         }
         if by_id.is_empty() {

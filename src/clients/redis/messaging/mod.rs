@@ -27,16 +27,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::reply::Resp;
-use crate::auth::{Identity, PartialScope};
+use super::reply::{Error, Resp};
+use crate::auth::{Identity, PartialScope, Scope};
+use crate::budget::ConnectionBudget;
 use crate::clients::connected::Profile;
 use crate::cluster::pubsub::Topic;
 use crate::runtime::Aborter;
+use crate::server::ApiError;
 use crate::server::pushes::Pushes;
+use crate::telemetry::counters::CoreCounters;
 use broker::Subscriber;
 
 /// What a subscription costs besides its name, here and in the broker.
-pub const SUBSCRIPTION_BYTES: usize = 192;
+const SUBSCRIPTION_BYTES: usize = 192;
 
 /// What a connection needs of its core to get pushes. The default one is attached to nothing.
 #[derive(Default)]
@@ -82,6 +85,37 @@ impl Messaging {
         (self.tracking).get_or_insert_with(|| Tracking::new(&self.invalidator, &self.pushes))
     }
 
+    /// Makes room for those of `names` that are new. `caller` has been authorized for all of them,
+    /// and must [subscribe](Self::subscribe) to each.
+    ///
+    /// # Errors
+    ///
+    /// If the connection, or the node with these `cores`, would have too many subscriptions, or
+    /// memory is over budget.
+    pub fn admit<'a>(
+        &mut self,
+        topic: Topic,
+        names: impl Iterator<Item = &'a [u8]>,
+        caller: Option<&Identity>,
+        budget: &ConnectionBudget,
+        cores: &[Arc<CoreCounters>],
+    ) -> Result<(), Error> {
+        let known = &self.names[topic as usize];
+        let new: BTreeSet<_> = names.filter(|name| !known.contains(*name)).collect();
+        let bytes = new.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
+        self.broker.reserve(self.names_bytes, bytes, cores)?;
+        if !budget.may_grow(bytes) {
+            self.broker.release(bytes);
+            return Err(ApiError::over_budget().into());
+        }
+        self.names_bytes += bytes;
+        // Checking all subscriptions again after each new one would be quadratic.
+        let restricted = caller.filter(|caller| !caller.scopes.contains(Scope::Read));
+        (self.covered_by)
+            .take_if(|known| restricted.is_none_or(|it| !Arc::ptr_eq(known, &it.partial)));
+        Ok(())
+    }
+
     /// `uptime` is that of the core.
     pub fn subscribe(&mut self, topic: Topic, name: &[u8], resp: Resp, uptime: Duration) {
         if self.names[topic as usize].contains(name) {
@@ -89,15 +123,14 @@ impl Messaging {
         }
         let subscriber = Subscriber::new(&self.pushes, resp, uptime);
         let name = self.broker.subscribe(topic, name, subscriber);
-        self.names_bytes += SUBSCRIPTION_BYTES + name.len();
         self.names[topic as usize].insert(name);
-        self.covered_by = None;
         self.update_profile();
     }
 
     pub fn unsubscribe(&mut self, topic: Topic, name: &[u8]) {
         if self.names[topic as usize].remove(name) {
             self.broker.unsubscribe(topic, name, &self.pushes);
+            self.broker.release(SUBSCRIPTION_BYTES + name.len());
             self.names_bytes -= SUBSCRIPTION_BYTES + name.len();
             self.update_profile();
         }
@@ -162,6 +195,7 @@ impl Drop for Messaging {
                 self.broker.unsubscribe(topic, name, &self.pushes);
             }
         }
+        self.broker.release(self.names_bytes);
         self.profile.subscriptions.take();
     }
 }
