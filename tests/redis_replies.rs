@@ -255,12 +255,79 @@ fn a_life_has_an_end_that_can_be_moved_told_and_taken_away() {
         ("SETEX k 7 v", "+OK"),
         ("PSETEX k 7000 v", "+OK"),
         ("TTL k", ":7"),
-        ("SETEX k 0 v", "-ERR invalid expire time"),
-        ("SET k v PX 0", "-ERR invalid expire time"),
-        ("EXPIRE k 9223372036854775807", "-ERR invalid expire time"),
+        ("SETEX k 0 v", "-ERR invalid expire time in 'setex' command"),
+        ("SET k v PX 0", "-ERR invalid expire time in 'set' command"),
+        (
+            "EXPIRE k 9223372036854775807",
+            "-ERR invalid expire time in 'expire' command",
+        ),
         (
             "EXPIRE k soon",
             "-ERR value is not an integer or out of range",
+        ),
+    ]);
+}
+
+#[test]
+fn expiry_options_are_checked_as_in_valkey() {
+    converse_in_memory(&[
+        ("SET k v EX x EX 20 NX NX", "+OK"),
+        ("TTL k", ":20"),
+        ("SET k v EX 10 PX 10", "-ERR syntax error"),
+        ("SET k v EX 0 WHY", "-ERR syntax error"),
+        ("GETEX k EX 10 EX 30", "$1 v"),
+        ("TTL k", ":30"),
+        ("GETEX k PERSIST EX 1", "-ERR syntax error"),
+        (
+            "GETEX k PXAT 0",
+            "-ERR invalid expire time in 'getex' command",
+        ),
+        ("EXPIRE k soon why", "-ERR Unsupported option why"),
+        (
+            "EXPIRE k 10 NX GT",
+            "-ERR NX and XX, GT or LT options at the same time are not compatible",
+        ),
+        ("EXPIRE k 10 NX NX", ":0"),
+        ("EXPIRE k 40 XX GT", ":1"),
+    ]);
+}
+
+#[test]
+fn scan_options_are_checked_as_in_valkey() {
+    converse(&[
+        ("ZADD z 1 m", ":1"),
+        ("ZSCAN z 0 NOSCORES", "*2 $1 0 *1 $1 m"),
+        (
+            "ZSCAN z 0 NOVALUES",
+            "-ERR NOVALUES option can only be used in HSCAN",
+        ),
+        (
+            "SCAN 0 NOSCORES",
+            "-ERR NOSCORES option can only be used in ZSCAN",
+        ),
+        ("SCAN 0 TYPE strng", "-ERR unknown type name 'strng'"),
+        ("SCAN 0 TYPE stream", "*2 $1 0 *0"),
+    ]);
+}
+
+#[test]
+fn long_decimals_are_rounded() {
+    let [nines, sixes, zeros] = ["9", "6", "0"].map(|digit| digit.repeat(40));
+    converse(&[
+        (&format!("INCRBYFLOAT n 0.{nines}"), "$1 1"),
+        (&format!("SET n 10.5{zeros}{zeros}"), "+OK"),
+        (&format!("INCRBYFLOAT n 1{zeros}e-40"), "$4 11.5"),
+        (
+            &format!("HINCRBYFLOAT h f -0.{sixes}"),
+            "$20 -0.66666666666666667",
+        ),
+        (
+            "INCRBYFLOAT n inf",
+            "-ERR increment would produce NaN or Infinity",
+        ),
+        (
+            "INCRBYFLOAT n 1e30",
+            "-ERR increment would produce a number out of range",
         ),
     ]);
 }
@@ -440,7 +507,7 @@ fn no_part_of_a_request_is_ignored() {
         ),
         (
             "EXPIRE k 500 GT LT",
-            "-ERR Unsupported option or conflicting options",
+            "-ERR GT and LT options at the same time are not compatible",
         ),
         (
             "COMMAND LIST FILTERBY PATTERN getd*",

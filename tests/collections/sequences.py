@@ -21,7 +21,9 @@ WORDS = {
     "value": [*NAMES, "5", "-3", HUGE, "v" * 70_000],
     "counter": ["1", "-1", "10", HUGE, f"-{HUGE}"],
     # Valkey adds these as long doubles, which is exact for binary fractions.
-    "decimal": ["1", "-0.5", "2.25", "1e2", "inf", "x"],
+    "decimal": ["1", "-0.5", "2.25", "1e2", "inf", "x", f"0.25{'0' * 40}"],
+    # None of these lets a key expire during the run.
+    "life": ["100000000000", "100000000000", "0", "x", HUGE],
     "index": [*map(str, range(-6, 7)), "100", "-100", HUGE, f"-{HUGE}", "-9223372036854775808"],
     # In LSET, Valkey cuts a larger index to 32 bits.
     "near": [*map(str, range(-6, 7)), "1000"],
@@ -35,7 +37,7 @@ WORDS = {
     "pattern": ["*", "a*", "?", "m1*", "[a-c]", "*:1"],
     "end": ["LEFT", "RIGHT", "left"],
 }
-NONSENSE = ["x", "", "1.5", "-1", "01", "LIMIT", "COUNT", "WITHSCORES", "NX", "REV"]
+NONSENSE = ["x", "", "1.5", "-1", "01", "LIMIT", "COUNT", "WITHSCORES", "NX", "REV", "NOSCORES", "NOVALUES"]
 
 LIMIT = "[LIMIT <index> <index>]"
 WEIGHTED = "[WEIGHTS <weight> <weight>] [AGGREGATE SUM|MIN|MAX]"
@@ -65,16 +67,18 @@ TEMPLATES = {
         ZRANGE <key> <bound> <bound> BYSCORE [REV] {LIMIT} [WITHSCORES]
         ZRANGEBYSCORE|ZREVRANGEBYSCORE <key> <bound> <bound> [WITHSCORES] {LIMIT}
         ZRANGESTORE <key> <key> <index> <index> [REV]; ZRANGESTORE <key> <key> <bound> <bound> BYSCORE [REV] {LIMIT}
-        ZRANDMEMBER <key> [<draws>]; ZRANDMEMBER <key> <draws> WITHSCORES; ZSCAN <key> 0 [MATCH <pattern>]
+        ZRANDMEMBER <key> [<draws>]; ZRANDMEMBER <key> <draws> WITHSCORES; ZSCAN <key> 0 [MATCH <pattern>] [NOSCORES]
         ZMPOP <keys> MIN|MAX [COUNT <count>]; ZUNION|ZINTER <keys> {WEIGHTED} [WITHSCORES]; ZDIFF <keys> [WITHSCORES]
         ZUNIONSTORE|ZINTERSTORE <key> <keys> {WEIGHTED}; ZDIFFSTORE <key> <keys>; ZINTERCARD <keys> [LIMIT <count>]
         ZADD {LEX_KEY} {{0 <name>}}; ZLEXCOUNT|ZLEXCOUNT|ZREMRANGEBYLEX {LEX_KEY} <lex> <lex>
         ZRANGEBYLEX|ZREVRANGEBYLEX {LEX_KEY} <lex> <lex> {LIMIT}; ZRANGE {LEX_KEY} <lex> <lex> BYLEX [REV] {LIMIT}
         ZADD printed <odd> a; ZRANGE printed 0 -1 WITHSCORES""",
-    "string": """
-        SET <key> 5 [NX|XX] [GET] [KEEPTTL]; GET|GETDEL|STRLEN|INCR|GETEX <any>; MGET {<any>}; APPEND|GETSET|SETNX <key> 1
-        GETRANGE <any> 0 1; SETRANGE <key> 1 2; GETEX <any> PERSIST; DEL <any>; EXISTS {<any>}; TYPE|TTL|PERSIST <any>
-        EXPIRE <any> 100000 [NX]; RENAME|RENAMENX <any> <any>; COPY <any> <any> [REPLACE]""",
+    "string": f"""
+        SET <key> 5 [NX|XX] [GET] [KEEPTTL]; GET|GETDEL|STRLEN|INCR|GETEX <any>; MGET {{<any>}}; APPEND|GETSET|SETNX <key> 1
+        GETRANGE <any> 0 1; SETRANGE <key> 1 2; GETEX <any> PERSIST; DEL <any>; EXISTS {{<any>}}; TYPE|TTL|PERSIST <any>
+        EXPIRE <any> 100000 [NX]; RENAME|RENAMENX <any> <any>; COPY <any> <any> [REPLACE]
+        SET <key> 5 EX|PX <life> [NX|XX|EX|KEEPTTL] [GET|NX|0]; SETEX|PSETEX <key> <life> 5; GETEX <any> EX|PX <life> [PERSIST|EX] [0]
+        EXPIRE|PEXPIRE <any> 100000000000|x|{HUGE} NX|XX|why [NX|XX]; EXPIRE <any> 100000 GT NX|LT""",
 }
 TEMPLATES = {kind: [one.strip() for one in re.split("[;\n]", text) if one.strip()] for kind, text in TEMPLATES.items()}
 

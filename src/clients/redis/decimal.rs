@@ -2,10 +2,13 @@
 
 use std::fmt;
 
+use super::reply::Error;
+use crate::clients::collections::score;
+
 const PLACES: usize = 17;
 
-/// The maximum length of a number's text.
-const TEXT_BYTES_MAX: usize = 64;
+/// The maximum length of a number's text, as in Redis.
+const TEXT_BYTES_MAX: usize = (5 << 10) - 1;
 
 const ONE: u128 = 10_u128.pow(PLACES as u32);
 
@@ -13,42 +16,74 @@ const ONE: u128 = 10_u128.pow(PLACES as u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decimal(i128);
 
+/// Why a text or a sum is no [`Decimal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotDecimal {
+    Malformed,
+    Infinite,
+    TooLarge,
+}
+
+impl From<NotDecimal> for Error {
+    fn from(why: NotDecimal) -> Self {
+        Self::new(match why {
+            NotDecimal::Malformed => "value is not a valid float",
+            NotDecimal::Infinite => "increment would produce NaN or Infinity",
+            NotDecimal::TooLarge => "increment would produce a number out of range",
+        })
+    }
+}
+
 impl Decimal {
-    /// Parses digits with an optional sign, point and exponent. `None` if malformed or too large.
-    pub fn parse(text: &[u8]) -> Option<Self> {
-        let text = (text.len() <= TEXT_BYTES_MAX).then_some(text)?;
-        let text = std::str::from_utf8(text).ok()?;
-        let (digits, exponent) = match text.split_once(['e', 'E']) {
-            Some((digits, exponent)) => (digits, exponent.parse::<i16>().ok()?),
-            None => (text, 0),
+    /// Parses digits with an optional sign, point and exponent, and rounds to the nearest unit.
+    pub fn parse(text: &[u8]) -> Result<Self, NotDecimal> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(NotDecimal::Malformed);
+        }
+        let Some((whole, fraction, exponent)) = parts(text) else {
+            return Err(match score::parse(text).is_some_and(f64::is_infinite) {
+                true => NotDecimal::Infinite,
+                false => NotDecimal::Malformed,
+            });
         };
-        let unsigned = digits.strip_prefix(['-', '+']).unwrap_or(digits);
-        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-        let mut places = PLACES as i32 + i32::from(exponent) - fraction.len() as i32;
+        let Ok(kept) = usize::try_from((whole.len() + PLACES) as i32 + i32::from(exponent)) else {
+            return Ok(Self(0));
+        };
+        let digits = whole.bytes().chain(fraction.bytes());
+        let mut digits = digits.map(|digit| i128::from(digit - b'0'));
         let mut number = 0_i128;
-        if whole.len() + fraction.len() == 0 {
-            return None;
+        for _ in 0..kept {
+            let digit = match digits.next() {
+                None if number == 0 => break,
+                digit => digit.unwrap_or(0),
+            };
+            let next = number.checked_mul(10).and_then(|it| it.checked_add(digit));
+            number = next.ok_or(NotDecimal::TooLarge)?;
         }
-        for digit in whole.bytes().chain(fraction.bytes()) {
-            let digit = char::from(digit).to_digit(10)?;
-            number = number.checked_mul(10)?.checked_add(digit.into())?;
-        }
-        while places > 0 && number > 0 {
-            number = number.checked_mul(10)?;
-            places -= 1;
-        }
-        while places < 0 && number > 0 {
-            number /= 10;
-            places += 1;
-        }
-        let is_negative = digits.starts_with('-');
-        Some(Self(if is_negative { -number } else { number }))
+        let rounding = digits.next().is_some_and(|digit| digit >= 5);
+        let Self(number) = Self(number).plus(Self(rounding.into()))?;
+        Ok(Self(if text.starts_with(b"-") {
+            -number
+        } else {
+            number
+        }))
     }
 
-    /// The sum, or `None` on overflow.
-    pub fn plus(self, other: Self) -> Option<Self> {
-        self.0.checked_add(other.0).map(Self)
+    pub fn plus(self, other: Self) -> Result<Self, NotDecimal> {
+        let sum = self.0.checked_add(other.0);
+        sum.map(Self).ok_or(NotDecimal::TooLarge)
     }
+}
+
+/// The digits before and after the point, and the exponent.
+fn parts(text: &[u8]) -> Option<(&str, &str, i16)> {
+    let text = std::str::from_utf8(text).ok()?;
+    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let unsigned = digits.strip_prefix(['-', '+']).unwrap_or(digits);
+    let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+    let mut digits = whole.bytes().chain(fraction.bytes()).peekable();
+    let is_number = digits.peek().is_some() && digits.all(|digit| digit.is_ascii_digit());
+    is_number.then_some((whole, fraction, exponent.parse().ok()?))
 }
 
 impl fmt::Display for Decimal {
@@ -85,7 +120,7 @@ mod tests {
     #[test]
     fn what_is_no_number_is_none() {
         for text in ["", ".", "-", "1 ", "nan", "inf", "1e", "1e99", "--1", "0x1"] {
-            assert_eq!(Decimal::parse(text.as_bytes()), None, "{text}");
+            assert!(Decimal::parse(text.as_bytes()).is_err(), "{text}");
         }
     }
 }

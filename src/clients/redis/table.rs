@@ -362,7 +362,7 @@ const COMMANDS: &[Command] = &[
         "Like ZRANGE with BYSCORE and REV.").needs(Read, One),
     row(SortedSets, "zrevrank key member [WITHSCORE]", Query(sorted_sets::rank),
         "Returns a member's rank, from the highest score.").needs(Read, One),
-    row(SortedSets, "zscan key cursor [MATCH pattern] [COUNT number]", Query(sorted_sets::zscan),
+    row(SortedSets, "zscan key cursor [MATCH pattern] [COUNT number] [NOSCORES]", Query(sorted_sets::zscan),
         "Returns all matching members and their scores in one page.").needs(Read, One),
     row(SortedSets, "zscore key member", Query(sorted_sets::zscore),
         "Returns a member's score.").needs(Read, One),

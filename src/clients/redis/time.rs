@@ -92,6 +92,13 @@ impl ExpiryUnit {
         }
     }
 
+    /// The unit of the option EX, PX, EXAT or PXAT.
+    pub fn of_option(option: &[u8]) -> Option<Self> {
+        let mut names = ["EX", "PX", "EXAT", "PXAT"].into_iter();
+        let is_known = names.any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
+        is_known.then(|| Self::of(option))
+    }
+
     /// The reply of the TTL family: the expiry in this unit, -2 for a missing key, -1 for no
     /// expiry.
     pub fn told(self, expires_at: Option<Option<UnixMs>>, moment: &Moment) -> i64 {
@@ -119,24 +126,22 @@ pub enum NewExpiry {
 }
 
 impl NewExpiry {
-    /// Parses EX, PX, EXAT or PXAT and its argument. Returns `None` for any other option.
+    /// Parses the time at `index`, the argument of an [option](ExpiryUnit::of_option).
     ///
     /// # Errors
     ///
-    /// If the argument is not a positive integer, or overflows.
-    pub fn parse(option: &[u8], number: &[u8], moment: &Moment) -> Result<Option<Self>, Error> {
-        let unit = |is_absolute, in_ms| ExpiryUnit { is_absolute, in_ms };
-        let unit = match option.to_ascii_uppercase().as_slice() {
-            b"EX" => unit(false, false),
-            b"PX" => unit(false, true),
-            b"EXAT" => unit(true, false),
-            b"PXAT" => unit(true, true),
-            _ => return Ok(None),
-        };
-        let number = integer(number)?;
+    /// If it is not a positive integer, or overflows.
+    pub fn parse(
+        args: Args<'_>,
+        index: usize,
+        unit: ExpiryUnit,
+        moment: &Moment,
+    ) -> Result<Self, Error> {
+        let number = integer(args.get(index))?;
         let end = (number > 0).then(|| end_of_life(number, unit, moment));
-        let end = end.flatten().ok_or_else(invalid_expiry)?;
-        Ok(Some(Self::Until(end)))
+        end.flatten()
+            .map(Self::Until)
+            .ok_or_else(|| invalid_expiry(args))
     }
 
     /// The resulting expiry, given the `former` one.
@@ -149,8 +154,11 @@ impl NewExpiry {
     }
 }
 
-pub fn invalid_expiry() -> Error {
-    Error::new("invalid expire time")
+#[cold]
+pub fn invalid_expiry(args: Args<'_>) -> Error {
+    let name = args.get(0).to_ascii_lowercase();
+    let name = name.escape_ascii();
+    Error::new(format!("invalid expire time in '{name}' command"))
 }
 
 /// Converts an expiry argument to cluster time. Returns `None` on overflow.
@@ -170,5 +178,5 @@ fn end_of_life(number: i64, unit: ExpiryUnit, moment: &Moment) -> Option<UnixMs>
 /// If it is not an integer, or overflows.
 pub fn expiry_argument(args: Args<'_>, moment: &Moment) -> Result<UnixMs, Error> {
     let number = integer(args.get(2))?;
-    end_of_life(number, ExpiryUnit::of(args.get(0)), moment).ok_or_else(invalid_expiry)
+    end_of_life(number, ExpiryUnit::of(args.get(0)), moment).ok_or_else(|| invalid_expiry(args))
 }

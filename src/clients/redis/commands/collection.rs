@@ -1,6 +1,7 @@
 //! What the commands on hashes, lists, sets and sorted sets have in common.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::ops::Range;
 
 use crate::clients::collections::{Collection, Editor, Element, Kind, score};
@@ -136,6 +137,11 @@ pub fn wrong_arity(args: Args<'_>) -> Error {
     let name = args.get(0).to_ascii_lowercase();
     let name = name.escape_ascii();
     Error::new(format!("wrong number of arguments for '{name}' command"))
+}
+
+/// The start of an argument, to name it in an error.
+pub fn quoted(argument: &[u8]) -> impl Display {
+    argument[..argument.len().min(128)].escape_ascii()
 }
 
 /// Whether an argument is this keyword.
@@ -360,6 +366,25 @@ pub fn check_cursor(args: Args<'_>) -> Replied {
     cursor.map(drop).ok_or_else(|| Error::new("invalid cursor"))
 }
 
+/// Whether an option of a scan is NOVALUES or NOSCORES. `scanned` is `None` for SCAN.
+///
+/// # Errors
+///
+/// If it belongs to the scan of another type.
+pub fn asks_for_names(option: &[u8], scanned: Option<Kind>) -> Result<bool, Error> {
+    let (kind, refusal) = match option {
+        name if is(name, "NOVALUES") => (Kind::Hash, "NOVALUES option can only be used in HSCAN"),
+        name if is(name, "NOSCORES") => {
+            (Kind::SortedSet, "NOSCORES option can only be used in ZSCAN")
+        }
+        _ => return Ok(false),
+    };
+    match scanned == Some(kind) {
+        true => Ok(true),
+        false => Err(Error::new(refusal)),
+    }
+}
+
 /// HSCAN, SSCAN and ZSCAN. They return everything at once, so no cursor has to fit another replica.
 pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Replied {
     let (kind, mut filter) = (collection.kind(), None);
@@ -367,7 +392,7 @@ pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Re
     // Redis ignores the options for a missing key.
     let mut options = args.from(3).filter(|_| !collection.is_empty());
     while let Some(option) = options.next() {
-        if kind == Kind::Hash && is(option, "NOVALUES") {
+        if asks_for_names(option, Some(kind))? {
             layout = Layout::Names;
             continue;
         }

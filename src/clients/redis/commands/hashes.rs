@@ -4,8 +4,8 @@ use super::collection::{
     self, Changed, Draw, Layout, Replied, edited, holding, integer, open, push_count, push_each,
     push_optional, wrong_arity,
 };
-use crate::clients::collections::{Collection, Editor, Entry, Kind, Value, score};
-use crate::clients::redis::decimal::Decimal;
+use crate::clients::collections::{Collection, Editor, Entry, Kind, Value};
+use crate::clients::redis::decimal::{Decimal, NotDecimal};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::reply::{Error, OK, push_array, push_bulk, push_integer, push_map};
 
@@ -229,16 +229,15 @@ pub fn hincrby(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
 
 /// HINCRBYFLOAT
 pub fn hincrbyfloat(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
-    let is_infinite = |text| score::parse(text).is_some_and(f64::is_infinite);
-    let text = lookup.args.get(3);
-    let by = Decimal::parse(text).ok_or_else(|| match is_infinite(text) {
-        true => Error::new("value is NaN or Infinity"),
-        false => Error::new("value is not a valid float"),
-    })?;
+    let by = match Decimal::parse(lookup.args.get(3)) {
+        Err(NotDecimal::Infinite) => return Err(Error::new("value is NaN or Infinity")),
+        by => by?,
+    };
     update(lookup, |old| {
-        let old = Decimal::parse(old.unwrap_or(b"0"));
-        let sum = (old.ok_or_else(|| Error::new("hash value is not a float"))?).plus(by);
-        let sum = sum.ok_or_else(|| Error::new("increment would produce a number out of range"))?;
+        let sum = match Decimal::parse(old.unwrap_or(b"0")) {
+            Err(NotDecimal::Malformed) => return Err(Error::new("hash value is not a float")),
+            old => old?.plus(by)?,
+        };
         let text = sum.to_string().into_bytes();
         push_bulk(out, &text);
         Ok(Some(text))

@@ -1,5 +1,6 @@
 //! Commands that delete, inspect and list keys, whatever their values.
 
+use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
 use crate::clients::redis::execution::effect::read;
 use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Wanted, push_page};
@@ -85,6 +86,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
     let (mut pattern, mut count, mut type_name) = (&b"*"[..], 0, None);
     for index in (2..call.args.len()).step_by(2) {
         let argument = call.args.get(index + 1);
+        asks_for_names(call.args.get(index), None)?;
         match call.args.get(index).to_ascii_uppercase().as_slice() {
             _ if index + 1 == call.args.len() => return Err(Error::syntax()),
             b"MATCH" => pattern = argument,
@@ -92,7 +94,14 @@ pub fn scan(call: Call<'_, '_>) -> Called {
                 let number = integer(argument)?;
                 count = usize::try_from(number).map_err(|_| Error::syntax())?;
             }
-            b"TYPE" => type_name = Some(argument),
+            // Redis has streams, so a scan for them is no mistake. It finds none.
+            b"TYPE" if known_type(argument).is_some() || is(argument, "stream") => {
+                type_name = Some(argument)
+            }
+            b"TYPE" => {
+                let name = quoted(argument);
+                return Err(Error::new(format!("unknown type name '{name}'")));
+            }
             _ => return Err(Error::syntax()),
         }
     }

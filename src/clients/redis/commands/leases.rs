@@ -5,7 +5,7 @@ use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::Error;
-use crate::clients::redis::time::{NewExpiry, invalid_expiry};
+use crate::clients::redis::time::{ExpiryUnit, NewExpiry, invalid_expiry};
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Condition};
@@ -36,15 +36,15 @@ pub fn setlease(call: Call<'_, '_>) -> Called {
         token.ok_or_else(|| Error::new("invalid lease token; use the one returned by GETLEASE"))?;
     let fresh_until = match args.len() {
         4 => None,
-        6 | 8 => match NewExpiry::parse(args.get(4), args.get(5), &moment)? {
-            Some(expiry) => expiry.end(None),
-            None => return Err(Error::syntax()),
-        },
+        6 | 8 => {
+            let unit = ExpiryUnit::of_option(args.get(4)).ok_or_else(Error::syntax)?;
+            NewExpiry::parse(args, 5, unit, &moment)?.end(None)
+        }
         _ => return Err(Error::syntax()),
     };
     let (mut expires_at, mut attributes) = (fresh_until, NewAttributes::default());
     if let Some(until) = fresh_until.filter(|_| args.len() == 8) {
-        let stale_ms = u64::try_from(integer(args.get(7))?).map_err(|_| invalid_expiry())?;
+        let stale_ms = u64::try_from(integer(args.get(7))?).map_err(|_| invalid_expiry(args))?;
         if !args.get(6).eq_ignore_ascii_case(b"STALE") {
             return Err(Error::syntax());
         }

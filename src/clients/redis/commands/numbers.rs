@@ -12,7 +12,9 @@ use crate::commands::{Action, Addition, Beyond, Change, Condition};
 pub fn add<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
     let mut by = args.from(2).next().map_or(Ok(1), integer)?;
     if let [b'D' | b'd', ..] = args.get(0) {
-        by = by.checked_neg().ok_or_else(Error::not_an_integer)?;
+        by = by
+            .checked_neg()
+            .ok_or_else(|| Error::new("decrement would overflow"))?;
     }
     let addition = Addition {
         by: by.into(),
@@ -28,10 +30,8 @@ pub fn add<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 
 /// INCRBYFLOAT
 pub fn incrbyfloat<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
-    let number =
-        |text| Decimal::parse(text).ok_or_else(|| Error::new("value is not a valid float"));
-    let sum = number(lookup.string()?.unwrap_or(b"0"))?.plus(number(lookup.args.get(2))?);
-    let sum = sum.ok_or_else(|| Error::new("increment would produce a number out of range"))?;
+    let former = Decimal::parse(lookup.string()?.unwrap_or(b"0"))?;
+    let sum = former.plus(Decimal::parse(lookup.args.get(2))?)?;
     let text = sum.to_string().into_bytes();
     push_bulk(reply, &text);
     Ok(Some(lookup.revised(text)))

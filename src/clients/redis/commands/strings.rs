@@ -8,7 +8,7 @@ use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, OK, push_integer, push_null};
-use crate::clients::redis::time::{Moment, NewExpiry, expiry_argument, invalid_expiry};
+use crate::clients::redis::time::{ExpiryUnit, Moment, NewExpiry, expiry_argument, invalid_expiry};
 use crate::clock::UnixMs;
 use crate::commands::change::LOCK_BYTES_MAX;
 use crate::commands::change::Made;
@@ -60,39 +60,65 @@ impl<'a> SetOptions<'a> {
     ///
     /// For invalid or conflicting options.
     fn parse(args: Args<'a>, moment: &Moment) -> Result<Self, Error> {
-        let (mut when, mut expiry, mut returns_former) = (None, None, false);
+        let (mut when, mut expiry, mut returns_former) = (When::Always, None, false);
         let mut index = 3;
         while index < args.len() {
             let (option, next) = (args.get(index), args.get(index + 1));
+            let has_next = index + 1 < args.len();
             index += 1;
-            let is_first = match option.to_ascii_uppercase().as_slice() {
-                b"GET" => !std::mem::replace(&mut returns_former, true),
-                b"KEEPTTL" => expiry.replace(NewExpiry::Kept).is_none(),
-                b"NX" => when.replace(When::Absent).is_none(),
-                b"XX" => when.replace(When::Present).is_none(),
-                // All other options take an argument.
-                _ if index == args.len() => false,
-                name => {
-                    index += 1;
-                    match name {
-                        b"IFEQ" => when.replace(When::Equals(next)).is_none(),
-                        b"IFNE" => when.replace(When::Differs(next)).is_none(),
-                        _ => {
-                            let end = NewExpiry::parse(option, next, moment)?;
-                            expiry.replace(end.ok_or_else(Error::syntax)?).is_none()
-                        }
-                    }
+            match (option.to_ascii_uppercase().as_slice(), when) {
+                (b"GET", _) => returns_former = true,
+                (b"NX", When::Always | When::Absent) => when = When::Absent,
+                (b"XX", When::Always | When::Present) => when = When::Present,
+                (b"IFEQ", When::Always) if has_next => {
+                    (when, index) = (When::Equals(next), index + 1)
                 }
-            };
-            if !is_first {
-                return Err(Error::syntax());
+                (b"IFNE", When::Always) if has_next => {
+                    (when, index) = (When::Differs(next), index + 1)
+                }
+                (b"KEEPTTL", _) => ExpiryOption::Plain.choose(&mut expiry)?,
+                _ => {
+                    ExpiryOption::timed(args, index - 1)?.choose(&mut expiry)?;
+                    index += 1;
+                }
             }
         }
+        let expiry = match expiry {
+            None => NewExpiry::Endless,
+            Some(ExpiryOption::Plain) => NewExpiry::Kept,
+            Some(ExpiryOption::Timed(unit, index)) => NewExpiry::parse(args, index, unit, moment)?,
+        };
         Ok(Self {
-            when: when.unwrap_or(When::Always),
+            when,
             returns_former,
-            expiry: expiry.unwrap_or(NewExpiry::Endless),
+            expiry,
         })
+    }
+}
+
+/// An option of SET or GETEX on the expiry. As in Redis, its time is checked after all options.
+#[derive(Clone, Copy, Debug)]
+enum ExpiryOption {
+    /// KEEPTTL in SET, PERSIST in GETEX.
+    Plain,
+    /// With the index of its time.
+    Timed(ExpiryUnit, usize),
+}
+
+impl ExpiryOption {
+    /// The option at `index`, which must be followed by a time.
+    fn timed(args: Args<'_>, index: usize) -> Result<Self, Error> {
+        let unit = ExpiryUnit::of_option(args.get(index)).filter(|_| index + 1 < args.len());
+        Ok(Self::Timed(unit.ok_or_else(Error::syntax)?, index + 1))
+    }
+
+    /// Makes it the `chosen` one. An option may replace itself, but no other.
+    fn choose(self, chosen: &mut Option<Self>) -> Result<(), Error> {
+        match (chosen.replace(self), self) {
+            (None, _) | (Some(Self::Plain), Self::Plain) => Ok(()),
+            (Some(Self::Timed(former, _)), Self::Timed(unit, _)) if former == unit => Ok(()),
+            _ => Err(Error::syntax()),
+        }
     }
 }
 
@@ -175,7 +201,7 @@ pub fn setex<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     let end = expiry_argument(args, moment)?;
     match end > moment.now {
         true => Ok(put(args.get(3), Condition::Any, Some(end), moment)),
-        false => Err(invalid_expiry()),
+        false => Err(invalid_expiry(args)),
     }
 }
 
@@ -220,11 +246,20 @@ pub fn getex<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 }
 
 fn getex_with_option<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
-    let (args, option) = (lookup.args, lookup.args.get(2));
-    let expiry = match args.len() {
-        3 if option.eq_ignore_ascii_case(b"PERSIST") => NewExpiry::Endless,
-        4 => NewExpiry::parse(option, args.get(3), &lookup.moment)?.ok_or_else(Error::syntax)?,
-        _ => return Err(Error::syntax()),
+    let (args, mut chosen, mut index) = (lookup.args, None, 2);
+    while index < args.len() {
+        let (option, words) = match args.get(index).eq_ignore_ascii_case(b"PERSIST") {
+            true => (ExpiryOption::Plain, 1),
+            false => (ExpiryOption::timed(args, index)?, 2),
+        };
+        option.choose(&mut chosen)?;
+        index += words;
+    }
+    let expiry = match chosen {
+        Some(ExpiryOption::Timed(unit, index)) => {
+            NewExpiry::parse(args, index, unit, &lookup.moment)?
+        }
+        _ => NewExpiry::Endless,
     };
     lookup.push_string(reply)?;
     let end = expiry.end(None);
