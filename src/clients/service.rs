@@ -95,6 +95,11 @@ pub trait KeyService: Service {
         Endpoint::default()
     }
 
+    /// Whether a write of the connection has missed its consistency level since the last call.
+    fn take_write_failure(&self, _state: &Self::State) -> bool {
+        false
+    }
+
     /// For speed only: prefetches the guessed keys of upcoming requests.
     fn prefetch_keys<'k>(
         &self,

@@ -135,11 +135,35 @@ impl CommandCounters {
     }
 }
 
+/// How many requests a core has handled lately.
+#[derive(Debug, Default)]
+pub struct RequestRate {
+    pub per_second: LocalCounter,
+    /// The core's uptime and its count of requests, when the current period began.
+    began_ms: LocalCounter,
+    began_with: LocalCounter,
+}
+
+impl RequestRate {
+    /// Ends the period if it has lasted a second.
+    pub fn sample(&self, requests: u64, uptime_ms: u64) {
+        let period_ms = uptime_ms - self.began_ms.get();
+        if period_ms >= 1000 {
+            let handled = requests - self.began_with.get();
+            self.per_second
+                .set((handled * 1000 + period_ms / 2) / period_ms);
+            self.began_ms.set(uptime_ms);
+            self.began_with.set(requests);
+        }
+    }
+}
+
 /// The counters of one core.
 #[derive(Debug)]
 pub struct ProtocolCounters {
     /// By [`CommandIndex`], which for a Redis command is its position in the table.
     pub commands: [CommandCounters; COMMANDS_MAX],
+    pub rate: RequestRate,
     events: [LocalCounter; EVENTS],
 }
 
@@ -147,6 +171,7 @@ impl Default for ProtocolCounters {
     fn default() -> Self {
         Self {
             commands: std::array::from_fn(|_| CommandCounters::default()),
+            rate: RequestRate::default(),
             events: Default::default(),
         }
     }
@@ -190,6 +215,21 @@ impl ProtocolCounters {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rate_is_that_of_the_last_period() {
+        let rate = RequestRate::default();
+        for (requests, uptime_ms, expected) in [
+            (90, 900, 0),
+            (300, 1500, 200),
+            (310, 1600, 200),
+            (350, 2500, 50),
+            (350, 3500, 0),
+        ] {
+            rate.sample(requests, uptime_ms);
+            assert_eq!(rate.per_second.get(), expected);
+        }
+    }
 
     #[test]
     fn the_timed_calls_stand_for_all_calls() {

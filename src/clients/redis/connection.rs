@@ -339,6 +339,15 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         session.authorization = Some(shown.into());
     }
+    if command.group == Group::Server && command.name == "wait" {
+        // It speaks of the writes before it, so they must have ended.
+        if pipeline.is_waiting() {
+            return Ok(Handled::Not(Next::Write));
+        }
+        if service.take_write_failure(state) {
+            session.acknowledged.note_failure();
+        }
+    }
     session.commands += 1;
     let counters = service.counters().get(service.core_index());
     let position = table::position(command);
@@ -350,6 +359,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         let needs_cluster = command.uses_data() && !command.is_never_queued;
         if needs_cluster && session.refuses_while_loading(context, pipeline) {
             return Ok(None);
+        }
+        if command.writes() {
+            session.acknowledged.note(command, args, context);
         }
         let call = Call {
             command,

@@ -3,7 +3,7 @@
 use super::commands::sorted_sets::{combine, ranges};
 use super::commands::{
     client, connection, expiry, hashes, keys, leases, lists, monitoring, moves, numbers, pubsub,
-    scripts, server, sets, sorted_sets, strings, transactions,
+    replication, scripts, server, sets, sorted_sets, strings, transactions,
 };
 use super::execution::command::Combine::{AllOk, Array, Count};
 use super::execution::command::Group::{
@@ -218,6 +218,8 @@ const COMMANDS: &[Command] = &[
         "Like RENAME, if the new key is missing.").needs(Write, Two).returns(Always),
     row(Connection, "reset", Handler(connection::reset),
         "Returns the connection to the state of a new one.").never_queued(),
+    row(Server, "role", Handler(replication::role),
+        "Returns master, without replicas: every node takes writes for all keys.").needs(Read, NoKeys),
     row(Lists, "rpop key [count]", ReadModifyWrite(lists::pop),
         "Removes and returns the last elements.").needs(Write, One).returns(Always),
     row(Lists, "rpoplpush source destination", Across(lists::lmove),
@@ -304,6 +306,8 @@ const COMMANDS: &[Command] = &[
         "Ends the given subscriptions, or all.").needs(Read, NoKeys),
     row(Transactions, "unwatch", Handler(transactions::unwatch),
         "Drops the watch."),
+    row(Server, "wait replicas timeout", Handler(replication::wait),
+        "Returns at once how many owners beyond the first are known to have this connection's writes.").needs(Read, NoKeys),
     row(Transactions, "watch key [key ...]", Handler(transactions::watch),
         "Makes EXEC fail if the key changes. Only one key is supported.").needs(Read, All).never_queued(),
     row(SortedSets, "zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", ReadModifyWrite(sorted_sets::zadd),

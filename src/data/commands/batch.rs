@@ -565,6 +565,17 @@ impl Fanout {
         commands.any(|command| matches!(command.outcome, Some(Outcome::OverBudget)))
     }
 
+    /// Whether a write may have reached fewer owners than it needed.
+    pub fn has_failed_write(&self) -> bool {
+        let batches = self.batches.iter().flatten();
+        batches.flat_map(|batch| &batch.commands).any(|command| {
+            matches!(
+                command.outcome,
+                Some(Outcome::TooFewOwners { .. } | Outcome::Unknown)
+            ) && !matches!(command.action, KeyAction::Get)
+        })
+    }
+
     /// Discards the outcomes and releases their budget, so that the batches can be resent.
     pub fn forget_outcomes(&mut self) {
         for batch in self.batches.iter_mut().flatten() {

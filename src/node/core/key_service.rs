@@ -216,6 +216,10 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
         }
     }
 
+    fn take_write_failure(&self, state: &ConnectionState) -> bool {
+        state.has_failed_write.take()
+    }
+
     fn usage(&self) -> Usage {
         let process = runtime::cpu_and_memory_usage();
         Usage {

@@ -198,6 +198,8 @@ pub struct ConnectionState {
     pub(super) source: Option<Source>,
     /// Whether it was accepted above the limit, for liveness probes only.
     pub(super) is_over_limit: bool,
+    /// Whether one of its writes has missed its consistency level.
+    pub(super) has_failed_write: Cell<bool>,
 }
 
 impl Drop for ConnectionState {
@@ -235,6 +237,7 @@ impl Core {
             ip: None,
             source: None,
             is_over_limit: false,
+            has_failed_write: Cell::new(false),
         }
     }
 
@@ -289,6 +292,9 @@ impl Core {
                     fanout.put_back(batch);
                 }
             }
+        }
+        if fanout.has_failed_write() {
+            state.has_failed_write.set(true);
         }
     }
 

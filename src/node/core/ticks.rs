@@ -203,6 +203,8 @@ impl Core {
         counters
             .cpu_us
             .set(runtime::thread_cpu().as_micros() as u64);
+        let uptime_ms = self.started.elapsed().as_millis() as u64;
+        (counters.protocols.rate).sample(counters.requests.get(), uptime_ms);
         counters.connections_open.set(self.deadlines.open() as u64);
         let expired = |wait| self.deadlines.expired(wait);
         let (idle, request) = (expired(Wait::Idle), expired(Wait::Request));

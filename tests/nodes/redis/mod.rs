@@ -9,6 +9,7 @@ mod many_keys;
 mod monitoring;
 mod pipelines;
 mod pubsub;
+mod replication;
 mod scripts;
 mod scripts_on_several_keys;
 mod slow_node;

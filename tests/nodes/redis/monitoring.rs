@@ -1,7 +1,7 @@
 //! What monitors learn from INFO, SLOWLOG and memcached's `stats`. tests/clients/exporters runs the
 //! real exporters.
 
-use super::client::{Client, LISTENS};
+use super::client::{Client, LISTENS, request};
 use crate::support::cluster::until;
 use crate::support::files::Folder;
 use crate::support::node::{self, Node};
@@ -36,6 +36,49 @@ fn info_counts_the_commands_and_errors_of_all_connections() {
     }
     assert_eq!(field(&mut client, "cmdstat_del"), None);
     assert!(!client.ask("INFO").contains("cmdstat_"), "only on request");
+}
+
+#[test]
+fn info_says_loading_while_commands_do() {
+    let seeds = ("HYPERCACHE_SEEDS", "a@127.0.0.1:1,b@127.0.0.1:2");
+    let joining = Node::start(&[LISTENS, seeds, ("HYPERCACHE_JOIN_TIMEOUT", "24h")]);
+    for (node, loading, reply) in [
+        (joining, "1", "-LOADING"),
+        (Node::start(&[LISTENS]), "0", "nil"),
+    ] {
+        let mut client = Client::of(&node);
+        assert_eq!(field(&mut client, "loading").unwrap(), loading);
+        assert!(client.ask("GET k").starts_with(reply));
+    }
+}
+
+#[test]
+fn info_identifies_the_process() {
+    let ids = [(); 2].map(|()| {
+        let node = Node::start(&[LISTENS]);
+        let mut client = Client::of(&node);
+        let address = format!("127.0.0.1:{}", field(&mut client, "tcp_port").unwrap());
+        assert_eq!(node.serving["redis"], address);
+        let id = field(&mut client, "run_id").unwrap();
+        assert_eq!(field(&mut Client::of(&node), "run_id").unwrap(), id);
+        id
+    });
+    assert!(ids[0].len() == 40 && ids[0] != ids[1], "{ids:?}");
+}
+
+#[test]
+fn info_shows_memory_and_load_to_people() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    client.send(request(["SET", "k", &"x".repeat(3 << 20)]));
+    assert_eq!(client.reply(), "OK");
+    assert_eq!(field(&mut client, "maxmemory_human").unwrap(), "256.00M");
+    until("the cores have counted", || {
+        let mut number = |name| field(&mut client, name).unwrap();
+        let mebibytes = number("used_memory").parse::<f64>().unwrap() / 1048576.0;
+        number("used_memory_human") == format!("{mebibytes:.2}M")
+            && number("instantaneous_ops_per_sec") != "0"
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ pub mod monitoring;
 pub mod moves;
 pub mod numbers;
 pub mod pubsub;
+pub mod replication;
 pub mod scripts;
 pub mod server;
 pub mod sets;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::server::REDIS_VERSION;
+use crate::clients::redis::execution::script::hash_of;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
@@ -26,6 +27,13 @@ pub fn info(call: Call<'_, '_>) -> Called {
     let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
     let accepted = sum(|core| &core.connections_accepted);
     let refused = sum(|core| &core.connections_refused);
+    let used_bytes = sum(|core| &core.bytes);
+    let rate = sum(|core| &core.protocols.rate.per_second);
+    let view = call.context.view;
+    // Forty hexadecimal digits that differ after a restart.
+    let run_id = hash_of(format!("{} {}", settings.node_id, view.process()).as_bytes());
+    let addresses = (call.endpoint)().socket.addresses();
+    let is_loading = call.session.is_loading || !view.joined();
     let errors = errors(&call);
     let error_replies: u64 = errors.iter().map(|(_, count)| count).sum();
     let lines: &[&str] = &[
@@ -34,6 +42,8 @@ pub fn info(call: Call<'_, '_>) -> Called {
         "redis_mode:standalone",
         &format!("arch_bits:{}", usize::BITS),
         &format!("process_id:{}", std::process::id()),
+        &format!("run_id:{}", run_id.escape_ascii()),
+        &format!("tcp_port:{}", addresses.map_or(0, |(_, own)| own.port())),
         &format!("uptime_in_seconds:{uptime_s}"),
         &format!("uptime_in_days:{}", uptime_s / (24 * 60 * 60)),
         concat!("hypercache_version:", env!("CARGO_PKG_VERSION")),
@@ -44,16 +54,20 @@ pub fn info(call: Call<'_, '_>) -> Called {
         // There is no BLPOP or the like. `redis-cli --stat` needs the field.
         "blocked_clients:0",
         "# Memory",
-        &format!("used_memory:{}", sum(|core| &core.bytes)),
+        &format!("used_memory:{used_bytes}"),
+        &format!("used_memory_human:{}", human(used_bytes)),
         &format!("used_memory_rss:{}", usage.resident_bytes),
+        &format!("used_memory_rss_human:{}", human(usage.resident_bytes)),
         &format!("maxmemory:{}", usage.memory_limit_bytes),
+        &format!("maxmemory_human:{}", human(usage.memory_limit_bytes)),
         &format!("maxmemory_policy:{}", settings.eviction),
         "# Persistence",
-        "loading:0",
+        &format!("loading:{}", u8::from(is_loading)),
         "# Stats",
         &format!("total_connections_received:{accepted}"),
         &format!("rejected_connections:{refused}"),
         &format!("total_commands_processed:{}", sum(|core| &core.requests)),
+        &format!("instantaneous_ops_per_sec:{rate}"),
         &format!("total_net_input_bytes:{}", sum(|core| &core.received_bytes)),
         &format!("total_net_output_bytes:{}", sum(|core| &core.sent_bytes)),
         &format!("total_error_replies:{error_replies}"),
@@ -95,6 +109,17 @@ pub fn info(call: Call<'_, '_>) -> Called {
     }
     push_bulk(&mut call.pipeline.responses.bytes, text.as_bytes());
     Ok(None)
+}
+
+/// A size as Redis shows it to people, such as `1.50M`.
+fn human(bytes: u64) -> String {
+    match (bytes.max(1).ilog2() / 10).min(4) {
+        0 => format!("{bytes}B"),
+        power => {
+            let unit = ['K', 'M', 'G', 'T'][power as usize - 1];
+            format!("{:.2}{unit}", bytes as f64 / (1_u64 << (10 * power)) as f64)
+        }
+    }
 }
 
 /// A line for database 0 and for each other one with items on this node.
@@ -208,7 +233,7 @@ pub fn equivalent(name: &[u8]) -> Option<&'static str> {
         b"save" | b"bgsave" | b"bgrewriteaof" | b"lastsave" => {
             "with HYPERCACHE_SNAPSHOT_DIR, a node saves its items when it shuts down"
         }
-        b"cluster" | b"sentinel" | b"role" => {
+        b"cluster" | b"sentinel" => {
             "every node serves all keys; see GET /cluster/members on the management port"
         }
         b"replicaof" | b"slaveof" | b"failover" | b"sync" | b"psync" => {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::auth::Scope;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called, Job};
@@ -42,6 +43,9 @@ pub fn exec(call: Call<'_, '_>) -> Called {
             return Ok(None);
         }
     };
+    if queue.scopes.iter().any(|&scope| scope != Scope::Read) {
+        (session.acknowledged).note(call.command, call.args, call.context);
+    }
     call.pipeline.responses.is_for_lone_request = false;
     let out = &mut call.pipeline.responses.bytes;
     let moment = Moment::of(call.context);

@@ -5,6 +5,7 @@
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
 //! | [`call`], [`session`] | a request, and the state of its connection |
+//! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`draft`], [`plan`] | atomic execution on one key |
 //! | [`query`] | reads of a part of a collection |
 //! | [`multi_key`] | requests on each of several keys |
@@ -18,6 +19,7 @@
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
+pub mod acknowledged;
 pub mod across;
 pub mod call;
 pub mod command;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
+use super::acknowledged::Acknowledged;
 use super::multi_key::ArrayRest;
 use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
@@ -40,6 +41,8 @@ pub struct Session {
     pub queries: u64,
     /// Only while the connection gets pushes.
     pub messaging: Option<Box<Messaging>>,
+    /// How many owners have its writes.
+    pub acknowledged: Acknowledged,
     /// The key named by WATCH.
     pub watched: Option<Box<Watched>>,
     /// The scripts that the client has run lately.
