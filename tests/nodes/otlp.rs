@@ -110,7 +110,9 @@ fn run(mut command: std::process::Command) -> Output {
 #[test]
 fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scraped() {
     let collector = Collector::start();
-    let node = Node::start(&env(&collector.endpoint(), &[NO_TRACES]));
+    // Without a quota, the metrics of quotas have no series.
+    let settings = [NO_TRACES, ("HYPERCACHE_NAMESPACE_QUOTA", "0=64MiB")];
+    let node = Node::start(&env(&collector.endpoint(), &settings));
     let mut client = node.connect();
     for number in 0..7 {
         assert_eq!(client.put(&format!("/v1/cache/{number}"), b"v").status, 200);
@@ -120,16 +122,15 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
         sum(metrics, "hypercache.sets") == 7
             && sum(metrics, "dist.write.attempts") == field(&node, "WriteAttempts")
     });
-    for metric in hypercache::telemetry::table::METRICS.iter() {
+    // The estimate has no series until there are enough reads.
+    let all = hypercache::telemetry::table::METRICS.iter();
+    let expected = Vec::from_iter(all.filter(|metric| metric.name != "estimated_hit"));
+    for metric in &expected {
         let found = self::metric(&metrics, &metric.otel_name());
         assert!(!found.description.is_empty());
         assert!(found.data.is_some());
     }
-    assert_eq!(
-        metrics.len(),
-        hypercache::telemetry::table::METRICS.len(),
-        "each once"
-    );
+    assert_eq!(metrics.len(), expected.len(), "each once");
     assert_eq!(sum(&metrics, "dist.write.acks"), field(&node, "WriteAcks"));
     assert_eq!(series(&node, "hypercache_sets_total"), 7);
     for (name, unit) in [
@@ -149,6 +150,27 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
     assert_eq!(build.value, Some(Value::AsInt(1)));
     let version = attribute(&build.attributes, "version");
     assert_eq!(version.as_deref(), Some(env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
+fn metrics_without_points_are_left_out() {
+    for temporality in ["cumulative", "delta"] {
+        let collector = Collector::start();
+        let preference = (
+            "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE",
+            temporality,
+        );
+        let _node = Node::start(&env(&collector.endpoint(), &[NO_TRACES, preference]));
+        for metric in collector.metrics_until("an export arrives", |all| !all.is_empty()) {
+            let points = match &metric.data {
+                Some(Data::Gauge(gauge)) => gauge.data_points.len(),
+                Some(Data::Sum(sum)) => sum.data_points.len(),
+                Some(Data::Histogram(histogram)) => histogram.data_points.len(),
+                _ => 0,
+            };
+            assert!(points > 0, "{temporality}: {}", metric.name);
+        }
+    }
 }
 
 #[test]
@@ -225,6 +247,18 @@ fn each_request_says_whose_it_is_and_who_asks() {
     names.sort();
     names.dedup();
     assert_eq!(names.len(), attributes.len(), "each once");
+}
+
+#[test]
+fn lists_may_be_on_several_lines() {
+    let collector = Collector::start();
+    let lists = [
+        ("OTEL_METRICS_EXPORTER", "prometheus\notlp\n"),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "team=shop\r\nstage=test,\n"),
+    ];
+    let node = Node::start(&env(&collector.endpoint(), &lists));
+    collector.metrics_until("an export arrives", |all| !all.is_empty());
+    assert!(!node.has_logged("ignoring an OpenTelemetry variable"));
 }
 
 #[test]

@@ -38,12 +38,11 @@ const URL: Form = (
 );
 const BOOLEAN: Form = ("true or false", |v| is_one_of(v, &["true", "false"]));
 const EXPORTER: Form = ("otlp or none", |v| {
-    v.split(',').all(|v| is_one_of(v.trim(), &["otlp", "none"]))
+    entries(v).all(|v| is_one_of(v, &["otlp", "none"]))
 });
 /// `/metrics` is always there.
 const METRICS_EXPORTER: Form = ("otlp, prometheus or none", |v| {
-    v.split(',')
-        .all(|v| is_one_of(v.trim(), &["otlp", "prometheus", "none"]))
+    entries(v).all(|v| is_one_of(v, &["otlp", "prometheus", "none"]))
 });
 const PROTOCOL: Form = ("http/protobuf or grpc", |v| {
     is_one_of(v, &["http/protobuf", "grpc"])
@@ -306,8 +305,8 @@ impl Given<'_> {
     /// Where one kind of telemetry goes, if anywhere; `most` names the variable that bounds
     /// its timeout.
     fn target(&self, signal: &str, most: &str, warnings: &mut Vec<String>) -> Option<Target> {
-        let mut exporters = self.text(&format!("OTEL_{signal}_EXPORTER")).split(',');
-        exporters.find(|name| is_one_of(name.trim(), &["otlp"]))?;
+        let mut exporters = entries(self.text(&format!("OTEL_{signal}_EXPORTER")));
+        exporters.find(|name| is_one_of(name, &["otlp"]))?;
         let protocol = match self.says(signal, "PROTOCOL", "grpc") {
             true => Protocol::Grpc,
             false => Protocol::Http,
@@ -422,11 +421,15 @@ fn endpoint(text: &str) -> Option<Uri> {
     (known && plain && !authority.host().is_empty()).then_some(url)
 }
 
+/// The entries of a list, which a YAML block puts on several lines.
+fn entries(text: &str) -> impl Iterator<Item = &str> {
+    let entries = text.split([',', '\n']).map(str::trim);
+    entries.filter(|entry| !entry.is_empty())
+}
+
 /// `name=value` pairs as in W3C Baggage, without properties.
 fn pairs(text: &str) -> Option<Vec<(String, String)>> {
-    let parts = text.split(',').map(str::trim);
-    let parts = parts.filter(|part| !part.is_empty());
-    parts
+    entries(text)
         .map(|part| {
             let (name, value) = part.split_once('=')?;
             let name = decoded(name.trim()).filter(|name| !name.is_empty())?;

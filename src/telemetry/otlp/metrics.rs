@@ -20,7 +20,12 @@ use crate::telemetry::snapshot::Snapshot;
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 const DELTA: i32 = AggregationTemporality::Delta as i32;
 
-pub fn request(resource: &Resource, metrics: Vec<proto::Metric>) -> ExportMetricsServiceRequest {
+/// Leaves out metrics without points, for which Prometheus refuses the whole request.
+pub fn request(
+    resource: &Resource,
+    mut metrics: Vec<proto::Metric>,
+) -> ExportMetricsServiceRequest {
+    metrics.retain(has_points);
     let attributes = resource
         .iter()
         .map(|(key, value)| KeyValue::new(key.clone(), value.clone()));
@@ -39,6 +44,15 @@ pub fn request(resource: &Resource, metrics: Vec<proto::Metric>) -> ExportMetric
             scope_metrics: vec![of_scope],
             ..Default::default()
         }],
+    }
+}
+
+fn has_points(metric: &proto::Metric) -> bool {
+    match &metric.data {
+        Some(Data::Gauge(gauge)) => !gauge.data_points.is_empty(),
+        Some(Data::Sum(sum)) => !sum.data_points.is_empty(),
+        Some(Data::Histogram(histogram)) => !histogram.data_points.is_empty(),
+        _ => false,
     }
 }
 
