@@ -99,6 +99,7 @@ fn a_get_hit_allocates_nothing_in_any_protocol() {
     let mut writer = connect(&host, MEMCACHED);
     let set = "set k 7 0 5\r\nvalue\r\n";
     exchange(&mut writer, set, "STORED\r\n");
+    exchange(&mut writer, "set cas/1 0 0 4\r\nblob\r\n", "STORED\r\n");
     let typed = "PUT /v1/cache/page HTTP/1.1\r\nHost: x\r\nContent-Type: text/html\r\n\
                  Content-Length: 4\r\n\r\npage";
     exchange(&mut connect(&host, HTTP), typed, "}");
@@ -116,6 +117,11 @@ fn a_get_hit_allocates_nothing_in_any_protocol() {
             HTTP,
             "GET /v1/cache/page HTTP/1.1\r\nHost: x\r\n\r\n",
             "\r\n\r\npage",
+        ),
+        (
+            HTTP,
+            "GET /v1/cache/cas/1 HTTP/1.1\r\nHost: x\r\n\r\n",
+            "\r\n\r\nblob",
         ),
         (REDIS, get, value),
         (REDIS, &get.repeat(3), &value.repeat(3)),

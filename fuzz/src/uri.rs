@@ -62,8 +62,9 @@ fn paths(bytes: &[u8]) {
         Method::Other,
     ] {
         match route(method, bytes) {
-            Route::Found(_, raw_key) => {
-                assert!(bytes.ends_with(raw_key) && !raw_key.contains(&b'/'));
+            Route::Found(endpoint, raw_key) => {
+                let suffix = endpoint.path.split("{key}").nth(1).unwrap_or_default();
+                assert!(bytes.ends_with(&[raw_key, suffix.as_bytes()].concat()));
                 if let Ok(key) = key_requests::decode(raw_key)
                     && let Ok(stored) = keys::stored(&Namespace::DEFAULT, &key)
                 {

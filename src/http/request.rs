@@ -190,7 +190,7 @@ impl RequestError {
             Self::Malformed => "malformed request",
             Self::BareLineEnd => "lines must end in CR LF",
             Self::Version => "only HTTP/1.0 and HTTP/1.1 are served",
-            Self::Target => "malformed request target",
+            Self::Target => "malformed request target: expected a percent-encoded path",
             Self::TargetTooLong => "the request target is too long: see HYPERCACHE_TARGET_LIMIT",
             Self::HeadTooLarge => {
                 "the request head is too large: see HYPERCACHE_HEAD_LIMIT and HYPERCACHE_HEADERS_LIMIT"
@@ -388,9 +388,10 @@ fn check_line_ends(head: &[u8]) -> Result<(), RequestError> {
 /// `*` for OPTIONS (RFC 9112 section 3.2).
 #[inline]
 fn split_target(target: &[u8], method: Method) -> Result<(&[u8], Option<&[u8]>), RequestError> {
-    if !target.iter().fold(true, |good, byte| {
-        good & matches!(byte, 0x21..=0x7e if *byte != b'#')
-    }) {
+    let all_plain = target
+        .iter()
+        .fold(true, |good, &byte| good & is_plain(byte));
+    if !all_plain && !has_text_in_query(target) {
         return Err(RequestError::Target);
     }
     let origin = match target {
@@ -417,6 +418,20 @@ fn split_target(target: &[u8], method: Method) -> Result<(&[u8], Option<&[u8]>),
         None => (origin, None),
         Some(at) => (&origin[..at], Some(&origin[at + 1..])),
     })
+}
+
+#[inline]
+fn is_plain(byte: u8) -> bool {
+    matches!(byte, 0x21..=0x7e if byte != b'#')
+}
+
+/// Whether a target is plain but for UTF-8 in its query, which Go and curl send unescaped, as in
+/// `ttl=500µs`. httparse has refused other encodings.
+#[cold]
+fn has_text_in_query(target: &[u8]) -> bool {
+    let (path, query) = target.split_at(memchr::memchr(b'?', target).unwrap_or(target.len()));
+    path.iter().all(|&byte| is_plain(byte))
+        && query.iter().all(|&byte| is_plain(byte) || !byte.is_ascii())
 }
 
 /// The fields that matter to the connection or to every handler.

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::support::files::Folder;
 use crate::support::node::{self, Node, key_on, request};
 
 #[test]
@@ -78,6 +79,76 @@ fn keys_are_any_bytes_up_to_1024() {
             .put(&format!("/v1/cache/{bad}"), b"v")
             .expect_error(400, "BAD_REQUEST");
     }
+}
+
+#[test]
+fn keys_may_have_raw_slashes() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for base in ["/v1/cache", "/v1/ns/build/cache"] {
+        for key in ["cas/0a", "a//b/", "/a", "a/../b", "keys/1", "batch/1"] {
+            let raw = format!("{base}/{key}");
+            let escaped = format!("{base}/{}", key.replace('/', "%2F"));
+            assert_eq!(client.put(&raw, b"1").json()["key"], key);
+            assert_eq!(client.post(&format!("{raw}/add"), "").status, 200);
+            assert_eq!(client.get(&raw).text(), "2");
+            assert_eq!(client.get(&escaped).text(), "2");
+            assert_eq!(client.request("DELETE", &raw, "", b"").status, 200);
+            assert_eq!(client.get(&escaped).status, 404);
+        }
+    }
+    assert_eq!(client.get("/v1/owners/a/b").json()["key"], "a/b");
+}
+
+#[test]
+fn routes_win_over_keys_and_name_the_escape() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for base in ["/v1/cache", "/v1/ns/build/cache"] {
+        for key in ["a/add", "a/b/append", "a/prepend", "batch/put"] {
+            for method in ["GET", "PUT", "DELETE"] {
+                let refused = client.request(method, &format!("{base}/{key}"), "", b"");
+                refused.expect_error(405, "METHOD_NOT_ALLOWED");
+                assert!(refused.text().contains("last slash as %2F"), "{refused:?}");
+            }
+            let (before, last) = key.rsplit_once('/').unwrap();
+            let stored = client.put(&format!("{base}/{before}%2F{last}"), b"");
+            assert_eq!(stored.json()["key"], key);
+        }
+    }
+}
+
+#[test]
+fn prefix_scopes_hold_for_keys_with_slashes() {
+    let folder = Folder::new();
+    let policy = folder.path("policy.yaml");
+    let tokens = r#"tokens: [{id: ci, token: ci, scopes: ["write:build/cas/"]}]"#;
+    std::fs::write(&policy, tokens).unwrap();
+    let node = Node::start(&[("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    for (method, path, status) in [
+        ("PUT", "ns/build/cache/cas/1", 200),
+        ("POST", "ns/build/cache/cas/1/append", 200),
+        ("POST", "ns/build/cache/cas/add", 403),
+        ("PUT", "ns/build/cache/ac/../cas/1", 403),
+        ("PUT", "cache/build/cas/1", 403),
+    ] {
+        let (target, token) = (format!("/v1/{path}"), "Authorization: Bearer ci\r\n");
+        let answer = node.connect().request(method, &target, token, b"");
+        assert_eq!(answer.status, status, "{path}");
+    }
+}
+
+#[test]
+fn queries_may_have_raw_utf8() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for micro in ['\u{b5}', '\u{3bc}'] {
+        let put = client.put(&format!("/v1/cache/k?ttl=2500{micro}s"), b"v");
+        assert_eq!(put.json()["ttl_ms"], 3, "{put:?}");
+    }
+    client.put("/v1/cache/caf%C3%A9", b"v");
+    let listed = client.get("/v1/cache/keys?q=café");
+    assert_eq!(listed.json()["keys"][0], "café", "{listed:?}");
 }
 
 #[test]
@@ -580,7 +651,7 @@ fn unknown_routes_and_methods_are_refused_and_the_connection_goes_on() {
         "/",
         "/v1",
         "/v1/cache",
-        "/v1/cache/a/b",
+        "/v1/caches/a",
         "/v2/cache/k",
         "/V1/cache/k",
         "//healthz",

@@ -35,6 +35,7 @@ pub mod transfer;
 
 pub use render::HttpFormat;
 pub use router::Route;
+pub use tags::TAG_BYTES_MAX;
 
 use std::borrow::Cow;
 
@@ -130,7 +131,8 @@ fn respond(
     context: &Context<'_>,
 ) -> Result<Option<Job>, ApiError> {
     let head = request.head;
-    let (endpoint, raw_key) = routes::endpoint(&ENDPOINTS, request.route)?;
+    let (endpoint, raw_key) = routes::endpoint(&ENDPOINTS, request.route)
+        .map_err(|error| router::with_advice(error, request.route))?;
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {

@@ -1,13 +1,16 @@
 //! The client listener's route table.
 //!
-//! Tests check the OpenAPI document against [`ENDPOINTS`]. Paths are matched before decoding: `%2F`
-//! is part of a key, and `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists
-//! keys.
+//! Tests check the OpenAPI document against [`ENDPOINTS`]. Paths are matched before decoding:
+//! `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists keys.
+//!
+//! A slash is part of the key unless the path is a batch or ends in one of [`CHANGES`]. Those are
+//! routes for every method, so that a wrong method gets 405 instead of touching another key.
 //!
 //! `/v1/ns/{namespace}/cache/` maps to the same endpoints as `/v1/cache/`.
 
 use crate::auth::Scope;
 use crate::http::Method;
+use crate::server::ApiError;
 use crate::server::parameters::Meaning::{self, Condition, Filter, Namespace, Tags, Ttl};
 use crate::server::routes::{self, Endpoint};
 
@@ -162,10 +165,7 @@ pub fn route(method: Method, path: &[u8]) -> Route<'_> {
     } else if let Some((_, below)) = in_namespace(path) {
         return route_in_namespace(method, below);
     } else if let Some(key) = path.strip_prefix(b"/v1/owners/".as_slice()) {
-        return match key.contains(&b'/') {
-            true => Route::Unknown,
-            false => routes::find(&ENDPOINTS, method, OWNERS_PATH.as_bytes(), key),
-        };
+        return routes::find(&ENDPOINTS, method, OWNERS_PATH.as_bytes(), key);
     }
     routes::find(&ENDPOINTS, method, path, b"")
 }
@@ -174,19 +174,45 @@ pub fn route(method: Method, path: &[u8]) -> Route<'_> {
 /// this is the hot path.
 #[inline(always)]
 fn route_on_key(method: Method, below: &[u8]) -> Option<Route<'_>> {
-    let lists_keys = below == b"keys" && method == Method::Get;
-    if !lists_keys && !below.contains(&b'/') {
-        return Some(match method {
-            Method::Get => Route::Found(&ENDPOINTS[0], below),
-            Method::Put => Route::Found(&ENDPOINTS[1], below),
-            _ => routes::find(&ENDPOINTS, method, KEY_PATH.as_bytes(), below),
-        });
+    if below == b"keys" && method == Method::Get {
+        return None;
     }
-    CHANGES.iter().find_map(|(suffix, path)| {
+    if below.contains(&b'/') {
+        return route_with_slash(method, below);
+    }
+    Some(whole_key(method, below))
+}
+
+#[inline(always)]
+fn whole_key(method: Method, key: &[u8]) -> Route<'_> {
+    match method {
+        Method::Get => Route::Found(&ENDPOINTS[0], key),
+        Method::Put => Route::Found(&ENDPOINTS[1], key),
+        _ => routes::find(&ENDPOINTS, method, KEY_PATH.as_bytes(), key),
+    }
+}
+
+/// `None` for a batch.
+fn route_with_slash(method: Method, below: &[u8]) -> Option<Route<'_>> {
+    if matches!(below, b"batch/get" | b"batch/put" | b"batch/delete") {
+        return None;
+    }
+    let change = CHANGES.iter().find_map(|(suffix, path)| {
         let key = below.strip_suffix(*suffix)?;
-        let is_key = !key.contains(&b'/');
-        is_key.then(|| routes::find(&ENDPOINTS, method, path.as_bytes(), key))
-    })
+        Some(routes::find(&ENDPOINTS, method, path.as_bytes(), key))
+    });
+    Some(change.unwrap_or_else(|| whole_key(method, below)))
+}
+
+/// Adds to the refusal of a route how to reach the key that its path hides.
+#[cold]
+pub fn with_advice(mut error: ApiError, route: Route<'_>) -> ApiError {
+    let path = route.path();
+    if path != KEY_PATH && path.as_bytes().starts_with(CACHE_PATH) {
+        let advice = "if you mean a key, write its last slash as %2F";
+        error.message = format!("{} on {path}; {advice}", error.message).into();
+    }
+    error
 }
 
 #[cold]
@@ -260,9 +286,14 @@ mod tests {
     }
 
     #[test]
-    fn a_raw_slash_is_never_part_of_a_key() {
-        assert_eq!(route(Method::Get, b"/v1/cache/a/b"), Route::Unknown);
-        assert_eq!(route(Method::Get, b"/v1/owners/a/b"), Route::Unknown);
+    fn slashes_belong_to_the_key_on_every_endpoint() {
+        for endpoint in ENDPOINTS.iter().filter(|it| it.path.contains("{key}")) {
+            for key in ["a/b", "/a//b/", "keys/1", "batch/x", "add/a", "a/batch/get"] {
+                let path = endpoint.path.replace("{key}", key);
+                let found = Route::Found(endpoint, key.as_bytes());
+                assert_eq!(route(endpoint.method, path.as_bytes()), found, "{path}");
+            }
+        }
     }
 
     #[test]

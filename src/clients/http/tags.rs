@@ -14,7 +14,7 @@ use crate::server::ApiError;
 use crate::store::{NewAttributes, TAGS_ALWAYS, TAGS_MAX, Tag};
 
 /// The maximum tag length. Items store only part of a tag's hash.
-const TAG_BYTES_MAX: usize = 256;
+pub const TAG_BYTES_MAX: usize = 256;
 
 pub const FIELD: &str = "X-Cache-Tags";
 
