@@ -36,3 +36,23 @@ pub(super) fn of(value: &str, accepts: impl Fn(&str) -> bool) -> Option<String> 
     };
     Some(cause.to_owned())
 }
+
+/// The likely mistake in a comma list: its first entry that is refused alone, and why.
+pub(super) fn of_list(list: &str, accepts: impl Fn(&str) -> bool) -> String {
+    let Some(entry) = list.split(',').find(|entry| !accepts(entry)) else {
+        return "a name is repeated, or there are too many".to_owned();
+    };
+    let cause = if accepts(&entry.replace([' ', '\t', ';'], ",")) {
+        Some("entries need commas or line breaks between them".to_owned())
+    } else if accepts(&entry.replacen([':', ' '], "=", 1).replace(' ', "")) {
+        Some("write = between the name and its value".to_owned())
+    } else if let Some((name, value)) = entry.split_once('=') {
+        of(value, |value| accepts(&format!("{name}={value}")))
+    } else {
+        of(entry, &accepts)
+    };
+    match cause {
+        Some(cause) => format!("in {entry}, {cause}"),
+        None => format!("{entry} is not valid"),
+    }
+}

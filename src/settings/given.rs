@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::names::{is_of_clients, is_port, is_service_link, nearest};
 use super::table::{Setting, TABLE, help};
-use super::value::{Format, duration};
+use super::value::{Format, comma_list, duration};
 use super::{SettingsError, cause};
 use crate::auth::mistakes::{is_file_contents, may_be_secret, unquoted};
 
@@ -66,6 +66,9 @@ impl Given {
                 None if is_of_clients(name) => {}
                 None => {
                     let advice = match nearest(name) {
+                        _ if name == "HYPERCACHE_URL" => {
+                            "commands read HYPERCACHE_API_URL".to_owned()
+                        }
                         Some(setting) => format!("did you mean {}?", setting.variable),
                         None => "--help lists them all".to_owned(),
                     };
@@ -87,6 +90,7 @@ impl Given {
         args: impl IntoIterator<Item = OsString>,
     ) -> Result<Option<String>, SettingsError> {
         let mut after_secret = false;
+        let mut flags: Vec<String> = Vec::new();
         let mut args = args.into_iter();
         while let Some(arg) = args.next() {
             let text = arg.to_string_lossy().into_owned();
@@ -106,7 +110,7 @@ impl Given {
                 None => (text, None),
             };
             let Some(setting) = TABLE.iter().find(|setting| setting.flag() == flag) else {
-                return Err(unknown_argument(&flag, after_secret));
+                return Err(unknown_argument(&flag, flags.last(), after_secret));
             };
             after_secret |= setting.secret || inline_is_pem;
             // A flag whose value was forgotten must not swallow the next one, which may hold
@@ -118,6 +122,11 @@ impl Given {
                     setting.expected
                 )));
             };
+            if flags.contains(&flag) {
+                let warning = format!("{flag} is repeated: only its last value counts");
+                self.warnings.push(warning);
+            }
+            flags.push(flag.clone());
             self.take(setting, flag, value)?;
         }
         Ok(None)
@@ -176,12 +185,19 @@ impl Given {
         if format.never_off {
             self.keep_on(setting);
         }
+        if let Some((_, value)) = self.values.get_mut(variable).filter(|_| format.is_list) {
+            *value = comma_list(value);
+        }
         let (given_as, value) = match self.values.get(variable) {
             Some((given_as, value)) => (given_as.as_str(), value.as_str()),
             None => (variable, setting.default),
         };
         let refused = || {
-            let cause = cause::of(value, |text| (format.parse)(text).is_some());
+            let accepts = |text: &str| (format.parse)(text).is_some();
+            let cause = match format.is_list {
+                true => Some(cause::of_list(value, accepts)),
+                false => cause::of(value, accepts),
+            };
             refusal(
                 setting,
                 given_as,
@@ -250,9 +266,18 @@ fn refusal(setting: &Setting, given_as: &str, value: &str, cause: Option<&str>) 
 
 /// The error for an argument that is not a flag. Behind a secret it is not shown: it may be the rest
 /// of the secret.
-fn unknown_argument(argument: &str, after_secret: bool) -> SettingsError {
+fn unknown_argument(
+    argument: &str,
+    last_flag: Option<&String>,
+    after_secret: bool,
+) -> SettingsError {
     let is_hidden = may_be_secret(argument);
-    SettingsError(if argument.starts_with("--") && !is_hidden {
+    // Go's flags have one dash.
+    let has_one_dash =
+        argument.starts_with('-') && !argument.starts_with("--") && argument.len() > 2;
+    SettingsError(if has_one_dash && !is_hidden && !after_secret {
+        format!("{argument}: flags begin with two dashes; --help lists them all")
+    } else if argument.starts_with("--") && argument.len() > 2 && !is_hidden {
         let name = argument.trim_start_matches('-').replace('-', "_");
         let advice = nearest(&name.to_ascii_uppercase())
             .map_or_else(String::new, |it| format!("did you mean {}? ", it.flag()));
@@ -263,9 +288,13 @@ fn unknown_argument(argument: &str, after_secret: bool) -> SettingsError {
         } else {
             argument
         };
+        let last_flag = last_flag.filter(|_| !argument.starts_with('-'));
+        let advice = last_flag.map_or_else(String::new, |flag| {
+            format!("if this belongs to {flag}, put the whole value in quotes; ")
+        });
         format!(
             "{shown}: a node takes only flags such as --api-addr, and a command must come first; \
-             --help lists both"
+             {advice}--help lists both"
         )
     })
 }

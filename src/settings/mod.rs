@@ -3,7 +3,7 @@
 //! `table.rs` declares each setting once: its name, default, accepted values, help and the field
 //! of [`Settings`] it becomes. A value comes from a flag, else from an environment variable, else
 //! from the default. An empty value counts as not given, words may be in any case, and spaces
-//! and quotes around a value are ignored.
+//! and quotes around a value are ignored. A list may be on several lines.
 //!
 //! An invalid value, an unknown flag or an unknown `HYPERCACHE_` variable fails startup with a
 //! one-line error that names the setting, the value and the expected format. Errors never include

@@ -121,7 +121,7 @@ settings! {
         pub dist_addr: ListenAddr = "HYPERCACHE_DIST_ADDR", ":7946", ADDRESS,
             "listen address for other nodes, also advertised to them";
         pub seeds: Vec<Seed> = "HYPERCACHE_SEEDS", "",
-            accepts("a comma list of host:port or id@host:port", seeds),
+            accepts("a comma list of host:port or id@host:port", seeds).list(),
             "nodes of the cluster to join";
     }
 
@@ -147,10 +147,10 @@ settings! {
             accepts("the path of a folder", |v| none_if("", v, path)),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
         pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
-            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse),
+            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse).list(),
             "default and maximum TTL per namespace; use the same value on every node";
         pub namespace_quota: Vec<(Namespace, ByteSize)> = "HYPERCACHE_NAMESPACE_QUOTA", "",
-            accepts("a comma list such as shop=512MiB,0=1GiB: up to 64 namespaces, each once, with at least 1MiB", quotas),
+            accepts("a comma list such as shop=512MiB,0=1GiB: up to 64 namespaces, each once, with at least 1MiB", quotas).list(),
             "memory quota per namespace on this node: a namespace at its quota evicts its own items; use the same value on every node";
         pub refuse_unkept_locks: bool = "HYPERCACHE_REFUSE_UNKEPT_LOCKS", "false", BOOLEAN,
             "refuse a lock that has no room to be protected from eviction, instead of storing it unprotected";

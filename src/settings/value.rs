@@ -25,6 +25,8 @@ pub(super) struct Format<T> {
     /// Whether quotes around the value are part of it. Other nodes and clients compare such a value,
     /// and those of earlier releases include the quotes.
     pub(super) keeps_quotes: bool,
+    /// Whether `parse` gets the value through [`comma_list`].
+    pub(super) is_list: bool,
 }
 
 pub(super) const fn accepts<T>(expected: &'static str, parse: fn(&str) -> Option<T>) -> Format<T> {
@@ -34,6 +36,7 @@ pub(super) const fn accepts<T>(expected: &'static str, parse: fn(&str) -> Option
         secret: false,
         never_off: false,
         keeps_quotes: false,
+        is_list: false,
     }
 }
 
@@ -41,6 +44,13 @@ impl<T> Format<T> {
     pub(super) const fn keeping_quotes(self) -> Self {
         Self {
             keeps_quotes: true,
+            ..self
+        }
+    }
+
+    pub(super) const fn list(self) -> Self {
+        Self {
+            is_list: true,
             ..self
         }
     }
@@ -140,11 +150,29 @@ pub(super) fn advertised(text: &str) -> Option<ListenAddr> {
     (names_host && address.port > 0).then_some(address)
 }
 
-/// Also takes the list as YAML, JSON and shells write it: in brackets, quoted, or with spaces.
-pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
+/// Rewrites a list as YAML and JSON have it, so that only commas stand between its entries. It may be
+/// in brackets, quoted, or on several lines with dashes and comments.
+pub(super) fn comma_list(text: &str) -> String {
+    let text = text.trim_start_matches('\u{feff}');
     let in_brackets = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let is_between = |char: char| matches!(char, ',' | '"' | '\'') || char.is_whitespace();
-    let entries = in_brackets.unwrap_or(text).split(is_between);
+    let lines = in_brackets.unwrap_or(text).lines().map(|line| {
+        let line = line.trim_start();
+        let line = line.strip_prefix("- ").unwrap_or(line);
+        // On a single line, a comment may hide entries that YAML has folded into it.
+        match text.contains('\n') {
+            true if line.starts_with('#') => "",
+            true => line.split(" #").next().unwrap_or(line),
+            false => line,
+        }
+    });
+    let entries = lines.flat_map(|line| line.split([',', '"', '\'']));
+    let entries = entries.map(|entry| Vec::from_iter(entry.split('=').map(str::trim)).join("="));
+    Vec::from_iter(entries.filter(|entry| !entry.is_empty())).join(",")
+}
+
+/// Also takes spaces between the entries, as shells write them.
+pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
+    let entries = text.split(|char: char| char == ',' || char.is_whitespace());
     entries.filter(|text| !text.is_empty()).map(seed).collect()
 }
 

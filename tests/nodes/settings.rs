@@ -121,3 +121,73 @@ fn the_clock_skew_setting_warns_once_and_is_shown() {
     assert_eq!(shown["HYPERCACHE_TARGET_LIMIT"], "8KiB");
     assert_eq!(shown["HYPERCACHE_HINT_BYTES_PER_NODE"], "64MiB");
 }
+
+#[test]
+fn lists_may_be_on_several_lines() {
+    for quotas in [
+        "shop=2MiB\nblog=3MiB\n",
+        "shop = 2MiB,\r\n\r\nblog = 3MiB\r\n",
+        "# tenants\n- shop=2MiB # the largest\n- 'blog=3MiB'\n#- wiki=1MiB\n",
+        "[\n  \"shop=2MiB\",\n  \"blog=3MiB\"\n]",
+    ] {
+        let node = Node::start(&[
+            ("HYPERCACHE_NAMESPACE_QUOTA", quotas),
+            ("HYPERCACHE_NAMESPACE_TTL", "shop = 1h\nblog=2s/1m\n"),
+        ]);
+        let config = node.connect_management().get("/config");
+        assert!(
+            config.text().contains("\"shop=2MiB,blog=3MiB\""),
+            "{config:?}"
+        );
+        let put = node.connect().put("/v1/ns/blog/cache/k", b"v");
+        assert_eq!(put.json()["ttl_ms"], 2000);
+    }
+}
+
+#[test]
+fn refused_lists_name_the_entry_and_the_cause() {
+    for (name, list, cause) in [
+        (
+            "NAMESPACE_QUOTA",
+            "a=1GiB\nb=512",
+            "in b=512, a number without a unit",
+        ),
+        ("NAMESPACE_QUOTA", "a: 1GiB\nb: 2GiB", "in a: 1GiB, write ="),
+        (
+            "NAMESPACE_QUOTA",
+            "a=1GiB b=2GiB",
+            "need commas or line breaks",
+        ),
+        ("NAMESPACE_QUOTA", "a=1GiB\na=2GiB", "a name is repeated"),
+        ("NAMESPACE_TTL", "a=1h;b=2h", "need commas or line breaks"),
+        (
+            "NAMESPACE_TTL",
+            "a=1h\nb=60",
+            "in b=60, the unit is missing",
+        ),
+        ("NAMESPACE_TTL", "a=1h\nb=2h/1h", "b=2h/1h is not valid"),
+        ("SEEDS", "a,b:7946", "in a, the port is missing"),
+        ("SEEDS", "- a:7946\n- b\n", "in b, the port is missing"),
+    ] {
+        let (accepted, printed) = checked(&[(&format!("HYPERCACHE_{name}"), list)]);
+        assert!(!accepted && printed.contains(cause), "{list}: {printed}");
+    }
+}
+
+#[test]
+fn lists_in_several_arguments_are_explained() {
+    for (flags, cause) in [
+        (
+            "--namespace-ttl a=1h --namespace-ttl b=1h",
+            "only its last value counts",
+        ),
+        ("--namespace-ttl a=1h, b=1h", "belongs to --namespace-ttl"),
+    ] {
+        let output = command(&[])
+            .arg("--check-config")
+            .args(flags.split(' '))
+            .output();
+        let printed = String::from_utf8(output.unwrap().stderr).unwrap();
+        assert!(printed.contains(cause), "{printed}");
+    }
+}
