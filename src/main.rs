@@ -12,29 +12,23 @@ static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     resolve_without_nss_modules();
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|first| cli::is_command(&first))
-    {
-        return cli::run();
+    let arguments = Vec::from_iter(std::env::args_os().skip(1));
+    if let Some(command) = cli::command_first(&arguments) {
+        return cli::run(command);
     }
     let hostname = rustix::system::uname()
         .nodename()
         .to_string_lossy()
         .into_owned();
-    match Settings::from(std::env::args_os().skip(1), std::env::vars_os(), &hostname) {
+    match Settings::from(arguments, std::env::vars_os(), &hostname) {
         Ok(Invocation::Run(settings)) => run(*settings),
-        Ok(Invocation::Print(text)) => {
-            print!("{text}");
-            ExitCode::SUCCESS
-        }
+        Ok(Invocation::Print(text)) => cli::print(&text),
         Ok(Invocation::CheckConfig(settings)) => match startup::check(&settings) {
             Ok(warnings) => {
                 for warning in warnings {
                     eprintln!("hypercache: {warning}");
                 }
-                println!("configuration ok");
-                ExitCode::SUCCESS
+                cli::print("configuration ok\n")
             }
             Err(error) => refuse(&error),
         },

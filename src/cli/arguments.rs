@@ -13,9 +13,13 @@ use crate::namespace::{NAME_BYTES_MAX, Namespace};
 const EXIT_CODES: &str = "Exit codes: 0 success; 1 the key is missing, the node or cluster is not \
     healthy, or a copy left keys behind; 2 wrong usage; 3 failure; 4 access denied.";
 
+const USAGE: &str = "hypercache <COMMAND> [ARGUMENT]...
+       hypercache [--flag value]...    runs a node";
+
 /// Commands for hypercache. Without a command it runs a node: see hypercache --help
 #[derive(Parser)]
 #[command(name = "hypercache", bin_name = "hypercache", after_help = EXIT_CODES)]
+#[command(override_usage = USAGE)]
 pub struct Arguments {
     #[command(subcommand)]
     pub command: Command,
@@ -85,9 +89,18 @@ pub struct Management {
         env = "HYPERCACHE_MGMT_URL",
         hide_env_values = true
     )]
-    pub url: Option<String>,
+    url: Option<String>,
+    /// The same as an option; wins over the argument
+    #[arg(short = 'u', long = "url", value_name = "MGMT_URL")]
+    url_option: Option<String>,
     #[command(flatten)]
     pub connection: Connection,
+}
+
+impl Management {
+    pub fn url(&self) -> Option<&str> {
+        self.url_option.as_deref().or(self.url.as_deref())
+    }
 }
 
 /// Where keys are.
@@ -117,10 +130,10 @@ pub struct Set {
     #[arg(allow_negative_numbers = true)]
     pub value: Option<OsString>,
     /// Time to live, such as 90s or 1h30m [default: no expiry]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
     pub ttl: Option<String>,
     /// A tag for invalidation; can be repeated
-    #[arg(long = "tag", value_name = "TAG")]
+    #[arg(long = "tag", value_name = "TAG", value_parser = tag)]
     pub tags: Vec<String>,
     /// The media type that HTTP readers get
     #[arg(long, value_name = "TYPE")]
@@ -224,6 +237,14 @@ fn namespace(name: &str) -> Result<Namespace, String> {
     Namespace::parse(name.as_bytes()).ok_or_else(|| {
         format!("expected 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' or '-', starting with a letter or digit")
     })
+}
+
+fn tag(text: &str) -> Result<String, &'static str> {
+    match text.trim_ascii() {
+        "" => Err("the tag is empty"),
+        tag if tag.contains('\n') => Err("this is a list: repeat --tag for each of its lines"),
+        tag => Ok(tag.to_owned()),
+    }
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {

@@ -24,7 +24,7 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
 
 fn ask(options: &Management) -> Result<(bool, String), Failure> {
     let access = Access::of(&options.connection)?;
-    let server = local::server(options.url.as_deref(), Listener::Health, &access)?;
+    let server = local::server(options.url(), Listener::Health, &access)?;
     let response = server.get("/health")?;
     match response.status {
         200 | 503 => Ok((response.status == 200, response.message())),

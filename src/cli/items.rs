@@ -12,7 +12,9 @@ use super::listing::{self, Filter, Key, Observer};
 use super::local::{self, Listener};
 use super::output;
 use super::server::{Response, Server, encoded, key_path};
+use crate::clients::http::TAG_BYTES_MAX;
 use crate::namespace::Namespace;
+use crate::store::CONTENT_TYPE_BYTES_MAX;
 
 fn connect(keyspace: &Keyspace) -> Result<Server, Failure> {
     let access = Access::of(&keyspace.connection)?;
@@ -47,12 +49,8 @@ pub fn get(options: &Get, json: bool) -> Result<Answer, Failure> {
             }
             output::json(&envelope)?;
         }
-        200 => {
-            output::bytes(&response.body)?;
-            if io::stdout().is_terminal() && !response.body.ends_with(b"\n") {
-                output::line("")?;
-            }
-        }
+        200 if io::stdout().is_terminal() => show(&response.body)?,
+        200 => output::bytes(&response.body)?,
         404 => {
             // A wrong port answers 404 too, which must not pass for a miss.
             if response.message() != "key not found" {
@@ -63,6 +61,16 @@ pub fn get(options: &Get, json: bool) -> Result<Answer, Failure> {
         _ => return Err(refusal(&server, &response)),
     }
     Ok(Answer::Yes)
+}
+
+/// Prints a value on a terminal, which whoever stored it must not control.
+fn show(value: &[u8]) -> Result<(), Failure> {
+    let text = output::printable_lines(value);
+    output::line(text.strip_suffix('\n').unwrap_or(&text))?;
+    if text.as_bytes() != value {
+        output::note("some bytes are shown as escapes; redirect the output to get them unchanged");
+    }
+    Ok(())
 }
 
 /// Reports that `field` is false for a key.
@@ -78,7 +86,11 @@ fn declined(
         result[field] = false.into();
         output::json(&result)?;
     } else {
-        output::note(&format!("{}: {why}", output::printable(key)));
+        let place = match *namespace {
+            Namespace::DEFAULT => String::new(),
+            _ => format!(" in the namespace {}", namespace.name()),
+        };
+        output::note(&format!("{}: {why}{place}", output::printable(key)));
     }
     Ok(Answer::No)
 }
@@ -94,7 +106,7 @@ pub fn set(options: &Set, json: bool) -> Result<Answer, Failure> {
     if let Some(ttl) = &options.ttl {
         target = format!("{target}?ttl={}", encoded(ttl.as_bytes()));
     }
-    let tags = options.tags.join(",");
+    let tags = Vec::from_iter(options.tags.iter().flat_map(|tag| spellings(tag))).join(",");
     let headers = [
         ("X-Cache-Tags", (!tags.is_empty()).then_some(tags.as_str())),
         ("Content-Type", options.content_type.as_deref()),
@@ -110,7 +122,33 @@ pub fn set(options: &Set, json: bool) -> Result<Answer, Failure> {
         412 => return declined(namespace, key, "stored", "exists already", json),
         _ => return Err(refusal(&server, &response)),
     }
+    if options.content_type.as_deref().is_some_and(is_dropped) {
+        output::note(&format!(
+            "stored without --content-type: nodes keep neither that of forms nor one above {CONTENT_TYPE_BYTES_MAX} bytes"
+        ));
+    }
     Ok(Answer::Yes)
+}
+
+/// Whether readers get the default type in place of this one.
+fn is_dropped(content_type: &str) -> bool {
+    let is_form = content_type
+        .to_ascii_lowercase()
+        .contains("x-www-form-urlencoded");
+    is_form || content_type.trim().len() > CONTENT_TYPE_BYTES_MAX
+}
+
+/// A tag as entries of `X-Cache-Tags`. One with commas may be meant whole or as a list, so it counts
+/// as both: a needless invalidation costs a miss, but a missed one serves a stale value.
+fn spellings(tag: &str) -> Vec<String> {
+    let parts = tag
+        .split(',')
+        .map(str::trim_ascii)
+        .filter(|part| !part.is_empty());
+    let whole = (tag.contains(',') && tag.len() <= TAG_BYTES_MAX).then_some(tag);
+    let whole = whole.map(|tag| tag.replace('%', "%25").replace(',', "%2C"));
+    let entries = whole.iter().map(String::as_str).chain(parts);
+    entries.map(str::to_owned).collect()
 }
 
 fn standard_input() -> Result<Vec<u8>, Failure> {
@@ -140,8 +178,22 @@ pub fn delete(options: &Delete, json: bool) -> Result<Answer, Failure> {
             200 => {}
             _ => return Err(refusal(&server, &response)),
         }
+        if let Some(doubt) = doubt_about(key.as_bytes()) {
+            output::note(&format!("{}: {doubt}", output::printable(key.as_bytes())));
+        }
     }
     Ok(Answer::Yes)
+}
+
+/// Why a key to delete may be a mistake, which nothing else shows: deleting a missing key succeeds.
+fn doubt_about(key: &[u8]) -> Option<&'static str> {
+    if key.contains(&b'\n') || key.contains(&b'\r') {
+        Some("taken as one key with its line breaks; give each key as an argument")
+    } else if key.contains(&b'*') {
+        Some("taken as one key, not as a pattern; `hypercache keys` lists those that match")
+    } else {
+        None
+    }
 }
 
 struct Printer {
@@ -152,7 +204,7 @@ struct Printer {
 impl Observer for Printer {
     fn keys(&mut self, keys: Vec<Key>) -> Result<(), Failure> {
         let line = |key: &Key| match self.json {
-            true => format!("{}\n", output::key_json(&key.namespace, &key.bytes)),
+            true => output::json_text(&output::key_json(&key.namespace, &key.bytes)) + "\n",
             false => format!("{}\n", output::printable(&key.bytes)),
         };
         output::bytes(keys.iter().map(line).collect::<String>().as_bytes())

@@ -84,9 +84,9 @@ fn node_flags(command_line: &[u8]) -> Vec<OsString> {
     let is_node = |word: &&OsStr| Path::new(word).file_name() == Some(OsStr::new("hypercache"));
     let after_program = words.skip_while(|word| !is_node(word)).skip(1);
     let flags: Vec<OsString> = after_program.map(OsStr::to_owned).collect();
-    match flags.first() {
-        Some(first) if super::is_command(first) => Vec::new(),
-        _ => flags,
+    match super::command_first(&flags) {
+        Some(_) => Vec::new(),
+        None => flags,
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`arguments`] | the command line |
+//! | [`arguments`], [`order`] | the command line; where the command stands in it |
 //! | [`failure`] | errors and exit codes |
 //! | [`access`], [`local`] | credentials and TLS; where the node on this machine listens |
 //! | [`server`], [`retry`] | HTTP requests |
@@ -21,12 +21,13 @@ mod health;
 mod items;
 mod listing;
 mod local;
+mod order;
 mod output;
 mod retry;
 mod server;
 mod status;
 
-use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser};
@@ -35,14 +36,12 @@ use serde_json::json;
 use arguments::{Arguments, Command};
 use failure::{Answer, Failure};
 
-/// Whether the first argument asks for a command. A node takes only flags.
-pub fn is_command(first_argument: &OsStr) -> bool {
-    first_argument == "--json" || !first_argument.as_encoded_bytes().starts_with(b"-")
-}
+pub use order::command_first;
 
-/// Runs the command of this process's arguments.
-pub fn run() -> ExitCode {
-    let Arguments { command, json } = Arguments::parse();
+/// Runs a command, given the arguments that [`command_first`] returns.
+pub fn run(arguments: Vec<OsString>) -> ExitCode {
+    let program = OsString::from("hypercache");
+    let Arguments { command, json } = Arguments::parse_from([program].into_iter().chain(arguments));
     // A copy reports its own failure, beside what it had copied by then.
     let reports_in_json = json && !matches!(command, Command::Copy(_));
     let outcome = match command {
@@ -55,6 +54,15 @@ pub fn run() -> ExitCode {
         Command::Keys(options) => items::keys(&options, json),
         Command::Completions { shell } => completions(shell),
     };
+    finish(outcome, reports_in_json)
+}
+
+/// Prints what a node's flags ask for, such as the help. Unlike `print!`, it never panics.
+pub fn print(text: &str) -> ExitCode {
+    finish(output::bytes(text.as_bytes()).map(|()| Answer::Yes), false)
+}
+
+fn finish(outcome: Result<Answer, Failure>, reports_in_json: bool) -> ExitCode {
     match outcome {
         Ok(answer) => answer.exit_code(),
         Err(Failure::OutputClosed) => ExitCode::SUCCESS,

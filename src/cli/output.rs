@@ -24,7 +24,19 @@ pub fn line(text: &str) -> Result<(), Failure> {
 }
 
 pub fn json(value: &Value) -> Result<(), Failure> {
-    line(&value.to_string())
+    line(&json_text(value))
+}
+
+/// JSON lets DEL and the C1 controls stand in strings, but some terminals obey them.
+pub fn json_text(value: &Value) -> String {
+    let mut text = String::new();
+    for char in value.to_string().chars() {
+        match char.is_control() {
+            true => text += &format!("\\u{:04x}", u32::from(char)),
+            false => text.push(char),
+        }
+    }
+    text
 }
 
 pub fn to_standard_error(text: &str) {
@@ -49,6 +61,20 @@ pub fn printable(bytes: &[u8]) -> String {
             // Writing to a string does not fail.
             let _ = write!(text, "\\x{byte:02x}");
         }
+    }
+    text
+}
+
+/// Like [`printable`], but keeps tabs and line ends.
+pub fn printable_lines(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for piece in bytes.split_inclusive(|byte| b"\t\n".contains(byte)) {
+        let mut ends = ["\r\n", "\n", "\t"].into_iter();
+        let end = ends
+            .find(|end| piece.ends_with(end.as_bytes()))
+            .unwrap_or_default();
+        text += &printable(&piece[..piece.len() - end.len()]);
+        text += end;
     }
     text
 }

@@ -11,6 +11,7 @@ use ureq::http::{HeaderMap, Request, Uri};
 use super::access::Access;
 use super::failure::Failure;
 use super::retry::retrying;
+use crate::auth::mistakes::unquoted;
 use crate::http_client;
 use crate::namespace::Namespace;
 
@@ -51,8 +52,14 @@ pub enum Generation {
 }
 
 impl Server {
-    /// `url` may have a user and password, and a path prefix. Its scheme defaults to `http`.
+    /// `url` may have a user and password, and a path prefix. Its scheme defaults to `http`, and a
+    /// port alone is one of this machine.
     pub fn new(url: &str, access: &Access) -> Result<Self, Failure> {
+        let url = unquoted(url.trim()).unwrap_or(url.trim());
+        let url = match url.trim_start_matches(':').parse::<u16>() {
+            Ok(port) => &format!("localhost:{port}"),
+            Err(_) => url,
+        };
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let (login, address) = match rest.rsplit_once('@') {
             Some((login, address)) => (Some(login), address),
@@ -63,10 +70,20 @@ impl Server {
             scheme.to_ascii_lowercase(),
             address.trim_end_matches('/')
         );
-        if !url.parse::<Uri>().is_ok_and(|uri| is_server(&uri)) {
+        // The paths of our requests would become part of a fragment.
+        if url.contains('#') || !url.parse::<Uri>().is_ok_and(|uri| is_server(&uri)) {
             let url = url.split('?').next().unwrap_or_default();
             return Err(Failure::Usage(format!(
-                "{url}: expected a URL such as http://localhost:8080"
+                "{url}: expected one URL such as http://localhost:8080"
+            )));
+        }
+        // Below these, the paths of our requests would pass for keys.
+        if ["/v1/cache/", "/v1/ns/"]
+            .iter()
+            .any(|path| format!("{url}/").contains(path))
+        {
+            return Err(Failure::Usage(format!(
+                "{url}: leave out /v1/ and what follows; --namespace selects a namespace"
             )));
         }
         let is_visible = |token: &String| token.bytes().all(|byte| byte.is_ascii_graphic());
@@ -188,8 +205,13 @@ impl Server {
     }
 
     pub fn wrong_listener(&self, expected: &str, port: u16) -> Failure {
+        let has_path = self.url.parse::<Uri>().is_ok_and(|uri| uri.path() != "/");
+        let advice = match has_path {
+            true => "; leave out the path, unless a proxy needs it",
+            false => "",
+        };
         Failure::Failed(format!(
-            "{} is not the {expected} listener of a node, whose default port is {port}",
+            "{} is not the {expected} listener of a node, whose default port is {port}{advice}",
             self.url
         ))
     }
@@ -197,18 +219,31 @@ impl Server {
     fn failure(&self, error: &ureq::Error) -> Failure {
         let url = &self.url;
         match (http_client::tls_failure(error), error) {
+            // How rustls reports a first byte that starts no TLS record.
+            (Some(why), _) if why.contains("InvalidContentType") => Failure::Failed(format!(
+                "{url} did not answer in TLS; does it need http://?"
+            )),
             (Some(why), _) => Failure::Failed(format!(
                 "TLS with {url} failed: {why}; see --cacert, --cert and --key"
             )),
             (None, ureq::Error::Protocol(_)) => Failure::Failed(format!(
-                "{url} did not answer in HTTP; does it need https:// or redis://?"
+                "{url} did not answer in HTTP; does it need https://, or is it a port of Redis or \
+                 memcached? Only `copy` reads redis://"
             )),
-            (None, ureq::Error::Io(error)) => {
-                Failure::Unavailable(format!("cannot reach {url}: {error}"))
-            }
-            (None, error) => Failure::Unavailable(format!("cannot reach {url}: {error}")),
+            (None, ureq::Error::Io(error)) => unreachable(url, error),
+            (None, error) => unreachable(url, error),
         }
     }
+}
+
+fn unreachable(url: &str, error: &dyn std::error::Error) -> Failure {
+    let advice = match url.parse::<Uri>().is_ok_and(|uri| uri.port().is_none()) {
+        true => {
+            "; the URL has no port: by default a node serves clients on 8080 and management on 8081"
+        }
+        false => "",
+    };
+    Failure::Unavailable(format!("cannot reach {url}: {error}{advice}"))
 }
 
 fn is_server(uri: &Uri) -> bool {
@@ -293,5 +328,21 @@ pub fn key_path(namespace: &Namespace, key: &[u8]) -> String {
         // Unescaped, this path lists keys.
         b"keys" => format!("{}/%6Beys", cache_path(namespace)),
         _ => format!("{}/{}", cache_path(namespace), encoded(key)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Error, ErrorKind};
+
+    use super::*;
+
+    #[test]
+    fn a_missing_port_is_named() {
+        let said = |url| unreachable(url, &Error::from(ErrorKind::ConnectionRefused)).to_string();
+        for url in ["http://cache", "https://[::1]/prefix"] {
+            assert!(said(url).contains("has no port"), "{url}");
+        }
+        assert!(!said("http://cache:80").contains("has no port"));
     }
 }

@@ -53,7 +53,7 @@ impl Verdict {
 
 pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     let access = Access::of(&options.connection)?;
-    let server = local::server(options.url.as_deref(), Listener::Management, &access)?;
+    let server = local::server(options.url(), Listener::Management, &access)?;
     let before = ask(&server)?;
     thread::sleep(SAMPLE_INTERVAL);
     let status = ask(&server)?;

@@ -4,6 +4,7 @@
 mod copy;
 mod credentials;
 mod items;
+mod mistakes;
 mod status;
 mod terminal;
 

@@ -11,11 +11,12 @@ use super::url;
 use crate::support::files::Folder;
 use crate::support::node::{self, Client, Node};
 
-/// Starts a command with a terminal as its standard error, and returns the terminal's screen.
+/// Starts a command with a terminal as its standard output and error, and returns the terminal's screen.
 fn on_terminal(mut command: Command) -> (Process, BufReader<File>) {
     let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
     let screen = openpt(flags).unwrap();
     unlockpt(&screen).unwrap();
+    command.stdout(ioctl_tiocgptpeer(&screen, flags).unwrap());
     command.stderr(ioctl_tiocgptpeer(&screen, flags).unwrap());
     (
         Process(command.spawn().unwrap()),
@@ -107,4 +108,26 @@ fn a_copy_shows_its_progress() {
         shown.contains("% ") && shown.contains(" copied ("),
         "{shown}"
     );
+}
+
+#[test]
+fn keys_and_values_do_not_control_the_terminal() {
+    let node = Node::start(&[]);
+    let value = b"caf\xc3\xa9\tb\n\x1b]0;title\x07\rc\xff";
+    node.connect().put("/v1/cache/%C2%9B2J", value);
+    for (words, expected) in [
+        (
+            ["get", "\u{9b}2J"],
+            "café\tb\r\n\\u{1b}]0;title\\u{7}\\rc\\xff\r\nhypercache: some bytes",
+        ),
+        (["keys", "--json"], r#""\u009b2J""#),
+    ] {
+        let command = super::command(&words, &[("HYPERCACHE_API_URL", &url(&node))]);
+        let (_command, mut screen) = on_terminal(command);
+        let mut shown = Vec::new();
+        // The end of a terminal is an error.
+        let _ = screen.read_to_end(&mut shown);
+        let shown = String::from_utf8_lossy(&shown);
+        assert!(shown.contains(expected), "{shown:?}");
+    }
 }
