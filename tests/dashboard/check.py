@@ -111,10 +111,10 @@ def shows_the_load_of_other_members(page):
 
 
 def shows_who_uses_the_cache(page):
-    for name in ("default", "sessions", "search"):
+    for name in ("0", "sessions", "search"):
         expect(row(page, "Namespaces", name)).to_be_visible()
         until(page, f"{name} is read", lambda name=name: figure(page, "Namespaces", name, "Reads /s") > 0)
-    expect(row(page, "Largest prefixes", "product:")).to_contain_text("default")
+    expect(cell(page, "Largest prefixes", "product:", "Namespace")).to_have_text("0")
     expect(row(page, "Hot keys", HOT_KEY)).to_be_visible()
     for protocol in ("redis", "http"):
         expect(region(page, "Busiest clients").get_by_role("cell", name=protocol)).to_be_visible()
@@ -123,6 +123,17 @@ def shows_who_uses_the_cache(page):
     expect(region(page, "Slow requests").get_by_role("cell", name=re.compile("^n[23]$")).first).to_be_visible()
     expect(page.get_by_role("img", name=re.compile(r"Miss ratio: .+ at 24\sMiB, .+ at 192\sMiB$"))).to_be_visible()
     expect(page.locator("#curve-answer")).to_have_text(re.compile("^(Yes|Hardly)"))
+
+
+def shows_the_use_of_quotas(page):
+    def shows_its_share():
+        memory, quota = row(page, "Namespaces", "search").locator("td").all_inner_texts()[:2]
+        used = number(memory) / (1024 if "KiB" in memory else 1)
+        return quota.endswith("% of 6\u202fMiB") and used > 0.1 and abs(number(quota) - 100 * used / 6) < 1
+
+    until(page, "the quota has its share", shows_its_share)
+    expect(cell(page, "Namespaces", "sessions", "Quota")).to_have_text("–")
+    assert region(page, "Namespaces").locator(".bar").count() == 0, "a bar would pass for a share of the quota"
 
 
 def inspects_a_hot_key(page):
@@ -312,8 +323,26 @@ def bears_with_bad_answers(browser, url):
         page.unroute_all(behavior="ignoreErrors")
 
 
+def tells_long_names_apart_on_a_phone(browser, url):
+    def renamed(route):
+        cluster = route.fetch().json()
+        for at, start in enumerate(("hyc-hypercache", "production-eu-west-sessions-hypercache", "n" * 200)):
+            cluster["members"][at]["id"] = f"{start}-{at}"
+        route.fulfill(json=cluster)
+
+    phone = {"width": 360, "height": 740}
+    with visit(browser, url, prepare=lambda page: page.route("**/cluster/stats", renamed), viewport=phone) as (page, _):
+        for at in range(3):
+            name = region(page, "Members").get_by_role("rowheader", name=re.compile(f"-{at}$"))
+            assert name.evaluate("cell => cell.scrollWidth <= cell.clientWidth"), f"{name.inner_text()} is cut"
+            expect(name).to_be_visible()
+            assert name.bounding_box()["width"] < phone["width"] * 0.6
+        page.screenshot(path=SHOTS / "names-light-360.png", full_page=True)
+        page.unroute_all(behavior="ignoreErrors")
+
+
 def in_use(work, browser):
-    settings = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_SLOW_REQUEST": "1ms"}
+    settings = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_SLOW_REQUEST": "1ms", "HYPERCACHE_NAMESPACE_QUOTA": "search=2MiB"}
     with Cluster(BINARY, work, cores=[1, 2, 1], **settings) as cluster:
         # One lookup names an invalid namespace.
         with visit(browser, cluster.page(), expected=["status of 400"]) as (page, _):
@@ -321,6 +350,7 @@ def in_use(work, browser):
             with Shop(cluster, redis_node=2, http_node=3):
                 step(shows_the_load_of_other_members, page)
                 step(shows_who_uses_the_cache, page)
+                step(shows_the_use_of_quotas, page)
                 step(poses_for_the_docs, page)
                 step(inspects_a_hot_key, page)
                 step(is_legible, page, "healthy")
@@ -332,6 +362,7 @@ def in_use(work, browser):
             step(stays_quiet, page)
             step(showed_no_value_above_its_peak, page)
         step(bears_with_bad_answers, browser, cluster.page(2))
+        step(tells_long_names_apart_on_a_phone, browser, cluster.page(2))
         step(is_held_by_its_policy, browser, cluster.page(2))
 
 
@@ -346,6 +377,7 @@ def sees_a_node_die(page, cluster):
     expect(headline(page)).to_have_text("Degraded")
     expect(page.locator("#reasons")).to_contain_text("n4 is dead.")
     expect(page.locator("#said")).to_contain_text("n4 is dead.")
+    expect(page.locator("#reasons")).to_contain_text(re.compile("hints? (is|are) queued .+ No client waits"))
     expect(region(page, "Members")).to_contain_text("from 3 of 4 members")
     expect(region(page, "Members").get_by_role("rowheader").first).to_have_text("n4")
     with page.context.expect_page() as opened:

@@ -43,6 +43,12 @@ const listFormat = new Intl.ListFormat("en-GB");
 export const list = names =>
   listFormat.format(names.length > 6 ? [...names.slice(0, 5), names.length - 5 + " more"] : names);
 
+/** Cuts a long name in the middle, because names mostly differ at the end. @param {string} name */
+export function shortened(name) {
+  const letters = [...name];
+  return letters.length > 64 ? [...letters.slice(0, 32), "\u2026", ...letters.slice(-31)].join("") : name;
+}
+
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
 
 /** @param {string} base64 */

@@ -1,6 +1,7 @@
 // A table that is updated in place.
 
 import { $, element, icon, setAttribute, setChildren, setIcon, setText } from "./dom.js";
+import { shortened } from "./format.js";
 
 /** @template {{ key: string }} R */
 export class Table {
@@ -77,8 +78,9 @@ export class Table {
 /** @template R @param {Element} cell @param {Column<R>} column @param {R} row */
 function updateCell(cell, column, row) {
   const [text, svg, bar] = ["[data-text]", "svg", "i"].map(part => /** @type {HTMLElement} */ (cell.querySelector(part)));
-  setText(text, column.text(row));
-  if (column.style?.includes("name")) setAttribute(cell, "title", column.text(row));
+  const isName = column.style?.includes("name");
+  setText(text, isName ? shortened(column.text(row)) : column.text(row));
+  if (isName) setAttribute(cell, "title", column.text(row));
   if (column.level) setAttribute(text, "class", column.level(row));
   if (column.icon) setIcon(svg, column.icon(row));
   if (column.bar) bar.style.width = (100 * Math.min(1, column.bar(row) || 0)).toFixed(1) + "%";

@@ -15,8 +15,8 @@ const ROWS_SHOWN = 6;
 /** A smaller gain in the hit ratio is within the estimate's error. */
 const GAIN_MIN = 0.02;
 
-/** @type {Record<string, string>} */
-const SPECIAL_NAMES = { 0: "default", _other: "all others", "-script": "Redis scripts" };
+/** Each has a space, so that it cannot pass for the name of a namespace. @type {Record<string, string>} */
+const SPECIAL_NAMES = { _other: "all others", "-script": "Redis scripts" };
 const namespaceName = (/** @type {string} */ name) => Object.hasOwn(SPECIAL_NAMES, name) ? SPECIAL_NAMES[name] : name;
 
 /**
@@ -47,8 +47,9 @@ function namespaceRows(model) {
 /** @type {Table<ReturnType<typeof namespaceRows>[0]>} */
 const namespaces = new Table("namespaces", "Namespaces", [
   { head: "Namespace", style: "name", text: row => namespaceName(row.name) },
-  figures("Memory", bytes, row => row.size, { bar: row => row.share }),
-  figures("Quota", bytes, row => row.quota),
+  figures("Memory", bytes, row => row.size),
+  { head: "Quota", style: "number",
+    text: row => row.quota ? percent(row.size / row.quota) + " of " + bytes(row.quota) : UNKNOWN },
   figures("Items", count, row => sum(row.all, it => it.items)),
   figures("Reads /s", rate, row => row.reads),
   figures("Hit ratio", percent, row => row.hitRatio),
@@ -158,7 +159,7 @@ function drawCurve(model) {
 /** @param {Model} model */
 export function drawUsage(model) {
   const partial = coverage(model.members), none = "No member has reported.";
-  namespaces.draw(namespaceRows(model), "Memory and items include all replicas." + partial, none);
+  namespaces.draw(namespaceRows(model), "Sums over all replicas. Requests that name no namespace use 0." + partial, none);
   commands.draw(commandRows(model), "Refused commands first. Totals are since each member's start." + partial,
     "No commands yet.");
   drawCurve(model);

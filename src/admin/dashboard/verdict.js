@@ -105,7 +105,8 @@ function judgeTrends(model, because) {
   grew(["ClockSkewRefused"], "warn", "Messages refused because clocks differ", "Clocks apart");
   const kept = sum(model.reports, report => report.metrics.HintsKept);
   if (kept && growth(["HintedQueued"]) > growth(["HintedReplayed", "HintedExpired", "HintedDiscarded"])) {
-    because("hints", "warn", `${plural(kept, "write is", "writes are")} waiting for members that cannot be reached.`);
+    because("hints", "warn", `${plural(kept, "hint is", "hints are")} queued for members that cannot be reached. ` +
+      "A hint is a copy of a write that a member has missed. No client waits for it.");
   }
   if (model.members.every(member => member.state === "alive") && growth(["PeerFailures"], RATE_SECONDS)) {
     because("peers", "warn", "Requests between members have failed in the last few seconds.");
