@@ -63,9 +63,10 @@ make_venv() {
         python3 -m venv "$1"
         return
     fi
-    kept=$target alone unpack_debian python3-pip-whl
+    local root wheels
+    root=$(kept=$target alone unpack_debian python3-pip-whl)
+    wheels=("$root"/usr/share/python-wheels/pip-*.whl)
     python3 -m venv --without-pip "$1"
-    local wheels=("$target"/debian/root/usr/share/python-wheels/pip-*.whl)
     "$1/bin/python" "${wheels[0]}/pip" install --quiet --no-index "${wheels[0]}"
 }
 
@@ -83,40 +84,46 @@ fetch_source() {
     touch "$kept/$pinned"
 }
 
-# Puts programs on the PATH, each given as PROGRAM=PACKAGE. Those that the machine lacks come from Debian's
-# packages, which are unpacked under the target directory: that needs no root.
+# Puts programs on the PATH, each given as PROGRAM=PACKAGE or PROGRAM=PACKAGE,PACKAGE. Those that the machine lacks come
+# from Debian's packages, which are unpacked under the target directory: that needs no root.
 need_programs() {
-    local wanted missing=()
+    local wanted
     PATH=$PATH:$target/debian/bin
     for wanted; do
-        command -v "${wanted%=*}" >/dev/null || missing+=("$wanted")
+        command -v "${wanted%=*}" >/dev/null || kept=$target alone fetch_program "${wanted%=*}" "${wanted#*=}"
     done
-    ((${#missing[@]} == 0)) || kept=$target alone fetch_programs "${missing[@]}"
 }
-fetch_programs() {
-    local root=$target/debian/root program found libraries
-    unpack_debian "${@#*=}"
+fetch_program() {
+    local program=$1 wrapper=$target/debian/bin/$1 root found libraries
+    root=$(unpack_debian "$2") || exit
     libraries=$(printf '%s:' "$root"/{usr/,}lib/*-linux-gnu)
-    for program in "${@%=*}"; do
-        found=$(PATH=$root/usr/bin:$root/bin:$root/usr/sbin:$root/sbin type -P "$program") || fail "no package has $program"
-        printf '#!/usr/bin/env bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "${libraries%:}" "$found" >"$target/debian/bin/$program"
-        chmod +x "$target/debian/bin/$program"
-    done
-}
-unpack_debian() {
-    local place=$target/debian file
-    local apt=(apt-get -qq -o "Dir::State::lists=$place/lists" -o "Dir::Cache=$place/cache" -o Debug::NoLocking=1)
-    command -v apt-get >/dev/null || fail "install $* (Debian's names), which only apt-get can fetch"
-    mkdir -p "$place"/{bin,root,lists/partial,cache/archives/partial}
-    { "${apt[@]}" update && "${apt[@]}" install --yes --download-only --reinstall --no-install-recommends "$@"; } >"$place/apt.log" 2>&1 ||
-        fail "$* cannot be fetched: see $place/apt.log"
-    for file in "$place"/cache/archives/*.deb; do
-        dpkg-deb --extract "$file" "$place/root"
-        rm "$file"
-    done
+    found=$(PATH=$root/usr/bin:$root/bin:$root/usr/sbin:$root/sbin type -P "$program") || fail "no package has $program"
+    printf '#!/usr/bin/env bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "${libraries%:}" "$found" >"$wrapper.new"
+    chmod +x "$wrapper.new"
+    mv "$wrapper.new" "$wrapper"
 }
 
-# Installs packages of Debian that are missing.
+# Unpacks PACKAGE or PACKAGE,PACKAGE once, with the dependencies that the machine lacks, and prints the folder. Each gets
+# its own, because another suite may be running what was unpacked before.
+unpack_debian() {
+    local place=$target/debian root=$target/debian/unpacked/$1 packages file
+    local apt=(apt-get -qq -o "Dir::State::lists=$place/lists" -o "Dir::Cache=$place/cache" -o Debug::NoLocking=1)
+    IFS=, read -ra packages <<<"$1"
+    if [[ ! -e $root/complete ]]; then
+        command -v apt-get >/dev/null || fail "install ${packages[*]} (Debian's names), which only apt-get can fetch"
+        mkdir -p "$root" "$place"/{bin,lists/partial,cache/archives/partial}
+        { "${apt[@]}" update && "${apt[@]}" install --yes --download-only --reinstall --no-install-recommends "${packages[@]}"; } \
+            >"$place/apt.log" 2>&1 || fail "${packages[*]} cannot be fetched: see $place/apt.log"
+        for file in "$place"/cache/archives/*.deb; do
+            dpkg-deb --extract "$file" "$root" || fail "$file cannot be unpacked"
+            rm "$file"
+        done
+        touch "$root/complete"
+    fi
+    echo "$root"
+}
+
+# Installs packages of Debian that are missing. Only root can, so what `.ci/run` reaches uses need_programs instead.
 install_debian() {
     # One lock for all suites: apt runs only once at a time.
     dpkg --status "$@" >/dev/null 2>&1 || kept=$target alone install_debian_now "$@" || true
