@@ -18,6 +18,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import autoscaling
 import pods
 from controlplane import NAMESPACED, ControlPlane, Refused, wait_for
 from helm import RESTRICTED, Site, expect, expect_stayed
@@ -25,7 +26,7 @@ from kubelet import run_pods
 from metrics import serve_metrics
 from running import Running, provide_images
 
-RELEASES = ["954beed", "510ad7c"]
+RELEASES = ["954beed", "510ad7c", "1954cdaa"]
 HELMS = ["helm3", "helm4"]
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
 DEFAULT = {
@@ -276,22 +277,13 @@ def upgrades_and_rolls_back(site):
     site.expect_all_gone(before)
 
 
-def chart_of(site, release):
-    """Unpacks the chart of a release, and returns its folder."""
-    tree = subprocess.check_output(["git", "archive", release, "chart"], cwd=site.chart.parents[1])
-    folder = site.home / release
-    folder.mkdir()
-    subprocess.run(["tar", "-x"], input=tree, cwd=folder, check=True)
-    return str(folder / site.folder)
-
-
 @case
 def reuses_the_values_of_each_release(site):
     """`helm upgrade --reuse-values` works from each release, and with a value that it lacked."""
     site.make_namespace(RESTRICTED)
     for release in RELEASES:
         name = f"of-{release}"
-        site.helm("install", name, chart_of(site, release), "--namespace", site.namespace, "--set", "replicaCount=3")
+        site.helm("install", name, site.chart_of(release), "--namespace", site.namespace, "--set", "replicaCount=3")
         site.upgrade("--reuse-values", release=name)
         site.upgrade("--reuse-values", "--set", "autoscaling.enabled=true,commonLabels.team=shop", release=name)
         found = site.settled(3, f"{name}-hypercache")
@@ -309,7 +301,7 @@ def raises_the_memory_limit_beside_snapshots(site):
         return memory, spec["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
 
     values = "snapshots.enabled=true,resources.limits.memory=1.5Gi"
-    site.helm("install", "hyc", chart_of(site, RELEASES[-1]), "--namespace", site.namespace, "--set", values)
+    site.helm("install", "hyc", site.chart_of(RELEASES[-1]), "--namespace", site.namespace, "--set", values)
     notes = site.upgrade("--reuse-values", "--set", "resources.limits.memory=4Gi")
     expect("memory and volume", sizes(), ("4Gi", "1536Mi"))
     expect("warned of", "raise snapshots.size" in notes, True)
@@ -502,6 +494,8 @@ def takes_over_from_helm_3(site):
 
 def cases_of(helm, chart):
     yield from CASES
+    for function in autoscaling.CASES + (autoscaling.CASES_OF_HELM_4 if helm == "helm4" else []):
+        yield function.__doc__.rstrip("."), function
     for values in files_of_values(chart):
         shown = f"{values.relative_to(chart)} installs, upgrades and uninstalls"
         yield shown, installs_with(values)

@@ -85,6 +85,14 @@ class Site:
     def upgrade(self, *options, release="hyc"):
         return self.helm("upgrade", release, self.folder, "--namespace", self.namespace, *options)
 
+    def chart_of(self, release):
+        """Unpacks the chart of a release, and returns its folder."""
+        tree = subprocess.check_output(["git", "archive", release, "chart"], cwd=self.chart.parents[1])
+        folder = self.home / release
+        folder.mkdir(exist_ok=True)
+        subprocess.run(["tar", "-x"], input=tree, cwd=folder, check=True)
+        return str(folder / self.folder)
+
     def template(self, *options):
         options += ("--kube-version", self.server.version)
         return self.helm("template", "hyc", self.folder, "--namespace", self.namespace, *options)

@@ -54,20 +54,6 @@ Kubernetes does.
 {{- end }}
 {{- end }}
 
-{{/*
-How many pods there are to be. With autoscaling as many as there are: without a number Kubernetes would take 1, and
-replicaCount would undo what the autoscaler did. Where nothing can be looked up, as for `helm template`, it is replicaCount.
-*/}}
-{{- define "hypercache.replicas" -}}
-{{- $replicas := int64 .Values.replicaCount -}}
-{{- if .Values.autoscaling.enabled -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
-{{- $replicas = max $replicas (min .spec.replicas $.Values.autoscaling.maxReplicas) -}}
-{{- end -}}
-{{- end -}}
-{{ $replicas }}
-{{- end }}
-
 {{/* The volume size in the installed StatefulSet. Empty if there is none, or no cluster to ask. */}}
 {{- define "hypercache.installedSnapshotSize" -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}

@@ -183,4 +183,11 @@
 {{- if and .Values.autoscaling.enabled (lt $most (int64 .Values.replicaCount)) -}}
 {{- fail (printf "autoscaling.maxReplicas=%d is less than replicaCount=%d, which is the minimum: raise the first or lower the second" $most (int64 .Values.replicaCount)) -}}
 {{- end -}}
+{{- $installed := include "hypercache.installedScale" . | fromYaml -}}
+{{- $running := int64 $installed.replicas -}}
+{{- $limit := include "hypercache.maxReplicas" . | int64 -}}
+{{- if and $installed.autoscaled (gt $running (add1 $limit)) -}}
+{{- $value := ternary "autoscaling.maxReplicas" "replicaCount" .Values.autoscaling.enabled -}}
+{{- fail (printf "%s=%d would stop %d of the %d pods at once, which can lose keys: set it to %d, then lower it by one pod at a time" $value $limit (sub $running $limit) $running $running) -}}
+{{- end -}}
 {{- end }}

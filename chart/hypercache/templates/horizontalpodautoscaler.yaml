@@ -1,6 +1,7 @@
 {{- include "hypercache.defaults" . -}}
 {{- with .Values.autoscaling }}
-{{- if .enabled }}
+{{- /* Once it has the number of pods, it stays when autoscaling is off, and holds replicaCount. */}}
+{{- if or .enabled (include "hypercache.handsOver" $) }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
@@ -13,7 +14,7 @@ spec:
     kind: StatefulSet
     name: {{ include "hypercache.fullname" $ }}
   minReplicas: {{ $.Values.replicaCount }}
-  maxReplicas: {{ .maxReplicas }}
+  maxReplicas: {{ include "hypercache.maxReplicas" $ }}
   metrics:
     - type: Resource
       resource:

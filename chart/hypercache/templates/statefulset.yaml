@@ -1,14 +1,17 @@
 {{- include "hypercache.defaults" . -}}
 {{- include "hypercache.validate" . -}}
+{{- $handsOver := include "hypercache.handsOver" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "hypercache.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  {{- include "hypercache.metadata" (list $) | nindent 2 }}
+  {{- include "hypercache.metadata" (list $ dict (empty $handsOver | ternary dict (dict "hypercache/replicas" "autoscaler"))) | nindent 2 }}
 spec:
   serviceName: {{ include "hypercache.headless" . }}
+  {{- if not $handsOver }}
   replicas: {{ include "hypercache.replicas" . }}
+  {{- end }}
   podManagementPolicy: Parallel
   minReadySeconds: {{ .Values.minReadySeconds }}
   updateStrategy:

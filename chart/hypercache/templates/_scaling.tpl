@@ -1,0 +1,75 @@
+{{/*
+Who sets the number of pods: Helm, or the HorizontalPodAutoscaler.
+
+`helm rollback` applies a stored manifest, so it keeps the autoscaler's number only if that manifest has no spec.replicas.
+But when the field leaves the manifest, Kubernetes resets it to 1. So the number is handed over only where that cannot
+happen, and is never taken back: a rollback would then make the field leave.
+*/}}
+
+{{/*
+What the installed StatefulSet says, as YAML. All are missing if there is none, or no cluster to ask.
+  replicas     its number of pods
+  handedOver   its manifest has no spec.replicas
+  ofHelm       a release of Helm made it
+  serverSide   Helm wrote it by server-side apply
+  shared       another field manager holds spec.replicas, so server-side apply does not reset it
+  autoscaled   it was scaled, and the chart's autoscaler exists
+*/}}
+{{- define "hypercache.installedScale" -}}
+{{- $name := include "hypercache.fullname" . -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+{{- $annotations := .metadata.annotations | default dict -}}
+{{- $found := dict "replicas" .spec.replicas "handedOver" (hasKey $annotations "hypercache/replicas") "ofHelm" (hasKey $annotations "meta.helm.sh/release-name") -}}
+{{- $operations := list -}}
+{{- range .metadata.managedFields -}}
+{{- $fields := dig "fieldsV1" "f:spec" dict . -}}
+{{- /* Helm's name as a field manager is that of its program, so it is known by a field that only it sets. */ -}}
+{{- if hasKey $fields "f:serviceName" -}}
+{{- $operations = append $operations .operation -}}
+{{- else if hasKey $fields "f:replicas" -}}
+{{- $_ := set $found "shared" true -}}
+{{- if and (eq (get . "subresource") "scale") (lookup "autoscaling/v2" "HorizontalPodAutoscaler" $.Release.Namespace $name) -}}
+{{- $_ := set $found "autoscaled" true -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml (set $found "serverSide" (eq (join "," $operations) "Apply")) -}}
+{{- end -}}
+{{- end }}
+
+{{/* "yes" if the manifest leaves spec.replicas to the autoscaler. */}}
+{{- define "hypercache.handsOver" -}}
+{{- $installed := include "hypercache.installedScale" . | fromYaml -}}
+{{- if $installed.handedOver -}}
+yes
+{{- else if not (or .Values.autoscaling.enabled $installed.autoscaled) -}}
+{{- else if not $installed -}}
+{{- /* A list is a map even if it has no items. It is empty only without a cluster, as for Argo CD. */ -}}
+{{- if and .Release.IsInstall (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}yes{{ end -}}
+{{- else if regexMatch "^v?3\\." .Capabilities.HelmVersion.Version -}}
+{{- /* An install that adopts the object has no earlier manifest, and so removes no field. */ -}}
+{{- if and .Release.IsInstall $installed.ofHelm }}yes{{ end -}}
+{{- else if and $installed.shared $installed.ofHelm (or $installed.serverSide .Release.IsInstall) -}}
+yes
+{{- end -}}
+{{- end }}
+
+{{/* The most pods that the values allow. */}}
+{{- define "hypercache.maxReplicas" -}}
+{{ ternary .Values.autoscaling.maxReplicas .Values.replicaCount .Values.autoscaling.enabled | int64 }}
+{{- end }}
+
+{{/* spec.replicas, where it is not handed over. With autoscaling it is the current number, within the autoscaler's bounds. */}}
+{{- define "hypercache.replicas" -}}
+{{- $current := (include "hypercache.installedScale" . | fromYaml).replicas | default 0 -}}
+{{- if and .Values.autoscaling.enabled .Release.IsUpgrade (not $current) -}}
+{{- /* `kubectl delete --cascade=orphan` leaves the pods. */ -}}
+{{- $prefix := printf "%s-" (include "hypercache.fullname" .) -}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- if regexMatch (printf "^%s[0-9]+$" $prefix) .metadata.name -}}
+{{- $current = max $current (trimPrefix $prefix .metadata.name | add1) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{ max .Values.replicaCount (min $current (include "hypercache.maxReplicas" .)) }}
+{{- end }}
