@@ -225,7 +225,7 @@ settings! {
         pub read_timeout: Duration = "HYPERCACHE_READ_TIMEOUT", "5s", INTERVAL,
             "timeout for receiving a complete request; renewed while at least 16 KiB arrive per second";
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
-            "timeout for a client to read its response; renewed while it reads at least 16 KiB per second";
+            "timeout for a client to read its response; renewed while it reads at least 16 KiB per second, and for a subscriber while under half of the buffer limit is in use";
         pub idle_timeout: Duration = "HYPERCACHE_IDLE_TIMEOUT", "60s", INTERVAL,
             "timeout after which an idle connection is closed; for Redis and memcached clients that are logged in, only if this is set";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
