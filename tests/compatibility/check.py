@@ -53,6 +53,18 @@ class Snapshots(unittest.TestCase):
         self.check(1, HYPERCACHE_CORES="3")
 
 
+class Backups(unittest.TestCase):
+    maxDiff = None
+
+    def test_a_backup_is_restored_as_by_the_release_that_wrote_it(self):
+        stored = [release for release in RELEASES if (release / "backup").exists()]
+        self.assertTrue(stored)
+        for release in stored:
+            with self.subTest(release.name):
+                expected = json.loads((release / "backup.json").read_text())
+                self.assertEqual(expected, snapshot.restore(NODE, release / "backup"))
+
+
 class Versions(unittest.TestCase):
     def setUp(self):
         self.version = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]

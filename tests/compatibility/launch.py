@@ -45,6 +45,10 @@ class Node:
         self.listeners = json.loads(until("the node to serve", serving)[1])
         until("the node to be ready", lambda: self.http("mgmt", "GET", "/health")[0].status == 200)
 
+    @property
+    def url(self):
+        return f"http://{self.listeners['api']}"
+
     def http(self, listener, method, target, body=None, headers=None):
         """The response and its body. The body of an event stream is left unread."""
         with contextlib.closing(http.client.HTTPConnection(self.listeners[listener], timeout=GUARD_S)) as connection:

@@ -36,8 +36,10 @@ def record(version, revision, binary):
     write_json(folder / "defaults.json", interface.accepted_defaults(binary))
     if "HYPERCACHE_SNAPSHOT_DIR" in help_text(binary):
         (folder / "snapshot").mkdir()
-        snapshot.write(binary, folder / "snapshot")
+        snapshot.write(binary, folder / "snapshot", folder / "backup")
         write_json(folder / "snapshot.json", snapshot.read(binary, folder / "snapshot", snapshot.NODES))
+    if (folder / "backup").exists():
+        write_json(folder / "backup.json", snapshot.restore(binary, folder / "backup"))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,15 @@
 """Fills a cluster with every kind of item, and reads them back in every protocol."""
 
 import hashlib
+import json
 import random
+import re
 import shutil
 import signal
+import subprocess
 import tempfile
 
-from launch import cluster
+from launch import cluster, until
 
 NODES = 3
 # Long enough that the committed files never expire: 45 years.
@@ -42,12 +45,34 @@ CHANGES = [
     ("POST", "/v1/invalidate", '{"prefix":"prefixed:"}'),
     ("POST", "/v1/invalidate", '{"namespace":"cleared"}'),
 ]
+COLLECTIONS = [
+    "HSET hash a 1 b two",
+    "RPUSH list a b a",
+    "SADD set a b 3",
+    "ZADD sorted 1.5 a -inf b 1e300 c",
+    "HSET large-hash " + " ".join(f"field-{number} {number}" for number in range(2000)),
+    "SADD expiring-set a",
+    "EXPIREAT expiring-set 3000000000",
+]
+COLLECTION_READS = [
+    "HGETALL hash",
+    "LRANGE list 0 -1",
+    "SMISMEMBER set a b 3 c",
+    "SCARD set",
+    "ZRANGE sorted 0 -1 WITHSCORES",
+    "HLEN large-hash",
+    "HMGET large-hash field-0 field-1999",
+    "PERSIST expiring-set",
+    "SMEMBERS expiring-set",
+    "EXISTS expired-0",
+]
 HEADERS = ("Content-Type", "Content-Encoding", "X-Cache-Version", "X-Cache-Stale")
 
 
-def write(binary, folder):
-    """Has a cluster of this binary leave its snapshot files in `folder`."""
-    with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=str(folder), HYPERCACHE_WRITE_CONSISTENCY="ALL") as nodes:
+def write(binary, folder, backup):
+    """Has a cluster of this binary leave its snapshot files in `folder`, and a backup in the file `backup` if it can."""
+    settings = {"HYPERCACHE_WRITE_CONSISTENCY": "ALL", "HYPERCACHE_SYNC_INTERVAL": "500ms"}
+    with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=str(folder), **settings) as nodes:
         node = nodes[0]
         for request in [("PUT", *put) for put in PUTS] + CHANGES:
             response, body = node.http("api", *request)
@@ -56,28 +81,60 @@ def write(binary, folder):
         assert node.redis("HMSET", "dotnet", "absexp", "-1", "sldexp", "-1", "data", "x") == "OK"
         assert node.redis("SCRIPT", "LOAD", SCRIPT) == hashlib.sha1(SCRIPT.encode()).hexdigest()
         assert node.memcached("set flagged 77 0 2\r\nhi") == ["STORED"]
+        if has_collections(node):
+            for command in COLLECTIONS:
+                assert not node.redis(*command.split()).startswith("-"), command
+            # The floors of the snapshot are what is left of these.
+            for number in range(50):
+                assert node.redis("SET", f"expired-{number}", "1", "PX", "1000") == "OK"
+            copy(binary, node.url, backup)
+            until("the floors have risen", lambda: all(is_swept(node) for node in nodes))
         for node in nodes:
             node.process.send_signal(signal.SIGTERM)
         assert [node.process.wait() for node in nodes] == [0] * NODES
 
 
+def has_collections(node):
+    return not node.redis("SCARD", "set").startswith("-")
+
+
+def is_swept(node):
+    """Whether the node has forgotten the values that have expired."""
+    counters = json.loads(node.http("mgmt", "GET", "/dist/metrics")[1])
+    metrics = node.http("mgmt", "GET", "/metrics")[1].decode()
+    expired = sum(map(float, re.findall(r"^hypercache_expired_items_total\S* (\S+)", metrics, re.MULTILINE)))
+    return expired > 0 and counters["TombstonesOverdue"] == 0
+
+
+def copy(binary, source, destination):
+    subprocess.run([binary, "copy", "--quiet", source, destination], check=True, capture_output=True)
+
+
+def restore(binary, backup):
+    """What a new cluster answers after `hypercache copy` has filled it from a backup."""
+    with cluster(binary, NODES, HYPERCACHE_WRITE_CONSISTENCY="ALL") as nodes:
+        copy(binary, backup, nodes[0].url)
+        # A backup has no versions: its items get new ones.
+        return answers(nodes[-1], [name for name in HEADERS if name != "X-Cache-Version"])
+
+
 def read(binary, folder, count, **settings):
     """What `count` nodes answer after starting from a copy of the files in `folder`."""
-    with tempfile.TemporaryDirectory() as copy:
-        shutil.copytree(folder, copy, dirs_exist_ok=True)
-        with cluster(binary, count, HYPERCACHE_SNAPSHOT_DIR=copy, **settings) as nodes:
+    with tempfile.TemporaryDirectory() as work:
+        shutil.copytree(folder, work, dirs_exist_ok=True)
+        with cluster(binary, count, HYPERCACHE_SNAPSHOT_DIR=work, **settings) as nodes:
             for node in nodes:
                 assert '"snapshot restored"' in node.log.read_text(), node.log.read_text()
-            return answers(nodes[-1])
+            return answers(nodes[-1], HEADERS)
 
 
-def answers(node):
+def answers(node, header_names):
     def get(target):
         response, body = node.http("api", "GET", target)
         if response.status != 200:
             return str(response.status)
         expires = "expires" if response.getheader("X-Cache-Expires-At") else "-"
-        headers = (response.getheader(name, "-") for name in HEADERS)
+        headers = (response.getheader(name, "-") for name in header_names)
         return " ".join([f"{len(body)} bytes", hashlib.sha256(body).hexdigest()[:16], expires, *headers])
 
     targets = [target.partition("?")[0] for target, _, _ in PUTS] + ["/v1/cache/counter"]
@@ -85,6 +142,8 @@ def answers(node):
     found["MGET"] = node.redis("MGET", "from-redis", "small-1", "deleted")
     found["HMGET"] = node.redis("HMGET", "dotnet", "absexp", "sldexp", "data")
     found["EVALSHA"] = node.redis("EVALSHA", hashlib.sha1(SCRIPT.encode()).hexdigest(), "1", "small-7")
+    if node.redis("EXISTS", "set") == "1":
+        found |= {command: node.redis(*command.split()) for command in COLLECTION_READS}
     found["memcached get"] = node.memcached("get flagged")
     found["INCR"] = node.redis("INCR", "counter")
     found["PUT of a held lock"] = node.http("api", "PUT", "/v1/cache/lock", "x", {"If-None-Match": "*"})[0].status
