@@ -18,13 +18,6 @@ class Upgrade(unittest.TestCase):
         work = self.enterContext(tempfile.TemporaryDirectory())
         self.cluster = self.enterContext(Cluster(RELEASE, work, [1] * 3, HYPERCACHE_REDIS_CONSISTENCY="QUORUM"))
 
-    def replace(self, number, binary):
-        self.cluster.processes[number].terminate()
-        self.cluster.processes[number].wait(GUARD_S)
-        self.cluster.binary = binary
-        self.cluster.start(number)
-        self.cluster.await_ready(number)
-
     def ask(self, number, *arguments):
         client = Client(socket.AF_INET, (f"{self.cluster.network}.{number}", REDIS), 2)
         self.addCleanup(client.close)
@@ -39,19 +32,19 @@ class Upgrade(unittest.TestCase):
 
     def test_collections_wait_for_the_last_node_and_survive_a_rollback(self):
         self.assertEqual(self.ask(3, "HSET", "old", *ENTRY), "3")
-        self.replace(1, NODE)
+        self.cluster.replace(1, NODE)
         for request in (["SADD", "set", "a"], ["HSET", "old", "more", "1"], ["SCAN", "0", "TYPE", "hash"]):
             self.assertIn("older release", self.ask(1, *request))
         self.assertEqual(self.ask(1, "HGETALL", "old"), " ".join(ENTRY))
         self.assertEqual(self.ask(1, "HSET", "new", *ENTRY), "3")
         self.assertEqual(self.ask(3, "HMGET", "new", "absexp", "sldexp", "data"), "-1 600 x")
 
-        self.replace(2, NODE)
-        self.replace(3, NODE)
+        self.cluster.replace(2, NODE)
+        self.cluster.replace(3, NODE)
         self.await_reply("2", 1, "SADD", "set", "a", "b")
         self.assertEqual(self.ask(1, "SADD", "extended", "a", "b"), "2")
 
-        self.replace(3, RELEASE)
+        self.cluster.replace(3, RELEASE)
         self.await_reply("older release", 1, "SCAN", "0", "TYPE", "set")
         self.assertEqual(self.ask(3, "EXPIRE", "set", "3600"), "1")
         self.assertEqual(self.ask(3, "APPEND", "extended", "c"), "6")

@@ -110,6 +110,14 @@ class Cluster:
         process.kill()
         process.wait()
 
+    def replace(self, number, binary):
+        """Restarts a node with another binary, as an upgrade does."""
+        self.processes[number].terminate()
+        self.processes[number].wait(GUARD_S)
+        self.binary = binary
+        self.start(number)
+        self.await_ready(number)
+
     def await_ready(self, number):
         deadline = time.monotonic() + GUARD_S
         while time.monotonic() < deadline:
