@@ -72,3 +72,48 @@ impl StoredScripts {
         has_written
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::Origin;
+    use crate::cluster::LocalStore;
+    use crate::hash::{CoreCount, CoreId};
+    use crate::store::{Attributes, EvictionPolicy, ShardConfig};
+
+    const NOW: UnixMs = UnixMs(1_800_000_000_000);
+
+    #[test]
+    fn a_loaded_script_outlives_a_clear_beside_generated_ones() {
+        let shard = Shard::new(ShardConfig {
+            cores: CoreCount::ONE,
+            core: CoreId::new(0),
+            items_max: 0,
+            bytes_max: 64 << 20,
+            value_bytes_max: 1 << 10,
+            tombstones_max: 1,
+            tombstone_ttl_ms: 1_000,
+            eviction: EvictionPolicy::default(),
+        });
+        let mut store = LocalStore::new(shard.unwrap(), Origin(1));
+        let key = |number: usize| {
+            Namespace::SCRIPTS
+                .stored(&number.to_le_bytes())
+                .into_owned()
+        };
+        let scripts = 2 * PRUNED_FROM + 100;
+        for (number, key) in (0..scripts).map(key).enumerate() {
+            let attributes = [Attributes::NONE, Attributes::KEPT][usize::from(number == 0)];
+            let (hash, text) = (KeyHash::of(&key), ValueIn::Bytes(b"return 1"));
+            store.put(hash, &key, text, attributes, None, NOW).unwrap();
+        }
+        let cleared = store.stamp(NOW);
+        store.clear(cleared, NOW);
+        let version = |number| {
+            let key = key(number);
+            Some(store.shard().peek(KeyHash::of(&key), &key, NOW)?.version)
+        };
+        assert_eq!([0, scripts - 1].map(version), [Some(cleared.next()); 2]);
+        assert!((0..scripts).filter_map(version).count() <= PRUNED_FROM);
+    }
+}
