@@ -300,11 +300,12 @@ impl Client {
         self.connect_to(ways[1], left).await
     }
 
-    /// Connects to this address, or else to the advertised one.
+    /// Connects to this address, or else to the first one of the advertised name that accepts. A
+    /// name may have an IPv6 address on which the peer does not listen.
     async fn connect_to(&self, address: Option<SocketAddr>, limit: Duration) -> io::Result<Stream> {
         let begun = Instant::now();
-        let address = match address {
-            Some(address) => address,
+        let addresses = match address {
+            Some(address) => vec![address],
             None => {
                 let resolved = runtime::resolve(&self.address.advertised, limit).await;
                 let unresolved = |error: io::Error| {
@@ -314,8 +315,15 @@ impl Client {
                 resolved.map_err(unresolved)?
             }
         };
-        let left = limit.saturating_sub(begun.elapsed());
-        runtime::connect(address, left, self.steering).await
+        let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        for address in addresses {
+            let left = limit.saturating_sub(begun.elapsed());
+            match runtime::connect(address, left, self.steering).await {
+                Err(error) if begun.elapsed() < limit => failure = error,
+                result => return result,
+            }
+        }
+        Err(failure)
     }
 
     async fn shake_hands(

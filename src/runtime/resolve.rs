@@ -15,31 +15,27 @@ const LOOKUPS_MAX: usize = 128;
 /// Each lookup in flight holds a clone, so the references count them.
 static LOOKUPS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
-/// The first address of `host:port`. The system's resolver looks the name up, on a thread of its
+/// The addresses of `host:port`. The system's resolver looks the name up, on a thread of its
 /// own, and each time anew: a restarted pod has another address.
 ///
 /// # Errors
 ///
 /// [`io::ErrorKind::TimedOut`] after `timeout`; [`io::ErrorKind::ResourceBusy`] when too many
 /// lookups are in flight; the resolver's.
-pub async fn resolve(name: &str, timeout: Duration) -> io::Result<SocketAddr> {
+pub async fn resolve(name: &str, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = name.parse() {
-        return Ok(address);
+        return Ok(vec![address]);
     }
     let name = name.to_owned();
-    look_up(&LOOKUPS, timeout, move || {
-        name.to_socket_addrs()?
-            .next()
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the name has no address"))
-    })
-    .await
+    let find = move || Ok(name.to_socket_addrs()?.collect());
+    look_up(&LOOKUPS, timeout, find).await
 }
 
-async fn look_up(
+async fn look_up<T: Send + 'static>(
     lookups: &Arc<()>,
     timeout: Duration,
-    find: impl FnOnce() -> io::Result<SocketAddr> + Send + 'static,
-) -> io::Result<SocketAddr> {
+    find: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let permit = Arc::clone(lookups);
     if Arc::strong_count(lookups) - 1 > LOOKUPS_MAX {
         let why = "too many names are being looked up";
@@ -78,9 +74,9 @@ mod tests {
     #[test]
     fn an_address_needs_no_lookup_and_a_name_is_looked_up() {
         run_core(None, DriverChoice::Auto, async |_| {
-            assert_eq!(resolve("127.0.0.1:1", LONG).await.unwrap(), here());
+            assert_eq!(resolve("127.0.0.1:1", LONG).await.unwrap(), [here()]);
             let found = resolve("localhost:1", LONG).await.unwrap();
-            assert!(found.ip().is_loopback() && found.port() == 1);
+            assert!(found[0].ip().is_loopback() && found[0].port() == 1);
         })
         .unwrap();
     }
@@ -115,7 +111,11 @@ mod tests {
         let lookups = Arc::new(());
         let _all_but_one = vec![Arc::clone(&lookups); LOOKUPS_MAX - 1];
         run_core(None, DriverChoice::Auto, async |_| {
-            assert!(look_up(&lookups, LONG, || panic!("planted")).await.is_err());
+            assert!(
+                look_up::<()>(&lookups, LONG, || panic!("planted"))
+                    .await
+                    .is_err()
+            );
             assert_eq!(
                 look_up(&lookups, LONG, || Ok(here())).await.unwrap(),
                 here()
