@@ -382,7 +382,10 @@ fn without_privileges_and_with_little_locked_memory_the_node_serves() {
     let folder = std::env::temp_dir().join(format!("hypercache-lifecycle-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let program = folder.join("hypercache");
-    std::fs::copy(env!("CARGO_BIN_EXE_hypercache"), &program).unwrap();
+    // In another process: a child that another test forks meanwhile would keep the file busy.
+    let mut copy = Command::new("install");
+    copy.arg(env!("CARGO_BIN_EXE_hypercache")).arg(&program);
+    assert!(copy.status().unwrap().success());
     let template = command(&[]);
     let mut command = Command::new(&program);
     command.env_clear();
