@@ -87,20 +87,6 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("points lost under even load", alone - even, 1.0);
     targets.at_most("points lost through one node", alone - skewed, 1.0);
 
-    let beside_slow = start(&[""; NODES], ITEMS_PER_NODE)?;
-    std::thread::scope(|scope| {
-        let load = scope.spawn(|| hit_ratio(&beside_slow, NODES - 1, trace));
-        slow_down(&beside_slow, NODES - 1, || load.is_finished())?;
-        load.join().or_else(|_| fail("the load has panicked"))?
-    })?;
-    let hottest = share(cached_hottest(&beside_slow)?);
-    targets.at_least(
-        "hottest keys cached beside a slow node, %",
-        hottest,
-        KEPT_MIN,
-    );
-    drop(beside_slow);
-
     let busy = last_comparison(&cluster)?.as_secs_f64();
     targets.at_most(
         "idle replicas last compare keys after, s",
@@ -123,6 +109,20 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_least(
         "after a node was lost for good, %",
         share(cached_hottest(&cluster)?),
+        KEPT_MIN,
+    );
+    drop(cluster);
+
+    let beside_slow = start(&[""; NODES], ITEMS_PER_NODE)?;
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| hit_ratio(&beside_slow, NODES - 1, trace));
+        slow_down(&beside_slow, NODES - 1, || load.is_finished())?;
+        load.join().or_else(|_| fail("the load has panicked"))?
+    })?;
+    let hottest = share(cached_hottest(&beside_slow)?);
+    targets.at_least(
+        "hottest keys cached beside a slow node, %",
+        hottest,
         KEPT_MIN,
     );
     Ok(())
