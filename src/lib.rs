@@ -26,5 +26,5 @@ pub mod tls;
 
 /// The state machines below all of it: see their crate.
 pub use hypercache_data::{
-    budget, bytes, clock, cluster, commands, duration, hash, namespace, store, trace_context,
+    budget, bytes, clock, cluster, commands, duration, hash, namespace, slot, store, trace_context,
 };

@@ -5,7 +5,15 @@
 //! is the top 12 bits of the hash, fixed for the life of a cluster. The mapping from partition to
 //! core depends on the core count and is private to each node.
 //!
+//! Under [`Placement::Slots`] the top 12 bits come from the key's slot instead, so that clients of
+//! Redis Cluster can tell where a key is.
+//!
 //! Integers are hashed with [`splitmix64`].
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::namespace;
+use crate::slot::{SLOT_COUNT, slot_of};
 
 /// How many slices the hash space has. Fixed for the life of a cluster: every
 /// node, whatever its size or release, cuts the space the same way.
@@ -13,7 +21,98 @@ pub const PARTITION_COUNT: usize = 4096;
 
 const PARTITION_BITS: u32 = PARTITION_COUNT.trailing_zeros();
 
-/// The 64-bit XXH3 hash of a key.
+/// Under [`Placement::Slots`], how many runs of consecutive slots there are. Each is a range in the
+/// map that clients parse, and clients are slow with thousands of those.
+const SLOT_RUNS: usize = 128;
+
+/// So many consecutive slots are one partition under [`Placement::Slots`].
+pub const SLOTS_PER_PARTITION: u16 = SLOT_COUNT / PARTITION_COUNT as u16;
+
+static IS_BY_SLOTS: AtomicBool = AtomicBool::new(false);
+
+/// How keys are assigned to partitions. Fixed for the life of a cluster.
+///
+/// It is part of the hash function, which the store calls wherever it meets a key. So a process has
+/// one placement, and [chooses](Self::choose) it before it hashes any key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Placement {
+    /// By XXH3 of the stored key.
+    #[default]
+    Hash,
+    /// By the key's [slot](crate::slot), whatever its namespace.
+    ///
+    /// A run of consecutive slots has the same owners, and is cut into one range for each core.
+    Slots,
+}
+
+impl Placement {
+    /// The placement of this process.
+    #[inline]
+    pub fn chosen() -> Self {
+        match IS_BY_SLOTS.load(Ordering::Relaxed) {
+            false => Self::Hash,
+            true => Self::Slots,
+        }
+    }
+
+    /// Makes this the placement of the process.
+    pub fn choose(self) {
+        IS_BY_SLOTS.store(self == Self::Slots, Ordering::Relaxed);
+    }
+
+    /// Its name in settings.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Hash => "hash",
+            Self::Slots => "slots",
+        }
+    }
+
+    /// How many units are placed on members. Partition `p` belongs to run `p % runs`.
+    pub fn runs(self) -> usize {
+        match self {
+            Self::Hash => PARTITION_COUNT,
+            Self::Slots => SLOT_RUNS,
+        }
+    }
+
+    /// The hash of a stored key.
+    #[inline]
+    pub fn hash(self, key: &[u8]) -> KeyHash {
+        let hash = xxhash_rust::xxh3::xxh3_64(key);
+        KeyHash(match self {
+            Self::Hash => hash,
+            Self::Slots => with_slot(hash, key),
+        })
+    }
+
+    /// The core that owns `partition` on a node that runs `cores` cores.
+    #[inline]
+    pub fn core(self, partition: PartitionId, cores: CoreCount) -> CoreId {
+        CoreId(match self {
+            Self::Hash => partition.0 % cores.0,
+            Self::Slots => (partition.index() * cores.get() / PARTITION_COUNT) as u16,
+        })
+    }
+
+    /// The position of `partition` among those of its core.
+    #[inline]
+    fn place(self, partition: PartitionId, cores: CoreCount) -> usize {
+        match self {
+            Self::Hash => partition.index() / cores.get(),
+            Self::Slots => partition.index() * cores.get() % PARTITION_COUNT / cores.get(),
+        }
+    }
+}
+
+/// `hash` with the partition of the key's slot in its top bits.
+#[inline(never)]
+fn with_slot(hash: u64, key: &[u8]) -> u64 {
+    let partition = PartitionId::of_slot(slot_of(namespace::split(key).1));
+    u64::from(partition.0) << (64 - PARTITION_BITS) | hash & u64::MAX >> PARTITION_BITS
+}
+
+/// The 64-bit hash of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 
@@ -21,7 +120,7 @@ impl KeyHash {
     /// Hashes `key`. Call it once per request and pass the result on.
     #[inline]
     pub fn of(key: &[u8]) -> Self {
-        Self(xxhash_rust::xxh3::xxh3_64(key))
+        Placement::chosen().hash(key)
     }
 
     /// The partition this hash falls into: its top 12 bits.
@@ -44,6 +143,15 @@ impl PartitionId {
         (index < PARTITION_COUNT).then_some(Self(index as u16))
     }
 
+    /// The partition of a slot, under [`Placement::Slots`]. Its low bits are the slot's run, and its
+    /// high bits, which select the core, the slot's position in that run.
+    #[inline]
+    pub fn of_slot(slot: u16) -> Self {
+        const PER_RUN: u16 = (PARTITION_COUNT / SLOT_RUNS) as u16;
+        let position = slot % SLOT_COUNT / SLOTS_PER_PARTITION;
+        Self(position % PER_RUN * SLOT_RUNS as u16 + position / PER_RUN)
+    }
+
     /// Every partition, in order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..PARTITION_COUNT as u16).map(Self)
@@ -58,7 +166,13 @@ impl PartitionId {
     /// The core that owns this partition on a node that runs `cores` cores.
     #[inline]
     pub fn core(self, cores: CoreCount) -> CoreId {
-        CoreId(self.0 % cores.0)
+        Placement::chosen().core(self, cores)
+    }
+
+    /// Its position among the partitions of its core: below [`PARTITION_COUNT`] / `cores`, rounded up.
+    #[inline]
+    pub fn place(self, cores: CoreCount) -> usize {
+        Placement::chosen().place(self, cores)
     }
 }
 
@@ -164,14 +278,41 @@ mod tests {
 
     #[test]
     fn every_partition_has_exactly_one_core() {
-        for count in [1, 2, 3, 7, 64] {
-            let cores = CoreCount::new(count).unwrap();
-            let mut owned = vec![0; count];
-            for partition in PartitionId::all() {
-                owned[partition.core(cores).index()] += 1;
+        for placement in [Placement::Hash, Placement::Slots] {
+            for count in [1, 2, 3, 7, 64, 1000] {
+                let cores = CoreCount::new(count).unwrap();
+                let mut owned = vec![0; count];
+                for partition in PartitionId::all() {
+                    let before = &mut owned[placement.core(partition, cores).index()];
+                    assert_eq!(placement.place(partition, cores), *before);
+                    *before += 1;
+                }
+                assert_eq!(owned.iter().sum::<usize>(), PARTITION_COUNT);
+                assert!(owned.iter().max().unwrap() - owned.iter().min().unwrap() <= 1);
             }
-            assert_eq!(owned.iter().sum::<usize>(), PARTITION_COUNT);
-            assert!(owned.iter().max().unwrap() - owned.iter().min().unwrap() <= 1);
         }
+    }
+
+    #[test]
+    fn a_run_has_one_range_per_core() {
+        for count in [1, 2, 3, 6, 8] {
+            let cores = CoreCount::new(count).unwrap();
+            let partitions = (0..SLOT_COUNT).map(PartitionId::of_slot);
+            let place =
+                |one: PartitionId| (one.index() % SLOT_RUNS, Placement::Slots.core(one, cores));
+            let mut ranges: Vec<_> = partitions.map(place).collect();
+            ranges.dedup();
+            assert_eq!(ranges.len(), SLOT_RUNS * count);
+        }
+    }
+
+    #[test]
+    fn a_tag_has_one_partition_in_all_namespaces() {
+        let other = namespace::Namespace::of_database(3).stored(b"b{foo}");
+        let [one, other] = [&b"{foo}a"[..], &other].map(|key| Placement::Slots.hash(key));
+        // Slot 12182 is in run 95, at position 5. Nodes and snapshots depend on this number.
+        assert_eq!(one.partition().index(), 5 * SLOT_RUNS + 95);
+        assert_eq!(one.partition(), other.partition());
+        assert_ne!(one, other);
     }
 }

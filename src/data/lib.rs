@@ -17,5 +17,6 @@ pub mod duration;
 pub mod hash;
 pub mod mutation;
 pub mod namespace;
+pub mod slot;
 pub mod store;
 pub mod trace_context;

@@ -17,6 +17,7 @@ use crate::cluster::membership::Seed;
 use crate::cluster::membership::TAG_LOG_BYTES_MAX;
 use crate::cluster::zone::Zone;
 use crate::commands::Consistency;
+use crate::hash::Placement;
 use crate::namespace::{Namespace, NamespaceTtls};
 use crate::runtime::DriverChoice;
 use crate::store::{EvictionPolicy, MARKS_MAX};
@@ -112,6 +113,15 @@ settings! {
             "client address to advertise; defaults to the host of HYPERCACHE_API_ADDR, or else the peer host, with the client port";
         pub redis_addr: Option<ListenAddr> = "HYPERCACHE_REDIS_ADDR", "", OPTIONAL_ADDRESS,
             "listen address for Redis clients; disabled if empty";
+        pub redis_cluster_addr: Option<ListenAddr> = "HYPERCACHE_REDIS_CLUSTER_ADDR", "", OPTIONAL_ADDRESS,
+            "listen address for clients of Redis Cluster; with slot placement each core also listens on one of the next ports; disabled if empty";
+        pub redis_advertise_host: Option<String> = "HYPERCACHE_REDIS_ADVERTISE_HOST", "",
+            accepts("a host name or an IP address, without a port", |v| none_if("", v, host)),
+            "host that cluster and Sentinel clients are told to reach this node at; defaults to the advertised client host";
+        pub redis_cluster_shards: usize = "HYPERCACHE_REDIS_CLUSTER_SHARDS", "40", COUNT,
+            "maximum cores in the cluster for which each core is a shard in the slot map; above it each node is one";
+        pub redis_cluster_local_zone: bool = "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "false", BOOLEAN,
+            "name owners in this node's zone in the slot map, so that reads stay there";
         pub redis_compatibility: bool = "HYPERCACHE_REDIS_COMPATIBILITY", "false", BOOLEAN,
             "answer HELLO as Redis 7.4.0, for clients that check the server's name, such as redis-py with client-side caching";
         pub memcached_addr: Option<ListenAddr> = "HYPERCACHE_MEMCACHED_ADDR", "", OPTIONAL_ADDRESS,
@@ -129,6 +139,9 @@ settings! {
         pub replication: u32 = "HYPERCACHE_REPLICATION", "3",
             accepts("a whole number from 1 to 16", |v| number(v, 1..=16)),
             "replicas per key";
+        pub placement: Placement = "HYPERCACHE_PLACEMENT", "hash",
+            accepts("hash or slots", |v| word(v, &[("hash", Placement::Hash), ("slots", Placement::Slots)])),
+            "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";
         pub capacity: usize = "HYPERCACHE_CAPACITY", "0",
             accepts("a whole number, 0 for no limit but memory", |v| number(v, 0..=1 << 40)),
             "maximum items on this node";

@@ -304,6 +304,14 @@ pub(super) fn word<T: Copy>(text: &str, words: &[(&str, T)]) -> Option<T> {
     Some(*meaning)
 }
 
+/// A name or an IP address; one of version 6 may stand in brackets.
+pub(super) fn host(text: &str) -> Option<String> {
+    match text.parse::<std::net::Ipv6Addr>() {
+        Ok(_) => Some(text.to_owned()),
+        Err(_) => ListenAddr::parse(&format!("{text}:1"))?.host,
+    }
+}
+
 /// `Some(None)` if the text is this word.
 #[allow(clippy::option_option)]
 pub(super) fn none_if<T>(

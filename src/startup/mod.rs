@@ -60,6 +60,7 @@ pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
 
 /// Runs a node until it is told to stop. If it fails to start, nothing was served.
 pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
+    settings.placement.choose();
     let (events, inbox) = mpsc::channel();
     threads::listen_for_signals(events.clone())?;
     let credentials = Loader::load(&settings)?;

@@ -29,6 +29,7 @@ const LAYERS: &[&str] = &[
     "trace_context",
     "mutation",
     "namespace",
+    "slot",
     "duration",
     "bytes",
     "clock",

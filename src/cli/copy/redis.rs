@@ -27,10 +27,11 @@ use crate::cli::arguments::SourceConnection;
 use crate::cli::failure::Failure;
 use crate::cli::listing::{Filter, REDIS_DATABASES};
 use crate::namespace::Namespace;
+use crate::slot::{SLOT_COUNT, slot_of};
 use connection::{Address, Dialer, passwords_in};
 use members::Members;
 use session::Greeting;
-use slots::{Layout, SLOT_COUNT, slot_of};
+use slots::Layout;
 use values::Route;
 
 /// How often keys are listed anew, because their slots moved or a cursor may have become invalid.

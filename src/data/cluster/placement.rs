@@ -26,11 +26,14 @@
 //! many zones as owners, one per zone. Within a zone, members are chosen as above and share its
 //! load equally. So with one replica per zone, a membership change moves data only within that
 //! zone. A cluster without zones is treated as a single zone.
+//!
+//! *Runs.* What is placed is a [run](crate::hash::Placement::runs) of partitions, and is called a
+//! partition here. By default each partition is a run of its own.
 
 use std::sync::Arc;
 
 use super::zone::Zone;
-use crate::hash::{PARTITION_COUNT, PartitionId, SPLITMIX64_STEP, splitmix64};
+use crate::hash::{self, PartitionId, SPLITMIX64_STEP, splitmix64};
 
 /// The most owners a partition can have.
 pub const OWNERS_MAX: usize = 16;
@@ -116,6 +119,7 @@ pub struct Table {
     /// `replication` owners for each partition in turn, primary first.
     owners: Box<[u16]>,
     replication: usize,
+    runs: usize,
 }
 
 impl Table {
@@ -124,6 +128,12 @@ impl Table {
     /// index in `members`. There are never more owners than members, nor than
     /// [`OWNERS_MAX`]; and at least one where there are members.
     pub fn new(members: &[Placed], virtual_nodes: u32, replication: usize) -> Self {
+        let runs = hash::Placement::chosen().runs();
+        Self::of_runs(runs, members, virtual_nodes, replication)
+    }
+
+    /// `runs` is a power of two.
+    fn of_runs(runs: usize, members: &[Placed], virtual_nodes: u32, replication: usize) -> Self {
         let ids: Vec<&str> = members.iter().map(|member| &*member.id).collect();
         let ring = Ring::new(&ids, virtual_nodes);
         let replication = replication.clamp(1, OWNERS_MAX).min(ring.member_count());
@@ -131,10 +141,11 @@ impl Table {
             return Self {
                 owners: Box::default(),
                 replication,
+                runs,
             };
         }
-        let zones = Zones::new(&ring, members, replication);
-        let mut placement = Placement::new(&ring, zones, replication);
+        let zones = Zones::new(&ring, members, replication, runs);
+        let mut placement = Placement::new(&ring, zones, replication, runs);
         placement.place_under_caps();
         placement.raise_owned_to_floor();
         placement.raise_primaries_to_floor();
@@ -145,6 +156,7 @@ impl Table {
         Self {
             owners: owners.collect(),
             replication,
+            runs,
         }
     }
 
@@ -152,7 +164,7 @@ impl Table {
     /// the members the table was made from. Empty where there were none.
     #[inline]
     pub fn owners(&self, partition: PartitionId) -> &[u16] {
-        let start = partition.index() * self.replication;
+        let start = partition.index() % self.runs * self.replication;
         &self.owners[start..start + self.replication]
     }
 
@@ -184,7 +196,7 @@ struct Share {
 impl Zones {
     /// Spreads each partition's `replication` owners over the zones as evenly as zone sizes allow.
     /// Any remaining freedom goes to equalizing the load per member.
-    fn new(ring: &Ring, members: &[Placed], replication: usize) -> Self {
+    fn new(ring: &Ring, members: &[Placed], replication: usize, runs: usize) -> Self {
         let mut names: Vec<Zone> = Vec::new();
         let number = |&index: &u16| {
             let zone = members[usize::from(index)].zone;
@@ -207,14 +219,14 @@ impl Zones {
         let most = (1..replication).find(is_enough).unwrap_or(replication);
         let least = most - usize::from(owners(most) > replication);
         let places = |size: usize, each: usize| {
-            let range = [least, most].map(|per_zone| size.min(per_zone) * PARTITION_COUNT);
+            let range = [least, most].map(|per_zone| size.min(per_zone) * runs);
             (size * each).clamp(range[0], range[1])
         };
         let is_all = |&each: &usize| {
             let places = sizes.iter().map(|&size| places(size, each));
-            places.sum::<usize>() >= PARTITION_COUNT * replication
+            places.sum::<usize>() >= runs * replication
         };
-        let each = (0..PARTITION_COUNT).find(is_all).unwrap_or(PARTITION_COUNT);
+        let each = (0..runs).find(is_all).unwrap_or(runs);
         let share = |&members: &usize| Share {
             members,
             least: members.min(least),
@@ -278,6 +290,7 @@ impl Zones {
 
 /// A table under construction. Members are identified by rank.
 struct Placement {
+    runs: usize,
     replication: usize,
     zones: Zones,
     /// Candidates per partition.
@@ -291,7 +304,7 @@ struct Placement {
 }
 
 impl Placement {
-    fn new(ring: &Ring, zones: Zones, replication: usize) -> Self {
+    fn new(ring: &Ring, zones: Zones, replication: usize, runs: usize) -> Self {
         let members = ring.member_count();
         let owned = zones.of.iter().map(|&zone| {
             let Share {
@@ -301,12 +314,13 @@ impl Placement {
         });
         let reaches = zones.reaches();
         Self {
+            runs,
             replication,
             reach: reaches.iter().sum(),
-            nearest: nearest_members(ring, &zones.of, &reaches),
-            owners: vec![0; PARTITION_COUNT * replication],
+            nearest: nearest_members(ring, &zones.of, &reaches, runs),
+            owners: vec![0; runs * replication],
             owned: Load::new(owned.collect()),
-            primaries: Load::new(vec![Bounds::new(PARTITION_COUNT, members); members]),
+            primaries: Load::new(vec![Bounds::new(runs, members); members]),
             zones,
         }
     }
@@ -314,7 +328,7 @@ impl Placement {
     /// Gives each partition its nearest members that are below the caps. If too few candidates are,
     /// fills up with the nearest of the rest.
     fn place_under_caps(&mut self) {
-        for partition in scrambled_partitions() {
+        for partition in scrambled_partitions(self.runs) {
             let nearest = &self.nearest[partition * self.reach..][..self.reach];
             let owners = &mut self.owners[partition * self.replication..][..self.replication];
             let (owned, primaries) = (&self.owned, &self.primaries);
@@ -343,7 +357,7 @@ impl Placement {
             if !self.owned.anyone_is_short() {
                 return;
             }
-            for partition in scrambled_partitions() {
+            for partition in scrambled_partitions(self.runs) {
                 let member = self.nearest[partition * self.reach + rank];
                 let owners = &mut self.owners[partition * self.replication..][..self.replication];
                 if !self.owned.is_short(member) || owners.contains(&member) {
@@ -376,7 +390,7 @@ impl Placement {
             if !self.primaries.anyone_is_short() {
                 return;
             }
-            for partition in scrambled_partitions() {
+            for partition in scrambled_partitions(self.runs) {
                 let owners = &mut self.owners[partition * self.replication..][..self.replication];
                 let (primary, member) = (owners[0], owners[place]);
                 if self.primaries.is_short(member) && self.primaries.can_spare(primary) {
@@ -455,20 +469,20 @@ impl Load {
 /// before it there; each one's own least distance is no greater than the one seen
 /// there, so they come before it overall, and it is not among the nearest.
 /// For the same reason, a walk only needs the first virtual node of each member.
-fn nearest_members(ring: &Ring, zone_of: &[u16], reaches: &[usize]) -> Vec<u16> {
+fn nearest_members(ring: &Ring, zone_of: &[u16], reaches: &[usize], runs: usize) -> Vec<u16> {
     let mut rings = vec![Vec::new(); reaches.len()];
     for &(point, rank) in &ring.points {
         rings[usize::from(zone_of[usize::from(rank)])].push((point, rank));
     }
     let reach: usize = reaches.iter().sum();
-    let mut nearest = Vec::with_capacity(PARTITION_COUNT * reach);
+    let mut nearest = Vec::with_capacity(runs * reach);
     // For each member the last walk that met it, counted from 1.
     let mut met_in = vec![0_usize; ring.member_count()];
     // For each member met from any probe of the partition, its least distance.
     let mut least: Vec<Option<u64>> = vec![None; ring.member_count()];
     let mut met = Vec::with_capacity(ring.member_count());
     let mut walk = 0;
-    for partition in 0..PARTITION_COUNT {
+    for partition in 0..runs {
         let first = nearest.len();
         for (points, reach) in rings.iter().zip(reaches.iter().copied()) {
             for probe in 0..PROBE_COUNT {
@@ -514,8 +528,8 @@ fn nearest_members(ring: &Ring, zone_of: &[u16], reaches: &[usize]) -> Vec<u16> 
 
 /// Every partition once, in a fixed scrambled order. The bounds affect the last partitions placed,
 /// and this spreads those evenly.
-fn scrambled_partitions() -> impl Iterator<Item = usize> {
-    (0..PARTITION_COUNT).map(|step| step * ORDER_STEP % PARTITION_COUNT)
+fn scrambled_partitions(runs: usize) -> impl Iterator<Item = usize> {
+    (0..runs).map(move |step| step * ORDER_STEP % runs)
 }
 
 /// The `n`th number of the SplitMix64 sequence that starts at `base`.

@@ -78,6 +78,6 @@ impl Floors {
 
     #[inline]
     fn place_of(&self, partition: PartitionId) -> usize {
-        partition.index() / self.cores.get()
+        partition.place(self.cores)
     }
 }

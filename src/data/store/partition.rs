@@ -163,7 +163,7 @@ impl Partitions {
 
     #[inline]
     fn place_of(&self, partition: PartitionId) -> usize {
-        partition.index() / self.cores.get()
+        partition.place(self.cores)
     }
 
     fn owns(&self, partition: PartitionId) -> bool {

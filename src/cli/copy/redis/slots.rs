@@ -13,8 +13,7 @@ use super::connection::Address;
 use super::members::Members;
 use super::{command, text};
 use crate::cli::failure::Failure;
-
-pub const SLOT_COUNT: u16 = 16384;
+use crate::slot::{SLOT_COUNT, slot_of};
 
 /// How many redirections are followed from the first guess to the owner of a slot.
 const HOPS_MAX: usize = 8;
@@ -36,22 +35,6 @@ impl Holders {
 
 /// Slots that no member serves are left out.
 pub type Layout = BTreeMap<u16, Holders>;
-
-/// The CRC-16/XMODEM of the key, or of its hash tag.
-pub fn slot_of(key: &[u8]) -> u16 {
-    let tag = || {
-        let rest = &key[memchr::memchr(b'{', key)? + 1..];
-        Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
-    };
-    let mut crc = 0_u16;
-    for &byte in tag().unwrap_or(key) {
-        crc ^= u16::from(byte) << 8;
-        for _ in 0..8 {
-            crc = (crc << 1) ^ ((crc >> 15) * 0x1021);
-        }
-    }
-    crc % SLOT_COUNT
-}
 
 /// For each slot, a number whose digits hash to it.
 static TAGS: LazyLock<BTreeMap<u16, u32>> = LazyLock::new(|| {

@@ -1,4 +1,5 @@
 use super::*;
+use crate::hash::PARTITION_COUNT;
 
 const VIRTUAL_NODES: u32 = 64;
 
@@ -156,7 +157,9 @@ fn equally_near_members_come_in_the_order_of_their_ids() {
     for (place, rank) in ring.points.iter_mut().zip(0..) {
         *place = (1 << 60, rank);
     }
-    let nearest = |zones: [u16; 3], reaches: &[usize]| nearest_members(&ring, &zones, reaches);
+    let nearest = |zones: [u16; 3], reaches: &[usize]| {
+        nearest_members(&ring, &zones, reaches, PARTITION_COUNT)
+    };
     assert_eq!(nearest([0; 3], &[3]), [0, 1, 2].repeat(PARTITION_COUNT));
     assert_eq!(nearest([0; 3], &[2]), [0, 1].repeat(PARTITION_COUNT));
     let of_two_zones = nearest([0, 0, 1], &[1, 1]);
@@ -245,7 +248,7 @@ fn the_short_walk_finds_the_nearest_of_all_members() {
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let ring = Ring::new(&ids, VIRTUAL_NODES);
     for reach in [1, 4, 9] {
-        let found = nearest_members(&ring, &[0; 9], &[reach]);
+        let found = nearest_members(&ring, &[0; 9], &[reach], PARTITION_COUNT);
         for partition in (0..PARTITION_COUNT).step_by(61) {
             let mut least = vec![(u64::MAX, 0); ids.len()];
             for n in 0..PROBE_COUNT {
@@ -525,4 +528,26 @@ fn the_placement_in_three_zones_is_the_same_in_every_release() {
     let members = placed(&ids, |index| zone(index % 3));
     let table = Table::new(&members, VIRTUAL_NODES, 3);
     assert_eq!(digest(&table), 9_641_671_120_465_382_528);
+}
+
+#[test]
+fn runs_of_slots_are_spread_evenly() {
+    let runs = hash::Placement::Slots.runs();
+    for (count, owned_max, primaries_max) in [(5, 1.1, 1.1), (12, 1.13, 1.22), (32, 1.26, 1.5)] {
+        for seed in 0..40 {
+            let members = placed(&member_ids(seed, count), |_| Zone::NONE);
+            let table = Table::of_runs(runs, &members, VIRTUAL_NODES, 3);
+            let (mut owned, mut primaries) = (vec![0; count], vec![0; count]);
+            for owners in PartitionId::all().map(|partition| table.owners(partition)) {
+                primaries[usize::from(owners[0])] += 1;
+                owners.iter().for_each(|&one| owned[usize::from(one)] += 1);
+            }
+            let to_mean = |loads: &[usize]| {
+                let most = loads.iter().max().unwrap();
+                (most * count) as f64 / loads.iter().sum::<usize>() as f64
+            };
+            assert!(to_mean(&owned) <= owned_max, "{owned:?}");
+            assert!(to_mean(&primaries) <= primaries_max, "{primaries:?}");
+        }
+    }
 }

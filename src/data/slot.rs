@@ -1,0 +1,81 @@
+//! The hash slots of Redis Cluster, by which its clients route keys.
+
+/// How many slots there are.
+pub const SLOT_COUNT: u16 = 16384;
+
+/// The generator polynomial of CRC-16/XMODEM.
+const POLYNOMIAL: u16 = 0x1021;
+
+/// Bytes per step of [`crc16`].
+const STRIDE: usize = 8;
+
+/// `REMAINDERS[n][byte]` is the CRC of `byte` followed by `n` zeros.
+static REMAINDERS: [[u16; 256]; STRIDE] = {
+    let mut tables = [[0; 256]; STRIDE];
+    let mut byte = 0;
+    while byte < 256 {
+        let (mut crc, mut bit) = ((byte as u16) << 8, 0);
+        while bit < 8 * STRIDE {
+            crc = (crc << 1) ^ ((crc >> 15) * POLYNOMIAL);
+            tables[bit / 8][byte] = crc;
+            bit += 1;
+        }
+        byte += 1;
+    }
+    tables
+};
+
+/// The slot of a client's key: from the CRC of its hash tag, or of the whole key if it has none.
+#[inline]
+pub fn slot_of(key: &[u8]) -> u16 {
+    crc16(hash_tag(key).unwrap_or(key)) % SLOT_COUNT
+}
+
+/// What stands between the first `{` and the next `}`, unless that is nothing.
+#[inline]
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[memchr::memchr(b'{', key)? + 1..];
+    Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
+}
+
+#[inline]
+fn crc16(bytes: &[u8]) -> u16 {
+    let (strides, rest) = bytes.as_chunks::<STRIDE>();
+    let crc = strides.iter().fold(0, |crc: u16, stride| {
+        let word = u64::from_le_bytes(*stride) ^ u64::from(crc.swap_bytes());
+        let terms = word.to_le_bytes().into_iter().zip(REMAINDERS.iter().rev());
+        terms.fold(0, |sum, (byte, table)| sum ^ table[usize::from(byte)])
+    });
+    rest.iter().fold(crc, |crc, &byte| {
+        (crc << 8) ^ REMAINDERS[0][usize::from((crc >> 8) as u8 ^ byte)]
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crc_has_the_published_check_value() {
+        assert_eq!(crc16(b"123456789"), 0x31C3);
+    }
+
+    #[test]
+    fn strides_agree_with_long_division() {
+        let bytes: Vec<u8> = (0..=255).map(|n: u8| n.wrapping_mul(167)).collect();
+        let mut crc = 0_u16;
+        for (length, &byte) in bytes.iter().enumerate() {
+            assert_eq!(crc16(&bytes[..length]), crc, "{length} bytes");
+            crc ^= u16::from(byte) << 8;
+            (0..8).for_each(|_| crc = (crc << 1) ^ ((crc >> 15) * POLYNOMIAL));
+        }
+    }
+
+    #[test]
+    fn only_the_first_tag_counts() {
+        assert_eq!(slot_of(b"foo"), 12182);
+        assert_eq!(slot_of(b"a{foo}{bar}"), 12182);
+        assert_eq!(slot_of(b"a{{foo}}"), slot_of(b"{foo"));
+        assert_eq!(slot_of(b"{}{foo}"), crc16(b"{}{foo}") % SLOT_COUNT);
+    }
+}
