@@ -12,7 +12,8 @@
 //! **Time.** Writing may take what is left of `HYPERCACHE_SHUTDOWN_TIMEOUT`. Then the process ends. A file that
 //! was cut short is good up to there.
 //!
-//! **Failures** never keep a node from starting or stopping, except a folder that cannot be read. They are logged as
+//! **Failures** never keep a node from starting or stopping, except a folder that cannot be read, or a
+//! file of the other placement. They are logged as
 //! errors and counted. A save fails as the process ends, when few scrapes see it, so the next start counts the files
 //! that it finds missing or incomplete.
 //!
@@ -31,7 +32,7 @@ use super::StartError;
 use crate::clock::UnixMs;
 use crate::cluster::Coordinator;
 use crate::cluster::membership::{Checkpoint, Identity, Membership};
-use crate::cluster::snapshot::{Restored, Saved, Unusable};
+use crate::cluster::snapshot::{Restored, Saved, Unusable, placement_of};
 use crate::node::LocalNode;
 use crate::node::core::Core;
 use crate::runtime;
@@ -70,6 +71,7 @@ impl Snapshot {
             return Ok(None);
         };
         let paths = files_of(folder, &settings.node_id)?;
+        check_placement(&paths, settings)?;
         let probed = probe(folder, &settings.node_id).inspect_err(|error| {
             let directory = folder.display();
             tracing::error!(%directory, %error, "the snapshot directory is not writable: items will be lost at shutdown");
@@ -170,11 +172,29 @@ pub(super) fn check(settings: &Settings) -> Result<Option<String>, StartError> {
     let Some(folder) = &settings.snapshot_dir else {
         return Ok(None);
     };
-    files_of(folder, &settings.node_id)?;
+    check_placement(&files_of(folder, &settings.node_id)?, settings)?;
     Ok(probe(folder, &settings.node_id).err().map(|error| {
         let folder = folder.display();
         format!("HYPERCACHE_SNAPSHOT_DIR={folder} is not writable, so items will be lost at shutdown: {error}")
     }))
+}
+
+/// Refuses to start over items that this node cannot load, and would overwrite when it stops.
+fn check_placement(paths: &[(u16, PathBuf)], settings: &Settings) -> Result<(), StartError> {
+    for (_, path) in paths {
+        let read = |bytes: &mut [u8], at| File::open(path)?.read_exact_at(bytes, at);
+        if let Ok(theirs) = placement_of(read)
+            && theirs != settings.placement
+        {
+            let (ours, theirs, file) = (settings.placement.name(), theirs.name(), path.display());
+            return Err(StartError(format!(
+                "HYPERCACHE_PLACEMENT={ours}: the snapshot {file} was written under {theirs}: start \
+                 with HYPERCACHE_PLACEMENT={theirs} and move the items to a new cluster with \
+                 `hypercache copy`, or remove the snapshot to start empty"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Writes and removes a small file. Permissions alone would not show a read-only or full volume.

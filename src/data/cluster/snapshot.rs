@@ -20,6 +20,9 @@
 //! any piece when time runs out. Nodes start at different partitions, so they do not all lose the
 //! same ones. A torn file has no floors, which would deny the missing items.
 //!
+//! **The placement** is in the upper half of the format version: 0 for `hash`, 1 for `slots`. Pieces,
+//! floors and the node's place in its cluster all depend on it, so a file serves only its own.
+//!
 //! **The number of cores may change**: each core reads the pieces of its partitions from all files.
 //!
 //! **Tombstones** are restored only once the node has joined and knows the cluster time. Each then
@@ -37,12 +40,11 @@ use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::stored_write;
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, splitmix64};
+use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, Placement, splitmix64};
 use crate::mutation::{Mutation, planted};
 use crate::store::Content;
 
 const MAGIC: [u8; 8] = *b"hc-items";
-const VERSION: u32 = 1;
 const BEGIN_BYTES: usize = MAGIC.len() + size_of::<u32>();
 const PIECE_HEAD_BYTES: usize = 24;
 /// Bytes covered by a piece's header checksum.
@@ -70,6 +72,29 @@ impl From<Malformed> for Unusable {
     }
 }
 
+fn version(placement: Placement) -> [u8; 4] {
+    match placement {
+        Placement::Hash => [1, 0, 0, 0],
+        Placement::Slots => [1, 0, 1, 0],
+    }
+}
+
+/// The placement of the node that wrote a file. `read` fills a buffer from a given offset.
+///
+/// # Errors
+///
+/// [`Unusable`] if the file is no snapshot that this release knows.
+pub fn placement_of(
+    read: impl Fn(&mut [u8], u64) -> io::Result<()>,
+) -> Result<Placement, Unusable> {
+    let mut begin = [0; BEGIN_BYTES];
+    read(&mut begin, 0)?;
+    let (magic, named) = begin.split_at(MAGIC.len());
+    let mut placements = [Placement::Hash, Placement::Slots].into_iter();
+    let placement = placements.find(|&one| magic == MAGIC && named == version(one));
+    placement.ok_or(Unusable::Unknown)
+}
+
 fn sum(seed: u64, bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(bytes, seed)
 }
@@ -90,7 +115,7 @@ fn seal(piece: &mut [u8], partition: PartitionId, seed: u64) -> u64 {
 /// Returns the header shared by a node's files, and the seed for the pieces' checksums.
 fn begin(checkpoint: &Checkpoint) -> (Vec<u8>, u64) {
     let mut out = MAGIC.to_vec();
-    out.extend(VERSION.to_le_bytes());
+    out.extend(version(Placement::chosen()));
     out.extend([0; PIECE_HEAD_BYTES]);
     out.extend(checkpoint.boot_id.to_le_bytes());
     out.extend(checkpoint.boot_ms.to_le_bytes());
@@ -121,12 +146,10 @@ impl<R: Fn(&mut [u8], u64) -> io::Result<()>> Saved<R> {
     ///
     /// [`Unusable`] if no part of the file can be used.
     pub fn open(read: R, length: u64) -> Result<(Self, Checkpoint), Unusable> {
-        let mut begin = [0; BEGIN_BYTES];
         if length < BEGIN_BYTES as u64 {
             return Err(Unusable::Torn);
         }
-        read(&mut begin, 0)?;
-        if begin[..MAGIC.len()] != MAGIC || begin[MAGIC.len()..] != VERSION.to_le_bytes() {
+        if placement_of(&read)? != Placement::chosen() {
             return Err(Unusable::Unknown);
         }
         let mut saved = Self {
