@@ -2,8 +2,8 @@
 //!
 //! `HC_SIM_SEED=7 ./perf/simulate` replays one seed, `HC_SIM_SEEDS=50000` runs so many,
 //! `HC_SIM_FIRST=1000` begins there, `HC_SIM_FOREVER=1` runs until stopped, `HC_SIM_FAULT=SkipHints` plants
-//! that one only, `HC_SIM_CHANGES=1` has all clients change keys conditionally. What is
-//! asserted is what docs/consistency.md promises, no more and no less.
+//! that one only, `HC_SIM_CHANGES=1` has all clients change keys conditionally,
+//! `HC_SIM_PLACEMENT=slots` places keys by slot. What is asserted is what docs/consistency.md promises, no more and no less.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
@@ -34,11 +34,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
+use hypercache_data::hash::Placement;
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::Attributes;
 use world::{
     Clear, Event, HINTS_PER_NODE, MANY_TOMBSTONES, NEVER_MS, Network, SHARD_BYTES_MAX, What, World,
     WorldSettings, is_tagged,
+};
+
+/// A process chooses its placement before it hashes a key, and the test harness has no place for that.
+#[used]
+// SAFETY: the loader calls the function once, before any thread exists. It only reads the environment.
+#[unsafe(link_section = ".init_array")]
+static CHOOSE_PLACEMENT: extern "C" fn() = {
+    extern "C" fn choose() {
+        match std::env::var("HC_SIM_PLACEMENT").as_deref() {
+            Ok("slots") => Placement::Slots.choose(),
+            Ok("hash") | Err(_) => {}
+            Ok(other) => panic!("HC_SIM_PLACEMENT={other}: expected hash or slots"),
+        }
+    }
+    choose
 };
 
 const SEEDS: u64 = 1_000;
