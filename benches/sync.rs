@@ -126,6 +126,8 @@ fn node(me: u16) -> Option<Coordinator> {
             peer_ip: None,
             process: Default::default(),
             client_address: Arc::from("client:1"),
+            cluster_port: None,
+            takes_clients: false,
             state: State::Alive,
             incarnation: 1,
             placed: true,

@@ -66,6 +66,7 @@ fn identity() -> Identity {
         id: Arc::from("a"),
         peer_address: Arc::from("a:1"),
         client_address: Arc::from("a:2"),
+        cluster_port: None,
         process: ProcessId(1),
     }
 }

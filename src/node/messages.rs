@@ -11,13 +11,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc;
 
+use super::core::ClientPort;
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
 use super::core::pubsub::Exchange;
 use super::core::register::Visit;
 use super::figures::Topic;
 use super::security::Security;
-use crate::clients::ClientProtocol;
 use crate::clients::keyspace::scan::KeyScan;
 use crate::clock::Version;
 use crate::cluster::{Forget, View};
@@ -48,7 +48,7 @@ pub enum CoreMessage {
     /// A task that this core has sent, carried out.
     Done(Task, ReplyTo),
     /// Serve this connection: another core has accepted it.
-    Adopt(ClientProtocol, std::net::TcpStream),
+    Adopt(ClientPort, std::net::TcpStream),
     /// The cluster has changed. The `Arc<()>` counts such messages that wait here.
     View(Box<(Arc<View>, TagMarks)>, Arc<()>),
     /// Credentials, certificates or policy have changed. Counted as views are.

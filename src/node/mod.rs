@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
-use crate::cluster::membership::Checkpoint;
+use crate::cluster::membership::{Checkpoint, ClusterPort};
 use crate::hash::CoreCount;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
 use crate::settings::Settings;
@@ -50,6 +50,8 @@ const CONTROL_MAILBOX: usize = 4096;
 /// What the threads of this node share.
 pub struct LocalNode {
     pub settings: Settings,
+    /// Where it serves clients of Redis Cluster, if it does.
+    pub cluster_port: Option<Arc<ClusterPort>>,
     /// Cluster time.
     pub clock: ClusterClock,
     /// How far the wall clock is ahead of those of most members.
@@ -105,6 +107,7 @@ impl LocalNode {
     pub fn new(
         settings: Settings,
         cores: CoreCount,
+        cluster_port: Option<Arc<ClusterPort>>,
         clock: ClusterClock,
         tracing: Tracing,
         events: mpsc::Sender<Event>,
@@ -115,6 +118,7 @@ impl LocalNode {
         let (clears, clears_inbox) = runtime::mailbox(CONTROL_MAILBOX);
         let security_counters = Arc::default();
         let node = Self {
+            cluster_port,
             clock,
             wall_offset_ms: AtomicI64::new(0),
             readiness: Readiness::new(cores.get()),

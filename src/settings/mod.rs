@@ -19,6 +19,7 @@ mod table;
 mod value;
 
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::time::Duration;
 
 pub use table::{Setting, Settings, TABLE};
@@ -138,6 +139,22 @@ impl Settings {
             limit => limit / BUFFERED_BODIES_MIN,
         };
         ByteSize(self.value_limit.0.min(buffered).max(BODY_LIMIT_MIN))
+    }
+
+    /// The host at which cluster and Sentinel clients are told to reach the listener at `listens`.
+    pub fn redis_host<'a>(&'a self, listens: &'a ListenAddr) -> &'a str {
+        let addresses = [
+            Some(listens),
+            self.api_advertise_addr.as_ref(),
+            Some(&self.api_addr),
+            Some(&self.dist_addr),
+        ];
+        let hosts = addresses.into_iter().flatten().flat_map(|it| &it.host);
+        let mut hosts = self.redis_advertise_host.iter().chain(hosts);
+        let is_wildcard = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
+        hosts
+            .find(|host| !is_wildcard(host))
+            .unwrap_or(&self.node_id)
     }
 
     /// The hint limits of the whole node.

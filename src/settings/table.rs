@@ -117,7 +117,7 @@ settings! {
             "listen address for clients of Redis Cluster; with slot placement each core also listens on one of the next ports; disabled if empty";
         pub redis_advertise_host: Option<String> = "HYPERCACHE_REDIS_ADVERTISE_HOST", "",
             accepts("a host name or an IP address, without a port", |v| none_if("", v, host)),
-            "host that cluster and Sentinel clients are told to reach this node at; defaults to the advertised client host";
+            "host that cluster and Sentinel clients are told to reach this node at; defaults to the host of their listener, or else the advertised client host";
         pub redis_cluster_shards: usize = "HYPERCACHE_REDIS_CLUSTER_SHARDS", "40", COUNT,
             "maximum cores in the cluster for which each core is a shard in the slot map; above it each node is one";
         pub redis_cluster_local_zone: bool = "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "false", BOOLEAN,

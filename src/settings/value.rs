@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::security::Secret;
 use crate::auth::mistakes::is_file_contents;
-use crate::cluster::membership::Seed;
+use crate::cluster::membership::{ID_BYTES_MAX, Seed};
 use crate::commands::Consistency;
 use crate::duration::GoDuration;
 use crate::namespace::Namespace;
@@ -308,7 +308,9 @@ pub(super) fn word<T: Copy>(text: &str, words: &[(&str, T)]) -> Option<T> {
 pub(super) fn host(text: &str) -> Option<String> {
     match text.parse::<std::net::Ipv6Addr>() {
         Ok(_) => Some(text.to_owned()),
-        Err(_) => ListenAddr::parse(&format!("{text}:1"))?.host,
+        Err(_) => ListenAddr::parse(&format!("{text}:1"))?
+            .host
+            .filter(|host| host.len() <= ID_BYTES_MAX),
     }
 }
 

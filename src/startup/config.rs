@@ -10,10 +10,10 @@ use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
-use crate::cluster::membership::{self, Identity, Membership, ProcessId};
+use crate::cluster::membership::{self, ClusterPort, Identity, Membership, ProcessId};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::{Coordinator, LocalStore, View};
-use crate::hash::{CoreCount, CoreId};
+use crate::hash::{CoreCount, CoreId, Placement};
 use crate::node::limits;
 use crate::runtime::{self, CorePlan};
 use crate::settings::{ListenAddr, Pinning, Settings};
@@ -45,8 +45,22 @@ pub(super) fn plan_cores(settings: &Settings) -> Result<CorePlan, StartError> {
     Ok(plan)
 }
 
+/// Where this node serves clients of Redis Cluster, if it does.
+pub(super) fn cluster_port(
+    settings: &Settings,
+    addresses: Addresses,
+    cores: CoreCount,
+) -> Option<Arc<ClusterPort>> {
+    Some(Arc::new(ClusterPort {
+        host: Arc::from(settings.redis_host(settings.redis_cluster_addr.as_ref()?)),
+        seed: addresses.redis_cluster?.port(),
+        cores,
+    }))
+}
+
 /// What other nodes are told of this one.
-fn identity(settings: &Settings, addresses: Addresses) -> Identity {
+fn identity(settings: &Settings, addresses: Addresses, cores: CoreCount) -> Identity {
+    let has_slots = settings.placement == Placement::Slots;
     let peer_host = settings.dist_addr.host.as_ref();
     let reachable = |address: &ListenAddr, port| {
         let host = address.host.as_ref().or(peer_host);
@@ -61,12 +75,17 @@ fn identity(settings: &Settings, addresses: Addresses) -> Identity {
         id: Arc::from(&*settings.node_id),
         peer_address: Arc::from(reachable(&settings.dist_addr, addresses.peers.port())),
         client_address: Arc::from(client_address),
+        cluster_port: cluster_port(settings, addresses, cores).filter(|_| has_slots),
         process: ProcessId::new(runtime::wall_time(), runtime::random()),
     }
 }
 
 /// The members, as long as this node has heard of none.
-pub(super) fn membership(settings: &Settings, addresses: Addresses) -> Membership {
+pub(super) fn membership(
+    settings: &Settings,
+    addresses: Addresses,
+    cores: CoreCount,
+) -> Membership {
     let config = membership::Config {
         heartbeat_ms: ms(settings.heartbeat),
         gossip_interval_ms: ms(settings.gossip_interval),
@@ -77,7 +96,7 @@ pub(super) fn membership(settings: &Settings, addresses: Addresses) -> Membershi
         replication: settings.replication as usize,
         zone: settings.zone,
     };
-    let me = identity(settings, addresses);
+    let me = identity(settings, addresses, cores);
     // Differs from that of an earlier process even if the clock stands still.
     let incarnation = runtime::wall_time().0 * 1000 + runtime::random() % 1000;
     let boot_ms = runtime::boot_ms();

@@ -79,7 +79,8 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let addresses = sockets.addresses;
     sockets::raise_descriptor_limit(settings.connections, cores);
 
-    let mut membership = config::membership(&settings, addresses);
+    let mut membership = config::membership(&settings, addresses, cores);
+    let cluster_port = config::cluster_port(&settings, addresses, cores);
     let snapshot = Snapshot::take(&settings, &mut membership)?;
     let mut views = Views::new(settings.replication as usize, VIRTUAL_NODES);
     let view = Arc::new(views.of(&membership, &mut Placements::default()));
@@ -91,8 +92,8 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
         let restored = membership.tag_log().marks().clone();
         coordinator.local_mut().follow_tag_marks(restored, now);
     }
-    let (node, inboxes) =
-        LocalNode::new(settings, cores, clock, tracing, events).map_err(threads::not_started)?;
+    let (node, inboxes) = LocalNode::new(settings, cores, cluster_port, clock, tracing, events)
+        .map_err(threads::not_started)?;
     memory.publish(&node.memory);
 
     let listeners = (sockets.clients, sockets.peers);

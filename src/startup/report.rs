@@ -61,6 +61,8 @@ pub(super) fn log_start(
     tracing::info!(
         api = %addresses.clients,
         redis = addresses.redis.map(tracing::field::display),
+        redis_cluster = addresses.redis_cluster.map(tracing::field::display),
+        placement = settings.placement.name(),
         memcached = addresses.memcached.map(tracing::field::display),
         mgmt = %addresses.management,
         peer = %addresses.peers,
@@ -105,6 +107,7 @@ fn welcome(addresses: Addresses, security: &Security) -> String {
     let lines = [
         ("HTTP", Some(clients)),
         ("Redis", addresses.redis.map(local)),
+        ("Cluster", addresses.redis_cluster.map(local)),
         ("memcached", addresses.memcached.map(local)),
         ("Peers", Some(local(addresses.peers))),
         (

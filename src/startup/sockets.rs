@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::StartError;
 use crate::admin;
-use crate::clients::ClientProtocol;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::MEMBERS_MAX;
-use crate::hash::CoreCount;
-use crate::node::core::{OVER_LIMIT_MAX, SCANS_MAX, peer_service};
+use crate::hash::{CoreCount, Placement};
+use crate::node::core::{ClientPort, OVER_LIMIT_MAX, SCANS_MAX, peer_service};
 use crate::runtime::{self, Steered};
 use crate::settings::{ListenAddr, Settings};
 
@@ -28,10 +27,15 @@ const PREDECESSOR_PAUSE: Duration = Duration::from_millis(10);
 
 const LISTEN_BACKLOG: u16 = 4096;
 
+const CLUSTER_ADDR: &str = "HYPERCACHE_REDIS_CLUSTER_ADDR";
+
+/// How often the system may choose a seed port, until the ports after it are free too.
+const SEED_CHOICES_MAX: usize = 64;
+
 pub(super) struct Sockets {
     pub(super) addresses: Addresses,
-    /// For each core, one for each protocol in use.
-    pub(super) clients: Vec<Vec<(ClientProtocol, TcpListener)>>,
+    /// For each core, one for each port in use.
+    pub(super) clients: Vec<Vec<(ClientPort, TcpListener)>>,
     /// One for each core.
     pub(super) peers: Vec<TcpListener>,
     pub(super) management: TcpListener,
@@ -42,6 +46,7 @@ pub(super) struct Sockets {
 pub(super) struct Addresses {
     pub(super) clients: SocketAddr,
     pub(super) redis: Option<SocketAddr>,
+    pub(super) redis_cluster: Option<SocketAddr>,
     pub(super) memcached: Option<SocketAddr>,
     pub(super) peers: SocketAddr,
     pub(super) management: SocketAddr,
@@ -51,6 +56,18 @@ impl Sockets {
     pub(super) fn bind(settings: &Settings, cores: CoreCount) -> Result<Self, StartError> {
         let count = cores.get();
         let mut clients: Vec<_> = (0..count).map(|_| Vec::new()).collect();
+        // First, so that no port that the system chooses for another listener is in their way.
+        let cluster_addr = settings.redis_cluster_addr.as_ref();
+        let cluster_addr = match cluster_addr {
+            Some(seed) if settings.placement == Placement::Slots => {
+                let (seed, of_cores) = bind_core_ports(seed, count)?;
+                for (core, listener) in clients.iter_mut().zip(of_cores) {
+                    core.push((ClientPort::OfCore, listener));
+                }
+                Some(seed)
+            }
+            seed => seed.cloned(),
+        };
         let mut listen = |protocol, setting, address| {
             let (at, listeners) = bind(setting, address, count)?;
             if let Err(error) = runtime::steer(&listeners[0], count as u16, Steered::Chosen) {
@@ -61,16 +78,14 @@ impl Sockets {
             }
             Ok::<_, StartError>(at)
         };
-        let http = listen(
-            ClientProtocol::Http,
-            "HYPERCACHE_API_ADDR",
-            &settings.api_addr,
-        )?;
+        let redis_cluster = cluster_addr.as_ref();
+        let redis_cluster = redis_cluster.map(|at| listen(ClientPort::Seed, CLUSTER_ADDR, at));
+        let http = listen(ClientPort::Http, "HYPERCACHE_API_ADDR", &settings.api_addr)?;
         let redis = settings.redis_addr.as_ref();
-        let redis = redis.map(|at| listen(ClientProtocol::Redis, "HYPERCACHE_REDIS_ADDR", at));
+        let redis = redis.map(|at| listen(ClientPort::Redis, "HYPERCACHE_REDIS_ADDR", at));
         let memcached = settings.memcached_addr.as_ref();
         let memcached =
-            memcached.map(|at| listen(ClientProtocol::Memcached, "HYPERCACHE_MEMCACHED_ADDR", at));
+            memcached.map(|at| listen(ClientPort::Memcached, "HYPERCACHE_MEMCACHED_ADDR", at));
         let (management_at, mut management) = bind("HYPERCACHE_MGMT_ADDR", &settings.mgmt_addr, 1)?;
         // A host name is only told to peers: it may not resolve yet. So all addresses are bound.
         let is_ip = |host: &String| host.parse::<IpAddr>().is_ok();
@@ -86,6 +101,7 @@ impl Sockets {
             addresses: Addresses {
                 clients: http,
                 redis: redis.transpose()?,
+                redis_cluster: redis_cluster.transpose()?,
                 memcached: memcached.transpose()?,
                 peers: peers_at,
                 management: management_at,
@@ -95,6 +111,34 @@ impl Sockets {
             management: management.remove(0),
         })
     }
+}
+
+/// Binds one listener for each core, on the ports after `seed`. Returns them, and the seed with its
+/// port chosen.
+fn bind_core_ports(
+    seed: &ListenAddr,
+    cores: usize,
+) -> Result<(ListenAddr, Vec<TcpListener>), StartError> {
+    let at = |port| ListenAddr {
+        host: seed.host.clone(),
+        port,
+    };
+    let listen = || {
+        let (free, _) = bind(CLUSTER_ADDR, seed, 0)?;
+        let of_core = |core: usize| {
+            let port = u16::try_from(usize::from(free.port()) + 1 + core).map_err(|_| {
+                format!(
+                    "{CLUSTER_ADDR}={seed}: expected {cores} more ports after it, one for each core"
+                )
+            })?;
+            let setting = format!("core {core}'s port after {CLUSTER_ADDR}");
+            Ok(bind(&setting, &at(port), 1)?.1.remove(0))
+        };
+        let listeners = (0..cores).map(of_core).collect::<Result<_, StartError>>()?;
+        Ok((at(free.port()), listeners))
+    };
+    let retries = if seed.port == 0 { SEED_CHOICES_MAX } else { 0 };
+    (0..retries).fold(listen(), |bound, _| bound.or_else(|_| listen()))
 }
 
 /// Binds `count` listeners that share one address, which no other process may be

@@ -16,13 +16,12 @@ use signal_hook::iterator::Signals;
 use super::snapshot::{self, Snapshot};
 use super::{StartError, shutdown};
 use crate::admin;
-use crate::clients::ClientProtocol;
 use crate::cluster::membership::Membership;
 use crate::cluster::view::Views;
 use crate::cluster::{Coordinator, View};
 use crate::hash::CoreCount;
 use crate::node::control::Control;
-use crate::node::core::Core;
+use crate::node::core::{ClientPort, Core};
 use crate::node::messages::{CoreMessage, Event, Thread};
 use crate::node::security::Security;
 use crate::node::{ControlInboxes, LocalNode, limits};
@@ -74,7 +73,7 @@ pub(super) fn start_cores(
     view: &Arc<View>,
     security: &Arc<Security>,
     plan: &CorePlan,
-    (clients, peers): (Vec<Vec<(ClientProtocol, TcpListener)>>, Vec<TcpListener>),
+    (clients, peers): (Vec<Vec<(ClientPort, TcpListener)>>, Vec<TcpListener>),
     inboxes: Vec<Receiver<CoreMessage>>,
 ) -> Result<Vec<JoinHandle<()>>, StartError> {
     let listeners = clients.into_iter().zip(peers);
@@ -84,7 +83,7 @@ pub(super) fn start_cores(
         let cpu = plan.cpus[core.index()];
         let (node, view, security) = (node.clone(), view.clone(), security.clone());
         let snapshot = snapshot.cloned();
-        let (clients, peers): (Vec<(ClientProtocol, TcpListener)>, TcpListener) = listeners;
+        let (clients, peers): (Vec<(ClientPort, TcpListener)>, TcpListener) = listeners;
         start(format!("core-{}", core.index()), move || {
             let shard_bytes = coordinator.local().shard().bytes_max();
             Allocator::cache_on_this_thread(limits::allocator_cache(shard_bytes));

@@ -9,10 +9,11 @@ use super::counters::LocalCounter;
 pub const REDIS_COMMANDS_MAX: usize = 256;
 
 /// The codes of Redis errors that are counted apart. Any other counts as the first.
-pub const REDIS_ERROR_CODES: [&str; 13] = [
+pub const REDIS_ERROR_CODES: [&str; 14] = [
     "ERR",
     "EXECABORT",
     "LOADING",
+    "MOVED",
     "NOAUTH",
     "NOPERM",
     "NOPROTO",
@@ -43,6 +44,18 @@ named_enum! {
         TouchHit = "touch_hits",
         TouchMiss = "touch_misses",
         Flush = "cmd_flush",
+    }
+}
+
+named_enum! {
+    /// Where the key of a request on a cluster port is.
+    pub enum Route {
+        /// On the core that got the request.
+        Direct = "direct",
+        OtherCore = "other_core",
+        OtherNode = "other_node",
+        /// The client was redirected.
+        Moved = "moved",
     }
 }
 
@@ -164,6 +177,8 @@ pub struct ProtocolCounters {
     /// By [`CommandIndex`], which for a Redis command is its position in the table.
     pub commands: [CommandCounters; COMMANDS_MAX],
     pub rate: RequestRate,
+    /// By [`Route`].
+    pub routes: [LocalCounter; Route::ALL.len()],
     events: [LocalCounter; EVENTS],
 }
 
@@ -172,6 +187,7 @@ impl Default for ProtocolCounters {
         Self {
             commands: std::array::from_fn(|_| CommandCounters::default()),
             rate: RequestRate::default(),
+            routes: Default::default(),
             events: Default::default(),
         }
     }

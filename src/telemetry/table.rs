@@ -10,7 +10,7 @@ use super::latency::Operation;
 use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
 use super::metric::{Kind, Labels, Metric, Point, Read, Unit, Value, label};
-use super::protocols;
+use super::protocols::{self, Route};
 use super::snapshot::Snapshot;
 use super::work::{LONG, Work, WorkCells};
 use crate::cluster::membership::{Stage, State};
@@ -85,6 +85,7 @@ const OTHERS: &[Metric] = &[
     gauge("work_longest", "Longest time a task ran without yielding in the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_us.get()))).unit(Unit::US),
     gauge("work_longest_cpu", "Most CPU time a task used without yielding in the last minute, by kind of work", Points(|s| work_by_core(s, |cells| cells.longest_cpu_us.get()))).unit(Unit::US),
     counter("work_long", "Times a task used more CPU time without yielding than the threshold in the over label", Points(long_work)),
+    counter("redis_cluster_requests", "Requests with a key on the cluster ports under slot placement, by where the key is, or moved if the client was redirected", Points(routes)),
     gauge("mailbox_depth", "Messages from other cores waiting in the mailbox", PerCore(|c| c.mailbox_depth)),
     // The cluster.
     gauge("dist.members.alive", "Members that are alive", Node(|s| s.node.members(State::Alive))).field("MembersAlive"),
@@ -226,6 +227,15 @@ fn work_by_core(snapshot: &Snapshot, read: fn(&WorkCells) -> u64) -> Vec<Point> 
         })
     });
     points.collect()
+}
+
+fn routes(snapshot: &Snapshot) -> Vec<Point> {
+    let point = |route: Route| {
+        let cores = snapshot.cores.iter();
+        let counts = cores.map(|core| core.counters.protocols.routes[route as usize].get());
+        Point::number(vec![label("route", route.name())], counts.sum())
+    };
+    Route::ALL.into_iter().map(point).collect()
 }
 
 /// How many pieces of each kind of work were long, on all cores.

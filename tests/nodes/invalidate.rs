@@ -407,6 +407,7 @@ fn move_clock(cluster: &Cluster, node: usize, version: Version) {
         id: "starting".into(),
         peer_address: cluster.peer_address(cluster.count()).into(),
         client_address: "".into(),
+        cluster_port: None,
         process: ProcessId(1),
     };
     let (id, address) = (None, cluster.peer_address(node).into());

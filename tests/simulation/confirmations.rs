@@ -37,6 +37,7 @@ fn member(node: usize) -> Membership {
         id: name_of(node),
         peer_address: name_of(node),
         client_address: name_of(node),
+        cluster_port: None,
         process: ProcessId(node as u64 + 1),
     };
     let seeds = (0..NODES).map(|seed| Seed {

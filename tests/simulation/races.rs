@@ -109,6 +109,8 @@ impl Race {
             peer_ip: None,
             process: ProcessId((node as u64) << 8 | u64::from(self.lives[node])),
             client_address: "".into(),
+            cluster_port: None,
+            takes_clients: false,
             state: State::Alive,
             incarnation: 1,
             placed: true,

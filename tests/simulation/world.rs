@@ -578,6 +578,7 @@ impl World {
             id: Arc::from(&*id),
             peer_address: Arc::from(&*address),
             client_address: Arc::from(&*address),
+            cluster_port: None,
             process: ProcessId::new(wall, self.rng.next_u64()),
         };
         let seeds = (0..self.settings.nodes).map(|seed| membership::Seed {

@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::cluster::{Company, Routing};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::Turn;
 use super::execution::{Call, Command, Session, script};
@@ -36,6 +37,7 @@ use crate::server::pushes::Pushes;
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::commands::CommandIndex;
+use crate::telemetry::protocols::Route;
 use crate::telemetry::trace;
 
 /// The size limit for commands that need no scope, and for buffering before authorization.
@@ -81,6 +83,13 @@ impl Connection {
     #[must_use]
     pub fn known_as(mut self, profile: Rc<Profile>) -> Self {
         self.session.profile = profile;
+        self
+    }
+
+    /// With `routing`, the connection is one to a cluster port.
+    #[must_use]
+    pub fn routed_by(mut self, routing: Option<Routing>) -> Self {
+        self.session.routing = routing.map(Box::new);
         self
     }
 
@@ -285,6 +294,37 @@ fn traced(session: &Session, name: &'static str) -> trace::Request {
     trace::Request::new(trace::Protocol::Redis { database }, name)
 }
 
+/// Counts a request on a cluster port by where its first key is. The error redirects the client.
+#[inline(never)]
+fn route<S: KeyService>(
+    service: &S,
+    command: &Command,
+    args: Args<'_>,
+    session: &mut Session,
+    is_alone: bool,
+) -> Result<(), Error> {
+    // EXEC runs requests that were routed when they were queued.
+    let (Some(routing), None) = (&mut session.routing, &session.exec) else {
+        return Ok(());
+    };
+    let Some(key) = command.routing_key(args) else {
+        return Ok(());
+    };
+    let company = match (&session.watched, &session.queue) {
+        (None, None) if is_alone => Company::Alone,
+        (None, None) => Company::Pipeline,
+        (None, Some(queue)) if queue.is_refused || queue.requests.count() == 0 => Company::Pipeline,
+        _ => Company::Transaction,
+    };
+    let routed = routing.route(key, company, || service.uptime());
+    if let Some(route) = *routed.as_ref().unwrap_or(&Some(Route::Moved))
+        && let Some(core) = service.counters().get(service.core_index())
+    {
+        core.protocols.routes[route as usize].add(1);
+    }
+    routed.map(drop)
+}
+
 /// Authorizes a request, then runs or queues it. An error means that it did neither.
 #[inline(always)]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
@@ -322,6 +362,15 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         && pushing::intercept(command, args, session, &mut pipeline.responses)?
     {
         return Ok(Handled::Done(length));
+    }
+    if session.routing.is_some() {
+        route(
+            service,
+            command,
+            args,
+            session,
+            pipeline.responses.is_for_lone_request,
+        )?;
     }
     if session.queues(command, args, budget)? {
         // It gets its span when EXEC runs it.
@@ -529,10 +578,17 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
         Some(&self.session.messaging.as_ref()?.pushes)
     }
 
-    /// A new connection would lack the transaction.
+    /// A new connection would lack the transaction. A client that routes by slots would come back, and
+    /// is redirected instead.
     #[inline]
     fn must_stay_open(&self) -> bool {
-        self.session.queue.is_some() || self.session.watched.is_some()
+        self.session.queue.is_some()
+            || self.session.watched.is_some()
+            || self
+                .session
+                .routing
+                .as_ref()
+                .is_some_and(|it| it.redirects())
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {

@@ -9,6 +9,7 @@
 //! | [`table`] | one row for each command |
 //! | [`commands`] | one function for each command, by family |
 //! | [`execution`] | runs a command: alone, on many keys, in a transaction or in a script |
+//! | [`cluster`] | the slot map, and redirects |
 //! | [`messaging`] | subscriptions and client tracking |
 //! | [`render`], [`lua`] | outcomes as replies; the script interpreter |
 //! | [`time`], [`decimal`] | expiries, decimal numbers |
@@ -19,6 +20,7 @@
 //! [`Decision`](execution::Decision), and then also works in transactions and scripts. A test in
 //! `reference.rs` writes the reference page from the table.
 
+pub mod cluster;
 mod commands;
 mod connection;
 mod decimal;

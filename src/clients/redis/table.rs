@@ -2,8 +2,8 @@
 
 use super::commands::sorted_sets::{combine, ranges};
 use super::commands::{
-    client, connection, expiry, hashes, keys, leases, lists, monitoring, moves, numbers, pubsub,
-    replication, scripts, server, sets, sorted_sets, strings, transactions,
+    client, cluster, connection, expiry, hashes, keys, leases, lists, monitoring, moves, numbers,
+    pubsub, replication, scripts, sentinel, server, sets, sorted_sets, strings, transactions,
 };
 use super::execution::command::Combine::{AllOk, Array, Count};
 use super::execution::command::Group::{
@@ -40,12 +40,16 @@ const COMMANDS: &[Command] = &[
         "Returns the caller's identity (WHOAMI).").needs(Read, NoKeys),
     row(Strings, "append key value", OnKey(strings::append),
         "Appends to a value, creating it if it is missing.").needs(Write, One),
+    row(Connection, "asking", Handler(connection::ok),
+        "Has no effect: every port serves all keys."),
     row(Connection, "auth [user] password", Handler(connection::ok),
         "Authenticates with a token, or with a user name and password.").logs_in().changes_session(),
     row(Connection, "client subcommand [argument ...]", Handler(client::client),
         "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO), or controls its client-side cache (TRACKING, CACHING, TRACKINGINFO, GETREDIR). With the admin scope, lists or closes the connections of the node (LIST, KILL).").needs_admin_for(&["list", "kill"]),
+    row(Server, "cluster subcommand [key]", Handler(cluster::cluster),
+        "Returns the slot map (SLOTS, SHARDS, NODES, INFO, MYID, MYSHARDID), or a key's slot (KEYSLOT). Only on a cluster port.").needs(Read, NoKeys),
     row(Server, "command [subcommand [argument ...]]", Handler(server::command),
-        "Describes the supported commands (INFO, DOCS, LIST, COUNT)."),
+        "Describes the supported commands (INFO, DOCS, LIST, COUNT, GETKEYS)."),
     row(Server, "config get [pattern ...]", Handler(server::config),
         "Returns the few parameters that clients and benchmarks ask for.").needs(Read, NoKeys),
     row(Keys, "copy source destination [DB number] [REPLACE]", Across(moves::copy),
@@ -242,6 +246,8 @@ const COMMANDS: &[Command] = &[
         "Stores the result of SDIFF.").needs(Write, All).returns(Always),
     row(Connection, "select database", Handler(connection::select),
         "Selects a database from 0 to 15.").changes_session(),
+    row(Server, "sentinel subcommand [name]", Handler(sentinel::sentinel),
+        "Names this node as the primary (GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS), without others (REPLICAS, SENTINELS). Not on a cluster port.").needs(Read, NoKeys),
     row(Strings, "set key value [NX|XX|IFEQ value|IFNE value] [GET] [KEEPTTL|EX|PX|EXAT|PXAT time]", OnKey(strings::set),
         "Stores a value, optionally with a condition and an expiry.").needs(Write, One).returns(IfAsked),
     row(Strings, "setex key seconds value", OnKey(strings::setex),

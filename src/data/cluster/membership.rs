@@ -33,7 +33,8 @@
 //! - The same calls with the same seed produce the same actions, byte for byte.
 //!
 //! See [`founding`] for **forming a cluster**, [`twins`] for **duplicate node ids**,
-//! [`returning`] for **restarting from a snapshot** and [`incompatible`] for **other releases**.
+//! [`returning`] for **restarting from a snapshot**, [`incompatible`] for **other releases** and
+//! [`watching`] for **clients of Redis Cluster**.
 //!
 //! **A slow peer.** Each heartbeat, a node pings a few members in shuffled round-robin order
 //! (section 4.3), skipping any that just pinged it. A member that does not answer within half a
@@ -104,6 +105,7 @@ mod tag_log;
 mod tag_log_fields;
 mod time;
 mod twins;
+mod watching;
 
 use clearing::Cleared;
 pub use clearing::{CoresKnow, knows_mark};
@@ -119,6 +121,8 @@ use returning::Remembered;
 pub use tag_log::{BATCH_TAGS_MAX, Position, TagBatch, TagLog, Tags};
 use time::Clocks;
 use twins::Rival;
+pub use watching::ClusterPort;
+use watching::Watch;
 
 /// Maximum known members, including this node and Left members not yet forgotten.
 pub const MEMBERS_MAX: usize = 1024;
@@ -203,6 +207,8 @@ pub struct Identity {
     pub peer_address: Arc<str>,
     /// Where clients reach it.
     pub client_address: Arc<str>,
+    /// Where clients of Redis Cluster reach it, if slots lead them there.
+    pub cluster_port: Option<Arc<ClusterPort>>,
     /// The process running as this node.
     pub process: ProcessId,
 }
@@ -459,6 +465,7 @@ struct Said {
     founding: RosterId,
     /// Its membership digest; 0 if it sends none.
     digest: u64,
+    watch: Watch,
 }
 
 /// A member probed in this round.
@@ -585,6 +592,7 @@ impl Membership {
         if self.now_ms >= self.next_gossip_ms {
             self.gossip(rng);
         }
+        self.watch();
         self.expire_incompatible();
         self.look_for_cluster();
         self.mind_remembered();
@@ -600,6 +608,7 @@ impl Membership {
         let is_quiet = self.me.state == State::Alive
             && self.joined
             && !self.asks_rival()
+            && (!self.watches() || self.others.is_empty())
             && self.relayed_pings.is_empty()
             && self.round.iter().all(answered)
             && self.others.values().all(alive)

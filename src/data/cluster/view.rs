@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::membership::{Member, Membership, PROTOCOL, ProcessId, Roster, Stage, State, Terms};
+use super::membership::{
+    ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, Stage, State, Terms,
+};
 use super::placement::{Placed, Ring, Table};
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, Version};
@@ -57,6 +59,10 @@ pub struct Node {
     pub process: ProcessId,
     /// Where clients reach it.
     pub client_address: Arc<str>,
+    /// Where clients of Redis Cluster reach it.
+    pub cluster_port: Option<Arc<ClusterPort>>,
+    /// See [`Membership::takes_clients`].
+    pub takes_clients: bool,
     /// Its liveness.
     pub state: State,
     /// Its SWIM incarnation, raised by restarts and refutations.
@@ -74,7 +80,7 @@ pub struct Node {
 }
 
 impl Node {
-    fn new(member: &Member, placed: bool) -> Self {
+    fn new(member: &Member, membership: &Membership) -> Self {
         Self {
             id: Arc::clone(&member.identity.id),
             hash: NodeHash::of(&member.identity.id),
@@ -82,9 +88,11 @@ impl Node {
             peer_ip: member.ip,
             process: member.identity.process,
             client_address: Arc::clone(&member.identity.client_address),
+            cluster_port: member.identity.cluster_port.clone(),
+            takes_clients: membership.takes_clients(member),
             state: member.state,
             incarnation: member.incarnation,
-            placed,
+            placed: membership.may_own(&member.identity.id),
             holding: member.standing.holding,
             draining: member.standing.draining,
             protocol: member.standing.protocol,
@@ -120,7 +128,7 @@ impl Views {
             .filter(|member| member.state != State::Left)
             .filter_map(|member| {
                 let id = &member.identity.id;
-                let node = Node::new(member, membership.may_own(id));
+                let node = Node::new(member, membership);
                 Some((self.number(id)?, node))
             })
             .collect();
@@ -311,6 +319,8 @@ impl View {
             peer_ip: None,
             process: ProcessId::default(),
             client_address: Arc::from(""),
+            cluster_port: None,
+            takes_clients: false,
             state: State::Alive,
             incarnation: 0,
             placed: true,

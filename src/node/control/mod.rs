@@ -58,6 +58,9 @@ const WAITING_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// its last tick.
 const HANDED_OVER_TICKS: u32 = 3;
 
+/// How long a draining node waits at most for clients of Redis Cluster to refresh their maps.
+const REDIRECT_HEARTBEATS_MAX: u64 = 10;
+
 /// The shortest and the longest time between two ticks, and the longest while the thread is idle.
 const TICK_MIN: Duration = Duration::from_millis(5);
 const TICK_MAX: Duration = Duration::from_millis(100);
@@ -97,6 +100,8 @@ pub struct Control {
     handing_over: Cell<Option<u32>>,
     /// When the drain began, by the boot clock.
     drain_began_ms: Cell<u64>,
+    /// How many requests the cluster ports have had, and how long into the drain that last changed.
+    cluster_requests: Cell<(u64, u64)>,
     wall_is_wrong: Cell<bool>,
 
     clearing: Clearing,
@@ -144,6 +149,7 @@ impl Control {
             joined: Cell::new(None),
             handing_over: Cell::new(None),
             drain_began_ms: Cell::new(0),
+            cluster_requests: Cell::default(),
             wall_is_wrong: Cell::new(false),
 
             clearing: Clearing::default(),
@@ -278,8 +284,10 @@ impl Control {
         let unsent =
             counts.map(|counts| counts.unsent - if are_late { counts.in_flight } else { 0 });
         let unsent: u64 = unsent.sum();
-        let can_go =
-            unsent == 0 && self.membership.borrow().is_followed() && self.view().can_spare_me();
+        let can_go = !self.awaits_cluster_clients(draining_ms)
+            && unsent == 0
+            && self.membership.borrow().is_followed()
+            && self.view().can_spare_me();
         let ticks = if can_go { ticks + 1 } else { 0 };
         if ticks < HANDED_OVER_TICKS {
             return self.handing_over.set(Some(ticks));
@@ -295,6 +303,22 @@ impl Control {
             false => tracing::info!("drained: all data is replicated on other nodes"),
         }
         let _ = self.node.events.send(Event::HandedOver);
+    }
+
+    /// Whether clients of Redis Cluster still send requests here, and could be redirected. They would
+    /// otherwise learn of this node's leaving from a broken connection.
+    fn awaits_cluster_clients(&self, draining_ms: u64) -> bool {
+        let cores = self.node.counters.iter();
+        let routes = cores.flat_map(|core| &core.protocols.routes);
+        let requests = routes.map(|route| route.get()).sum();
+        if requests != self.cluster_requests.get().0 {
+            self.cluster_requests.set((requests, draining_ms));
+        }
+        let heartbeat_ms = self.node.settings.heartbeat.as_millis() as u64;
+        requests > 0
+            && draining_ms < self.cluster_requests.get().1 + heartbeat_ms
+            && draining_ms < REDIRECT_HEARTBEATS_MAX * heartbeat_ms
+            && self.view().nodes().any(|(_, node)| node.takes_clients)
     }
 
     /// Tells the main thread once no message is in flight, or after a heartbeat.
@@ -327,7 +351,10 @@ impl Control {
             let cores = self.node.cluster_counts.iter();
             let cores = cores.map(|counts| counts.read().known);
             let cores = cores.reduce(CoresKnow::with).unwrap_or_default();
+            let mut counts = self.node.cluster_counts.iter();
+            let is_behind = counts.any(|counts| counts.read().behind > 0);
             self.drive(|membership, now, rng| {
+                membership.set_behind(is_behind, rng);
                 membership.tick(now, rng);
                 membership.mind_marks(now, cores);
                 membership.follow(now, rng, followed, holding);

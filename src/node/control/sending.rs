@@ -122,7 +122,8 @@ impl Control {
         {
             tracing::error!(
                 %address,
-                "incompatible peer: it runs a release that cannot form a cluster with this one"
+                placement = self.node.settings.placement.name(),
+                "incompatible peer: it runs a release that cannot form a cluster with this one, or has another HYPERCACHE_PLACEMENT"
             );
         }
         self.follow_membership();

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::Core;
 use super::sampling::Source;
+use crate::clients::redis::cluster::Routing;
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
@@ -30,6 +31,28 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
     Connection: close\r\n\r\n\
     {\"error\":\"too many connections; try again\",\"code\":\"INTERNAL\"}";
 
+/// A port that clients connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientPort {
+    Http,
+    Redis,
+    /// The one for clients of Redis Cluster that all cores share.
+    Seed,
+    /// The one for clients of Redis Cluster that a core has to itself.
+    OfCore,
+    Memcached,
+}
+
+impl ClientPort {
+    fn protocol(self) -> ClientProtocol {
+        match self {
+            Self::Http => ClientProtocol::Http,
+            Self::Redis | Self::Seed | Self::OfCore => ClientProtocol::Redis,
+            Self::Memcached => ClientProtocol::Memcached,
+        }
+    }
+}
+
 pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
     Deadlines::new(Timeouts {
         read: OVER_LIMIT_TIMEOUT,
@@ -40,20 +63,20 @@ pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
 }
 
 impl Core {
-    pub(super) async fn accept(self: Rc<Self>, protocol: ClientProtocol, listener: Listener) {
-        server::accept(listener, protocol.name(), async |stream, from| {
+    pub(super) async fn accept(self: Rc<Self>, port: ClientPort, listener: Listener) {
+        server::accept(listener, port.protocol().name(), async |stream, from| {
             self.note_activity();
             let others = self.node.connections.fetch_add(1, Ordering::Relaxed);
             if others >= self.node.settings.connections {
                 self.node.connections.fetch_sub(1, Ordering::Relaxed);
                 self.counters.connections_refused.add(1);
-                return self.serve_over_limit(protocol, stream);
+                return self.serve_over_limit(port, stream);
             }
             self.counters.connections_accepted.add(1);
-            let is_chosen = CHOSEN_PORTS.contains(&from.port());
+            let is_chosen = port == ClientPort::OfCore || CHOSEN_PORTS.contains(&from.port());
             match self.node.balancer.place(self.id, is_chosen) {
-                core if core == self.id => self.open_connection(protocol, stream),
-                core => self.pass_on(protocol, stream, core),
+                core if core == self.id => self.open_connection(port, stream),
+                core => self.pass_on(port, stream, core),
             }
         })
         .await;
@@ -61,14 +84,14 @@ impl Core {
 
     /// Serves a connection above the limit for a moment, if it may be a liveness probe. Else closes
     /// it.
-    fn serve_over_limit(self: &Rc<Self>, protocol: ClientProtocol, mut stream: Stream) {
-        if protocol == ClientProtocol::Http && self.over_limit.open() < OVER_LIMIT_MAX {
+    fn serve_over_limit(self: &Rc<Self>, port: ClientPort, mut stream: Stream) {
+        if port == ClientPort::Http && self.over_limit.open() < OVER_LIMIT_MAX {
             let watch = self.over_limit.watch(stream.aborter());
-            self.serve(protocol, stream, watch, true);
+            self.serve(port, stream, watch, true);
         } else if self.access.security().tls(ListenerKind::Client).is_none() {
             // Without TLS the reason can be sent without waiting.
             stream.discard_now();
-            let _ = stream.write_now(match protocol {
+            let _ = stream.write_now(match port.protocol() {
                 ClientProtocol::Http => TOO_MANY_CONNECTIONS,
                 ClientProtocol::Redis => redis::TOO_MANY_CONNECTIONS,
                 ClientProtocol::Memcached => memcached::TOO_MANY_CONNECTIONS,
@@ -78,8 +101,8 @@ impl Core {
     }
 
     /// Serves a connection that is counted to this core.
-    fn open_connection(self: &Rc<Self>, protocol: ClientProtocol, stream: Stream) {
-        if protocol != ClientProtocol::Http {
+    fn open_connection(self: &Rc<Self>, port: ClientPort, stream: Stream) {
+        if port != ClientPort::Http {
             // These connections have no idle timeout that would end a dead one.
             stream.keep_alive();
         }
@@ -88,15 +111,15 @@ impl Core {
         self.counters
             .connections_open
             .set(self.deadlines.open() as u64);
-        self.serve(protocol, stream, watch, false);
+        self.serve(port, stream, watch, false);
     }
 
     /// Hands a connection to another core, to which it is counted already.
-    fn pass_on(&self, protocol: ClientProtocol, stream: Stream, core: CoreId) {
+    fn pass_on(&self, port: ClientPort, stream: Stream, core: CoreId) {
         match stream.into_std() {
             Ok(stream) => {
                 self.counters.connections_moved.add(1);
-                self.send(core, CoreMessage::Adopt(protocol, stream));
+                self.send(core, CoreMessage::Adopt(port, stream));
             }
             // There are too many open files.
             Err(error) => {
@@ -108,11 +131,11 @@ impl Core {
     }
 
     /// Takes over a connection that another core has accepted.
-    pub(super) fn adopt(self: &Rc<Self>, protocol: ClientProtocol, stream: std::net::TcpStream) {
+    pub(super) fn adopt(self: &Rc<Self>, port: ClientPort, stream: std::net::TcpStream) {
         self.node.balancer.arrived(self.id);
         match Stream::from_std(stream) {
             // Unless the listener has closed meanwhile.
-            Ok(stream) if !self.deadlines.stopping() => self.open_connection(protocol, stream),
+            Ok(stream) if !self.deadlines.stopping() => self.open_connection(port, stream),
             _ => self.end_counted(self.id),
         }
     }
@@ -126,17 +149,11 @@ impl Core {
 
     /// A task keeps the memory of its largest state for life. So the handshake has a task of its
     /// own, and so has each pair of protocol and transport.
-    fn serve(
-        self: &Rc<Self>,
-        protocol: ClientProtocol,
-        stream: Stream,
-        watch: Watch,
-        is_over_limit: bool,
-    ) {
+    fn serve(self: &Rc<Self>, port: ClientPort, stream: Stream, watch: Watch, is_over_limit: bool) {
         let security = self.access.security();
         let Some(tls) = security.tls(ListenerKind::Client).cloned() else {
             let session = Session::in_the_clear(ListenerKind::Client);
-            return self.speak(protocol, session, stream, watch, is_over_limit);
+            return self.speak(port, session, stream, watch, is_over_limit);
         };
         let core = Rc::clone(self);
         runtime::spawn(async move {
@@ -146,13 +163,13 @@ impl Core {
                 return core.closed(is_over_limit);
             };
             let session = Session::over_tls(ListenerKind::Client, &stream, &security);
-            core.speak(protocol, session, stream, watch, is_over_limit);
+            core.speak(port, session, stream, watch, is_over_limit);
         });
     }
 
     fn speak(
         self: &Rc<Self>,
-        protocol: ClientProtocol,
+        port: ClientPort,
         session: Session,
         stream: impl Transport + 'static,
         watch: Watch,
@@ -162,17 +179,20 @@ impl Core {
         // A connection above the limit is no client's, and has its slot among other deadlines.
         let slot = (!is_over_limit).then(|| watch.slot());
         if slot.is_some() {
-            self.register.add(protocol, &session, &watch);
+            self.register.add(port.protocol(), &session, &watch);
         }
-        match protocol {
+        match port.protocol() {
             ClientProtocol::Http => self.spawn_connection(slot, move |core| {
                 core.serve_http(session, stream, watch, is_over_limit)
             }),
-            ClientProtocol::Redis => self.spawn_connection(slot, |core| {
+            ClientProtocol::Redis => self.spawn_connection(slot, move |core| {
+                let slot_map = core.slot_map.clone().filter(|_| port != ClientPort::Redis);
+                let routing = slot_map.map(|map| Routing::new(map, port == ClientPort::OfCore));
                 let shared = Rc::clone(&core.redis);
                 let protocol = redis::Connection::new(&shared.limits)
                     .within(core.node.settings.buffer_limit.0)
-                    .known_as(core.register.profile(&watch));
+                    .known_as(core.register.profile(&watch))
+                    .routed_by(routing);
                 core.serve_keys(protocol, shared, session, stream, watch)
             }),
             ClientProtocol::Memcached => self.spawn_connection(slot, |core| {

@@ -57,7 +57,7 @@ mod ticks;
 mod tracking;
 mod transfer;
 
-pub use accept::OVER_LIMIT_MAX;
+pub use accept::{ClientPort, OVER_LIMIT_MAX};
 pub use other_cores::{SCANS_MAX, mailbox_capacity};
 
 use std::cell::{Cell, RefCell};
@@ -71,10 +71,10 @@ use super::messages::{CoreMessage, Event, Task};
 use super::security::Security;
 use super::{LocalNode, limits};
 use crate::budget::{Budget, CopyBudget, CoreBudget};
-use crate::clients::ClientProtocol;
 use crate::clients::http::HttpFormat;
 use crate::clients::memcached::MemcachedFormat;
 use crate::clients::redis::RedisFormat;
+use crate::clients::redis::cluster::{CurrentMap, SlotMap};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::Checkpoint;
@@ -152,6 +152,8 @@ pub struct Core {
     memcached: Rc<Shared<MemcachedFormat>>,
     deadlines: Rc<Deadlines>,
     register: Register,
+    /// Only on a node with a cluster port.
+    slot_map: Option<Rc<CurrentMap>>,
     /// Of connections above the limit.
     over_limit: Rc<Deadlines>,
     handshakes: Rc<Handshakes>,
@@ -213,6 +215,15 @@ impl Core {
         );
         let polling = Polling::new(&node, &view, &dialing, &client_budget, &counters);
         (cluster.local_mut().shard_mut()).log_changes(&node.change_logs[id.index()]);
+        let slot_map = node.cluster_port.as_ref();
+        let slot_map = slot_map.map(|own| {
+            CurrentMap::new(
+                id,
+                cores,
+                settings.heartbeat,
+                SlotMap::of(&view, own, settings),
+            )
+        });
         Rc::new(Self {
             id,
             cores,
@@ -243,6 +254,7 @@ impl Core {
             memcached: Shared::counting(limits::clients(settings), client_budget, &counters),
             deadlines: Deadlines::new(timeouts),
             register: Register::default(),
+            slot_map,
             over_limit: accept::over_limit_deadlines(timeouts),
             handshakes: Handshakes::new(handshakes_max),
             listings: Credits::new(SCANS_MAX),
@@ -275,13 +287,13 @@ impl Core {
 
     pub async fn run(
         self: Rc<Self>,
-        listeners: Vec<(ClientProtocol, Listener)>,
+        listeners: Vec<(ClientPort, Listener)>,
         peer_listener: Listener,
         mut inbox: Receiver<CoreMessage>,
     ) {
         let closers: Vec<_> = listeners.iter().map(|(_, one)| one.aborter()).collect();
-        for (protocol, listener) in listeners {
-            runtime::spawn(Rc::clone(&self).accept(protocol, listener));
+        for (port, listener) in listeners {
+            runtime::spawn(Rc::clone(&self).accept(port, listener));
         }
         runtime::spawn(PeerService::accept(Rc::clone(&self), peer_listener));
         runtime::spawn(Rc::clone(&self).prefetch_for_all());
@@ -298,7 +310,7 @@ impl Core {
                         self.run_for(task, reply_to, self.meter.began_at(&piece));
                     }
                     CoreMessage::Done(task, reply_to) => self.task_returned(task, reply_to),
-                    CoreMessage::Adopt(protocol, stream) => self.adopt(protocol, stream),
+                    CoreMessage::Adopt(port, stream) => self.adopt(port, stream),
                     CoreMessage::View(known, _) => {
                         let (view, tag_marks) = *known;
                         self.follow_tag_marks(tag_marks);
@@ -417,6 +429,9 @@ impl Core {
             .set_view(Arc::clone(&view), self.now());
         self.peer_links.follow(self, &view);
         self.follow_subscribers(&view);
+        if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port) {
+            current.set(SlotMap::of(&view, own, &self.node.settings));
+        }
         self.publish();
         self.meter.end(piece);
     }

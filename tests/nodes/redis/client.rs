@@ -24,7 +24,11 @@ pub struct Client<S = TcpStream>(pub BufReader<S>);
 
 impl Client {
     pub fn of(node: &Node) -> Self {
-        let stream = TcpStream::connect(node.serving["redis"].as_str().unwrap()).unwrap();
+        Self::at(node.serving["redis"].as_str().unwrap())
+    }
+
+    pub fn at(address: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(GUARD)).unwrap();
         stream.set_write_timeout(Some(GUARD)).unwrap();
         stream.set_nodelay(true).unwrap();

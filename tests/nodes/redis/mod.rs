@@ -2,6 +2,7 @@
 
 pub mod client;
 mod client_list;
+mod cluster_mode;
 pub mod collections;
 mod connections;
 mod errors;

@@ -32,7 +32,7 @@ pub fn hello(call: Call<'_, '_>) -> Called {
     };
     push_pair(out, "server", server);
     push_pair(out, "version", version);
-    push_pair(out, "mode", "standalone");
+    push_pair(out, "mode", session.mode());
     push_pair(out, "role", "master");
     push_bulk(out, b"proto");
     push_integer(out, resp.number());

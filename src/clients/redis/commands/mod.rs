@@ -1,6 +1,7 @@
 //! The function of each command, by family. The [`table`](super::table) has their rows.
 
 pub mod client;
+pub mod cluster;
 mod collection;
 pub mod connection;
 pub mod expiry;
@@ -14,6 +15,7 @@ pub mod numbers;
 pub mod pubsub;
 pub mod replication;
 pub mod scripts;
+pub mod sentinel;
 pub mod server;
 pub mod sets;
 pub mod sorted_sets;

@@ -39,7 +39,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
     let lines: &[&str] = &[
         "# Server",
         &format!("redis_version:{REDIS_VERSION}"),
-        "redis_mode:standalone",
+        &format!("redis_mode:{}", call.session.mode()),
         &format!("arch_bits:{}", usize::BITS),
         &format!("process_id:{}", std::process::id()),
         &format!("run_id:{}", run_id.escape_ascii()),
@@ -82,7 +82,10 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("used_cpu_sys:{:.6}", usage.system_cpu.as_secs_f64()),
         &format!("used_cpu_user:{:.6}", usage.user_cpu.as_secs_f64()),
         "# Cluster",
-        "cluster_enabled:0",
+        &format!(
+            "cluster_enabled:{}",
+            u8::from(call.session.routing.is_some())
+        ),
         "# Keyspace",
         &keyspace_lines(&call),
     ];
@@ -232,9 +235,6 @@ pub fn equivalent(name: &[u8]) -> Option<&'static str> {
     Some(match name.to_ascii_lowercase().as_slice() {
         b"save" | b"bgsave" | b"bgrewriteaof" | b"lastsave" => {
             "with HYPERCACHE_SNAPSHOT_DIR, a node saves its items when it shuts down"
-        }
-        b"cluster" | b"sentinel" => {
-            "every node serves all keys; see GET /cluster/members on the management port"
         }
         b"replicaof" | b"slaveof" | b"failover" | b"sync" | b"psync" => {
             "nodes replicate on their own; set HYPERCACHE_SEEDS to join a cluster"

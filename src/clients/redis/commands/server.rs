@@ -3,6 +3,7 @@
 use crate::auth::Scope;
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan;
+use crate::clients::redis::execution::command::Group;
 use crate::clients::redis::execution::flush::flush;
 use crate::clients::redis::execution::{Call, Called, Command};
 use crate::clients::redis::reply::{
@@ -102,22 +103,37 @@ pub fn config(call: Call<'_, '_>) -> Called {
 /// COMMAND
 pub fn command(call: Call<'_, '_>) -> Called {
     let (args, resp, commands) = (call.args, call.session.resp, call.table.commands);
+    let is_cluster = call.session.routing.is_some();
     let out = &mut call.pipeline.responses.bytes;
     match args.get(1).to_ascii_uppercase().as_slice() {
         b"" | b"INFO" if args.len() <= 2 => {
             push_array(out, commands.len());
             for command in commands {
-                push_command(out, command);
+                push_command(out, command, is_cluster);
             }
         }
         b"INFO" => {
             push_array(out, args.len() - 2);
             for name in args.from(2) {
                 match (call.table.find)(name) {
-                    Ok(command) => push_command(out, command),
+                    Ok(command) => push_command(out, command, is_cluster),
                     Err(_) => push_null(out, resp),
                 }
             }
+        }
+        b"GETKEYS" if args.len() > 2 => {
+            let request = args.without(2);
+            let command = (call.table.find)(request.get(0));
+            let command = command.map_err(|_| Error::new("Invalid command specified"))?;
+            command
+                .check(request.len())
+                .map_err(|_| Error::new("Invalid number of arguments specified for command"))?;
+            let keys = command.named_keys(request);
+            if keys.is_empty() && !command.is_script_without_keys(request) {
+                return Err(Error::new("The command has no key arguments"));
+            }
+            push_array(out, keys.len());
+            keys.iter().for_each(|key| push_bulk(out, key));
         }
         b"COUNT" => push_integer(out, commands.len() as i64),
         b"LIST" if args.len() > 2 => return Err(Error::new("COMMAND LIST takes no filter here")),
@@ -139,26 +155,36 @@ pub fn command(call: Call<'_, '_>) -> Called {
         }
         _ => {
             return Err(Error::new(
-                "COMMAND supports only INFO, DOCS, LIST and COUNT",
+                "COMMAND supports only INFO, DOCS, LIST, COUNT and GETKEYS",
             ));
         }
     }
     Ok(None)
 }
 
-fn push_command(out: &mut Vec<u8>, command: &Command) {
+/// Cluster clients expect the four lists that Redis 7 has added: categories, tips, key specifications
+/// and subcommands. They may be empty.
+fn push_command(out: &mut Vec<u8>, command: &Command, is_cluster: bool) {
+    let lists = if is_cluster { 4 } else { 0 };
     let (arity, keys) = command.described();
-    push_array(out, 6);
+    push_array(out, 6 + lists);
     push_bulk(out, command.name.as_bytes());
     push_integer(out, arity);
-    push_array(out, 1);
-    match command.writes() {
-        true => push_word(out, "write"),
-        false => push_word(out, "readonly"),
-    }
+    let flags = [
+        Some(if command.writes() {
+            "write"
+        } else {
+            "readonly"
+        }),
+        (command.group == Group::PubSub).then_some("pubsub"),
+        command.has_movable_keys().then_some("movablekeys"),
+    ];
+    push_array(out, flags.iter().flatten().count());
+    flags.iter().flatten().for_each(|flag| push_word(out, flag));
     for place in keys {
         push_integer(out, place);
     }
+    (0..lists).for_each(|_| push_array(out, 0));
 }
 
 /// Writes a COMMAND DOCS entry for redis-cli's help and hints. It requires all these fields.

@@ -325,6 +325,31 @@ impl Command {
         })
     }
 
+    /// The key by which clients of Redis Cluster route the request, if it has any.
+    #[inline]
+    pub fn routing_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+        let has_none = matches!(self.keys, Keys::None | Keys::Database);
+        let key = (!has_none && !self.is_script_without_keys(args)).then(|| self.key(args));
+        key.filter(|key| !key.is_empty())
+    }
+
+    /// All keys that the request names.
+    pub fn named_keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
+        match self.keys {
+            Keys::Database => Vec::new(),
+            Keys::OfScript => counted_keys(args, 2).map(|place| args.get(place)).collect(),
+            _ => self.concerns(args).collect(),
+        }
+    }
+
+    /// Whether only the request tells where its keys are.
+    pub fn has_movable_keys(&self) -> bool {
+        matches!(
+            self.keys,
+            Keys::OfScript | Keys::Counted | Keys::OneAndCounted
+        )
+    }
+
     /// Whether [`Command::key`] is the only key that the request can access.
     #[inline]
     pub fn has_one_key(&self, args: Args<'_>) -> bool {

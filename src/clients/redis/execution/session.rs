@@ -9,6 +9,7 @@ use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::keys;
+use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::messaging::{Messaging, Tracking};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
@@ -47,6 +48,8 @@ pub struct Session {
     pub watched: Option<Box<Watched>>,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
+    /// Only on a cluster port.
+    pub routing: Option<Box<Routing>>,
 }
 
 impl Session {
@@ -58,6 +61,14 @@ impl Session {
     #[inline(always)]
     pub fn stored<'k>(&self, key: &'k [u8]) -> Result<Cow<'k, [u8]>, Error> {
         Ok(keys::stored(&self.database, key)?)
+    }
+
+    /// The server's mode, as HELLO and INFO name it.
+    pub fn mode(&self) -> &'static str {
+        match self.routing {
+            Some(_) => "cluster",
+            None => "standalone",
+        }
     }
 
     /// `None` while CLIENT TRACKING is off.
@@ -103,6 +114,7 @@ impl Session {
             profile: Rc::clone(&self.profile),
             last_command: self.last_command,
             commands: self.commands,
+            routing: self.routing.take(),
             ..Self::default()
         };
     }

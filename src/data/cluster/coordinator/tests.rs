@@ -100,6 +100,8 @@ fn view_where(me: u16, count: u16, replication: u16, change: impl Fn(&mut Node))
             peer_ip: None,
             process: Default::default(),
             client_address: Arc::from("client:1"),
+            cluster_port: None,
+            takes_clients: false,
             state: State::Alive,
             incarnation: 1,
             placed: true,

@@ -50,6 +50,7 @@ impl Membership {
         }
         peer.silent_since_ms = self.now_ms;
         peer.clocks = Some(Clocks::told(message, self.clock.told().0));
+        said.watch.hear(self.now_ms);
         said.founding = message.founding;
         said.digest = message.digest;
         said.knows_me = said.knows_me || knows_me();

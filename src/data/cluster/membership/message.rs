@@ -8,10 +8,13 @@ use super::placing::PROTOCOL;
 use super::placing::{MARKS, Places, RosterId, Stage, Standing};
 use super::tag_log::{Position, TagBatch};
 use super::tag_log_fields::{self, BATCH, POSITIONS};
-use super::{ADDRESS_BYTES_MAX, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX};
+use super::{
+    ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
+};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
+use crate::hash::{CoreCount, Placement};
 use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};
 
 pub use crate::bytes::Malformed;
@@ -41,6 +44,7 @@ impl Update {
                 id,
                 peer_address: address,
                 client_address: Arc::from(""),
+                cluster_port: None,
                 process: ProcessId::default(),
             },
             ip: None,
@@ -141,14 +145,14 @@ pub enum Kind {
 /// The wire format. Numbers are little endian and strings are length-prefixed:
 ///
 /// ```text
-/// message   version u8 = 4, kind u8, joined u8, from identity, incarnation u64,
+/// message   version u8 = 4 (132 under slot placement), kind u8, joined u8, from identity, incarnation u64,
 ///           standing, founding u64, epoch u64, roster u64, places u8, cleared u64, time u64, wall u64,
 ///           [target text (ping request, indirect ack), incarnation u64 (indirect ack)],
 ///           count u16, update ×count, field ×any number
 /// update    identity, ip (16 bytes, IPv4 mapped; 0 for none), state u8, incarnation u64, standing,
 ///           places u8
 /// standing  life u64, sequence u32, epoch u64, target u64, attempt u32, copying u64, leavers u64,
-///           stage (2 bits), holding, draining, gone (1 bit each) in u8
+///           stage (2 bits), holding, draining, gone, behind (1 bit each) in u8
 /// identity  id text, peer address text, client address text, process u64
 /// text      length u16, UTF-8
 /// field     tag u8, length u16, payload; receivers skip unknown tags
@@ -171,6 +175,7 @@ pub enum Kind {
 /// | 11 | in a snapshot only: the number of its files, u64 |
 /// | 12, 13 | positions in the tag log, and one batch ([`tag_log_fields`]); both may repeat |
 /// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
+/// | 15 | one member's [`ClusterPort`]: 0 for the sender or 1 + its update's index u16, seed u16, cores u16, host text; the field may repeat |
 ///
 /// If the rosters have zones, places are sent only in field 6, because a release without zones
 /// would compute different owners from them.
@@ -178,7 +183,7 @@ impl Message {
     /// Appends the message, omitting updates beyond [`UPDATES_MAX`]. Overlong strings, which the
     /// settings reject, produce a message that every receiver refuses.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend([FORMAT, self.kind.code(), u8::from(self.joined)]);
+        out.extend([format(), self.kind.code(), u8::from(self.joined)]);
         self.from.encode(out);
         out.extend(self.incarnation.to_le_bytes());
         self.standing.encode(out);
@@ -234,6 +239,12 @@ impl Message {
                 out.extend(number.to_le_bytes());
             }
         }
+        let identities = updates.iter().map(|update| &update.identity);
+        for (identity, index) in std::iter::once(&self.from).chain(identities).zip(0..) {
+            if let Some(port) = &identity.cluster_port {
+                put_cluster_port(out, index, port);
+            }
+        }
         if self.wants_confirmation {
             out.extend([WANTS_CONFIRMATION, 0, 0]);
         }
@@ -262,16 +273,16 @@ impl Message {
     /// alike up to that address, and future ones must too.
     pub fn incompatible_sender(bytes: &[u8]) -> Option<Arc<str>> {
         let mut reader = Reader(bytes);
-        let [format, _kind, _joined] = reader.array().ok()?;
+        let [theirs, _kind, _joined] = reader.array().ok()?;
         reader.id().ok()?;
         let address = reader.text(ADDRESS_BYTES_MAX).ok()?;
-        (format != FORMAT).then_some(address)
+        (theirs != format()).then_some(address)
     }
 
     /// Decodes a message that fills all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(bytes);
-        if reader.u8()? != FORMAT {
+        if reader.u8()? != format() {
             return Err(Malformed);
         }
         let code = reader.u8()?;
@@ -345,6 +356,13 @@ impl Message {
                 WANTS_CONFIRMATION => message.wants_confirmation = true,
                 SNAPSHOT_FILES => message.snapshot_files = field.u64()?,
                 STAND_INS => message.stand_ins = field.u64()?,
+                CLUSTER_PORT => {
+                    let identity = match usize::from(field.u16()?).checked_sub(1) {
+                        None => &mut message.from,
+                        Some(index) => &mut updates.get_mut(index).ok_or(Malformed)?.identity,
+                    };
+                    identity.cluster_port = Some(Arc::new(field.cluster_port()?));
+                }
                 POSITIONS => {
                     while !field.0.is_empty() {
                         let position = tag_log_fields::decode_position(&mut field)?;
@@ -368,6 +386,15 @@ impl Message {
             }
         }
         Ok(message)
+    }
+}
+
+/// Nodes of different placements look for a key in different partitions. So their formats differ, and
+/// every release takes the other for an incompatible peer.
+fn format() -> u8 {
+    match Placement::chosen() {
+        Placement::Hash => FORMAT,
+        Placement::Slots => FORMAT | 0x80,
     }
 }
 
@@ -398,6 +425,8 @@ const TAG_NAMESPACES: u8 = 10;
 const SNAPSHOT_FILES: u8 = 11;
 /// Field tag: the number of marks that stand in for the tag log.
 const STAND_INS: u8 = 14;
+/// Field tag: a member's cluster port.
+const CLUSTER_PORT: u8 = 15;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.
@@ -457,6 +486,7 @@ const STAGE: u8 = 3;
 const HOLDING: u8 = 4;
 const DRAINING: u8 = 8;
 const GONE: u8 = 16;
+const BEHIND: u8 = 32;
 
 impl Standing {
     fn encode(&self, out: &mut Vec<u8>) {
@@ -476,7 +506,8 @@ impl Standing {
         let holding = if self.holding { HOLDING } else { 0 };
         let draining = if self.draining { DRAINING } else { 0 };
         let gone = if self.gone { GONE } else { 0 };
-        out.push(stage | holding | draining | gone);
+        let behind = if self.behind { BEHIND } else { 0 };
+        out.push(stage | holding | draining | gone | behind);
     }
 }
 
@@ -490,6 +521,14 @@ fn mapped(ip: IpAddr) -> Ipv6Addr {
 fn put_text(out: &mut Vec<u8>, text: &str) {
     out.extend(u16::try_from(text.len()).unwrap_or(u16::MAX).to_le_bytes());
     out.extend(text.as_bytes());
+}
+
+fn put_cluster_port(out: &mut Vec<u8>, index: u16, port: &ClusterPort) {
+    out.push(CLUSTER_PORT);
+    let length = 4 * size_of::<u16>() + port.host.len();
+    let numbers = [length as u16, index, port.seed, port.cores.get() as u16];
+    out.extend(numbers.into_iter().flat_map(u16::to_le_bytes));
+    put_text(out, &port.host);
 }
 
 /// Appends a field with the namespaces of the marks just appended, if any is a tag.
@@ -556,7 +595,16 @@ impl<'a> Reader<'a> {
             id: self.id()?,
             peer_address: self.text(ADDRESS_BYTES_MAX)?,
             client_address: self.text(ADDRESS_BYTES_MAX)?,
+            cluster_port: None,
             process: ProcessId(self.u64()?),
+        })
+    }
+
+    fn cluster_port(&mut self) -> Result<ClusterPort, Malformed> {
+        Ok(ClusterPort {
+            seed: self.u16()?,
+            cores: CoreCount::new(self.u16()?.into()).ok_or(Malformed)?,
+            host: self.id()?,
         })
     }
 
@@ -621,7 +669,7 @@ impl<'a> Reader<'a> {
             2 => Stage::Settled,
             _ => Stage::Ready,
         };
-        if flags & !(STAGE | HOLDING | DRAINING | GONE) != 0 {
+        if flags & !(STAGE | HOLDING | DRAINING | GONE | BEHIND) != 0 {
             return Err(Malformed);
         }
         Ok(Standing {
@@ -637,6 +685,7 @@ impl<'a> Reader<'a> {
             copying,
             holding: flags & HOLDING != 0,
             draining: flags & DRAINING != 0,
+            behind: flags & BEHIND != 0,
             gone: flags & GONE != 0,
             leavers,
         })

@@ -213,6 +213,8 @@ pub struct Standing {
     pub copying: u64,
     /// Whether it is going to leave.
     pub draining: bool,
+    /// Whether other nodes have left it behind. Only a node with a cluster port says so.
+    pub behind: bool,
     /// Whether it said goodbye. Lets the goodbye spread by gossip.
     pub gone: bool,
     /// A hash of the members it knows are draining; see [`Membership::leavers_agreed`].
@@ -272,6 +274,8 @@ impl Terms {
 /// This node's rebalance state.
 #[derive(Debug, Default)]
 pub(super) struct Placing {
+    /// See [`Standing::behind`].
+    pub(super) is_behind: bool,
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
     /// Rosters settled so far, including `base`; 0 before joining.
@@ -631,6 +635,7 @@ impl Membership {
         let (own, said) = (&self.placing, self.me.standing);
         let mut standing = said;
         standing.draining = own.draining;
+        standing.behind = own.is_behind;
         standing.leavers = self.leavers();
         if self.is_followed() {
             standing.epoch = own.epoch;

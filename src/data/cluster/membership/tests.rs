@@ -11,6 +11,7 @@ mod reached;
 mod recovery;
 mod returning;
 mod twins;
+mod watching;
 mod zones;
 
 const HEARTBEAT_MS: u64 = 1000;
@@ -45,6 +46,7 @@ fn identity_at(id: &str, address: &str) -> Identity {
         id: arc(id),
         peer_address: arc(address),
         client_address: arc("client:8080"),
+        cluster_port: None,
         process: process_at(address),
     }
 }
@@ -1410,6 +1412,10 @@ fn any_identity() -> impl Strategy<Value = Identity> {
         id: arc(&id),
         peer_address: arc(&peer),
         client_address: arc(&client),
+        cluster_port: crate::hash::CoreCount::new(process as usize % 2048).map(|cores| {
+            let (host, seed) = (arc(&id), (process >> 16) as u16);
+            Arc::new(ClusterPort { host, seed, cores })
+        }),
         process: ProcessId(process),
     })
 }
@@ -1471,6 +1477,7 @@ fn any_standing() -> impl Strategy<Value = Standing> {
                 copying: epoch,
                 holding,
                 draining,
+                behind: holding != draining,
                 gone: draining,
                 leavers,
             },

@@ -28,6 +28,7 @@ fn checkpoint() -> Checkpoint {
         id: Arc::from("n0"),
         peer_address: Arc::from("peer:1"),
         client_address: Arc::from("client:1"),
+        cluster_port: None,
         process: ProcessId(1),
     };
     let mut alone = Membership::new(config, me, 1, Vec::new(), 0);

@@ -1,0 +1,221 @@
+//! The slot map that a node announces: a pure function of its view.
+//!
+//! A slot names the first of its owners that [takes clients](Node::takes_clients), because that is
+//! where conditional writes are ordered. A *shard* is one core, or in a large cluster one node.
+//!
+//! **Redirects do not loop.** A node that takes clients redirects only to an owner that comes before
+//! it, and all nodes order the owners alike. One that takes none redirects to any node that does;
+//! [`super::route`] waits until that node knows.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use crate::clients::redis::lua::hash_of;
+use crate::cluster::membership::{ClusterPort, Stage};
+use crate::cluster::view::Node;
+use crate::cluster::{NodeIx, View};
+use crate::hash::{CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
+use crate::settings::Settings;
+use crate::slot::SLOT_COUNT;
+
+/// What a client takes for one primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shard {
+    /// Forty hexadecimal digits. They follow from the address, so all nodes agree on them.
+    pub id: String,
+    pub host: Arc<str>,
+    pub port: u16,
+    pub node: NodeIx,
+    /// `None` if it stands for all cores of its node.
+    pub core: Option<CoreId>,
+    pub takes_clients: bool,
+}
+
+impl Shard {
+    fn new(node: NodeIx, core: Option<CoreId>, at: &ClusterPort, takes_clients: bool) -> Self {
+        let offset = core.map_or(0, |core| 1 + core.index() as u16);
+        let port = at.seed.saturating_add(offset);
+        let id = hash_of(format!("{}:{port}", at.host).as_bytes());
+        Self {
+            id: id.escape_ascii().to_string(),
+            host: Arc::clone(&at.host),
+            port,
+            node,
+            core,
+            takes_clients,
+        }
+    }
+
+    /// Whether connections to this shard may arrive at that core.
+    #[inline]
+    pub fn has(&self, node: NodeIx, core: CoreId) -> bool {
+        self.node == node && self.core.is_none_or(|own| own == core)
+    }
+}
+
+/// What the map says of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// An index into [`SlotMap::shards`].
+    shard: u32,
+    /// Whether this node stores the partition.
+    pub is_stored: bool,
+    /// Whether this node may send a client to the shard.
+    pub may_redirect: bool,
+    /// Whether this node lists the partition's keys: the map names it, or would if all were well.
+    /// So a client that has not seen this node leave the map still finds every key.
+    pub is_listed: bool,
+}
+
+/// Which shard each slot is announced at.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SlotMap {
+    /// Those of all members, also of the ones that have no slots now.
+    pub shards: Vec<Shard>,
+    /// By partition.
+    entries: Box<[Entry]>,
+    pub me: NodeIx,
+    /// Whether slots tell where keys are. If not, one shard has them all.
+    pub routes: bool,
+    /// Whether this node is about to leave.
+    pub is_draining: bool,
+}
+
+impl SlotMap {
+    /// The map of a node that serves clients of Redis Cluster at `own`.
+    pub fn of(view: &View, own: &ClusterPort, settings: &Settings) -> Self {
+        let me = view.me();
+        if settings.placement == Placement::Hash {
+            let entry = Entry {
+                shard: 0,
+                is_stored: true,
+                may_redirect: false,
+                is_listed: true,
+            };
+            return Self {
+                shards: vec![Shard::new(me, None, own, true)],
+                entries: PartitionId::all().map(|_| entry).collect(),
+                me,
+                routes: false,
+                is_draining: false,
+            };
+        }
+        let mut members = Members::of(view, own, settings.redis_cluster_local_zone);
+        members.list.sort_by_key(|member| &member.node.id);
+        let cores = members.list.iter().map(|member| member.port.cores.get());
+        let is_per_core = cores.sum::<usize>() <= settings.redis_cluster_shards;
+        let (mut shards, mut firsts) = (Vec::new(), Vec::new());
+        for member in &members.list {
+            firsts.push(shards.len());
+            let shard = |core| Shard::new(member.ix, core, member.port, member.node.takes_clients);
+            match is_per_core {
+                true => shards.extend(member.port.cores.cores().map(Some).map(shard)),
+                false => shards.push(shard(None)),
+            }
+        }
+        let runs = (0..Placement::Slots.runs()).filter_map(PartitionId::new);
+        let runs = Vec::from_iter(runs.map(|first| members.entry(first)));
+        let entry = |partition: PartitionId| {
+            let (member, entry) = runs[partition.index() % runs.len()];
+            let core = Placement::Slots.core(partition, members.list[member].port.cores);
+            let shard = firsts[member] + if is_per_core { core.index() } else { 0 };
+            Entry {
+                shard: shard as u32,
+                ..entry
+            }
+        };
+        Self {
+            entries: PartitionId::all().map(entry).collect(),
+            shards,
+            me,
+            routes: true,
+            is_draining: view.node(me).is_some_and(|me| me.draining),
+        }
+    }
+
+    #[inline]
+    pub fn entry(&self, partition: PartitionId) -> (Entry, &Shard) {
+        let entry = self.entries[partition.index()];
+        (entry, &self.shards[entry.shard as usize])
+    }
+
+    /// The longest ranges of slots that have one shard, in order, each with the index of that shard.
+    pub fn ranges(&self) -> Vec<(RangeInclusive<u16>, usize)> {
+        let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
+        for first in (0..SLOT_COUNT).step_by(SLOTS_PER_PARTITION.into()) {
+            let last = first + SLOTS_PER_PARTITION - 1;
+            let shard = self.entries[PartitionId::of_slot(first).index()].shard as usize;
+            match ranges.last_mut() {
+                Some((slots, before)) if *before == shard => *slots = *slots.start()..=last,
+                _ => ranges.push((first..=last, shard)),
+            }
+        }
+        ranges
+    }
+}
+
+struct Member<'a> {
+    ix: NodeIx,
+    node: &'a Node,
+    port: &'a ClusterPort,
+    /// Whether the map is to stay in this node's zone, and the member is there.
+    is_near: bool,
+}
+
+/// The members that have a cluster port. This node is one of them.
+struct Members<'a> {
+    view: &'a View,
+    list: Vec<Member<'a>>,
+}
+
+impl<'a> Members<'a> {
+    fn of(view: &'a View, own: &'a ClusterPort, stays_in_zone: bool) -> Self {
+        let member = |(ix, node): (NodeIx, &'a Node)| {
+            let own = (ix == view.me()).then_some(own);
+            Some(Member {
+                ix,
+                node,
+                port: own.or(node.cluster_port.as_deref())?,
+                is_near: stays_in_zone && view.is_near(ix),
+            })
+        };
+        let list = view.nodes().filter_map(member).collect();
+        Self { view, list }
+    }
+
+    fn position(&self, node: NodeIx) -> Option<usize> {
+        self.list.iter().position(|member| member.ix == node)
+    }
+
+    /// The members that could be named for a run, best first.
+    fn candidates(&self, run: PartitionId) -> impl Iterator<Item = usize> {
+        let owners = self.view.owners(run).iter();
+        let owners = owners.filter_map(|&owner| self.position(owner));
+        let count = self.list.len();
+        let others = (0..count).map(move |step| (run.index() + step) % count);
+        let all = owners.chain(others);
+        // A near node that must forward is better than a far owner: the client would ask that one
+        // for its next map, and move to its zone for good.
+        let near = all.clone().filter(|&member| self.list[member].is_near);
+        near.chain(all)
+    }
+
+    /// The member that a run names, and the entry of its partitions, which has no shard yet.
+    fn entry(&self, run: PartitionId) -> (usize, Entry) {
+        let view = self.view;
+        let me = self.position(view.me()).unwrap_or(0);
+        let takes_clients = |&member: &usize| self.list[member].node.takes_clients;
+        let is_reachable = |&member: &usize| view.reachable(self.list[member].ix);
+        let named = self.candidates(run).find(takes_clients);
+        let named = named.or_else(|| self.candidates(run).find(is_reachable));
+        let named = named.unwrap_or(me);
+        let is_better = view.owners(run).contains(&self.list[named].ix) || !takes_clients(&me);
+        let entry = Entry {
+            shard: 0,
+            is_stored: view.owns(run),
+            may_redirect: is_better && takes_clients(&named) && view.stage() == Stage::Settled,
+            is_listed: named == me || self.candidates(run).next() == Some(me),
+        };
+        (named, entry)
+    }
+}

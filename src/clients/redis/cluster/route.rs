@@ -1,0 +1,181 @@
+//! Follows how one connection's requests agree with the slot map.
+//!
+//! A request that comes to the wrong shard is served. `MOVED` only makes a client refresh its map, and
+//! begins once a connection has been wrong for [`PATIENCE_HEARTBEATS`] under one map. By then
+//!
+//! - a node that has stopped has left the map, so a client that found that out first is not sent back;
+//! - every node knows that this one takes no clients, so none sends the client here again.
+//!
+//! Then only a request that comes [alone](Company::Alone) is redirected, because several clients hand
+//! a redirect within a pipeline or transaction to the application, as an error. There are two exceptions:
+//!
+//! - Later requests for the same partition follow it. If they were served, they would overtake it.
+//! - A draining node redirects pipelines after twice the patience. Their connection would break next.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::SlotMap;
+use super::map::Shard;
+use crate::clients::redis::reply::Error;
+use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
+use crate::slot::slot_of;
+use crate::telemetry::protocols::Route;
+
+/// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
+const PATIENCE_HEARTBEATS: u32 = 2;
+
+/// A core's slot map, which its connections share.
+#[derive(Debug)]
+pub struct CurrentMap {
+    core: CoreId,
+    cores: CoreCount,
+    patience: Duration,
+    /// With the number of times that it has changed.
+    map: RefCell<(SlotMap, u64)>,
+}
+
+impl CurrentMap {
+    pub fn new(core: CoreId, cores: CoreCount, heartbeat: Duration, map: SlotMap) -> Rc<Self> {
+        Rc::new(Self {
+            core,
+            cores,
+            patience: heartbeat * PATIENCE_HEARTBEATS,
+            map: RefCell::new((map, 0)),
+        })
+    }
+
+    pub fn set(&self, new: SlotMap) {
+        let (map, changes) = &mut *self.map.borrow_mut();
+        if *map != new {
+            (*map, *changes) = (new, *changes + 1);
+        }
+    }
+}
+
+/// The state of a connection to a cluster port.
+#[derive(Debug)]
+pub struct Routing {
+    current: Rc<CurrentMap>,
+    /// Whether the client has connected to the port of one core, and not to the seed.
+    is_of_core: bool,
+    stale: Option<Box<Stale>>,
+}
+
+/// What is known of a client whose requests come to the wrong shard.
+#[derive(Debug)]
+struct Stale {
+    /// The map that they disagree with, by its number of changes.
+    changes: u64,
+    since: Duration,
+    /// A bit for each partition that the client was redirected for.
+    moved: [u64; PARTITION_COUNT / 64],
+}
+
+/// What a request comes with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Company {
+    Alone,
+    /// It is part of a pipeline, or begins a transaction.
+    Pipeline,
+    /// It goes on with a transaction. That stays where its first key was taken.
+    Transaction,
+}
+
+impl Routing {
+    pub fn new(current: Rc<CurrentMap>, is_of_core: bool) -> Self {
+        Self {
+            current,
+            is_of_core,
+            stale: None,
+        }
+    }
+
+    /// Whether the client can be sent to other shards.
+    pub fn redirects(&self) -> bool {
+        self.current.map.borrow().0.routes
+    }
+
+    /// Calls `act` with the map, and the shard that this connection has arrived at.
+    pub fn with_map<R>(&self, act: impl FnOnce(&SlotMap, Option<&Shard>) -> R) -> R {
+        let (map, _) = &*self.current.map.borrow();
+        let mut shards = map.shards.iter();
+        act(map, shards.find(|it| it.has(map.me, self.current.core)))
+    }
+
+    /// The partitions that listings cover on this connection; `None` for all. Clients list every
+    /// shard, and would otherwise find each key once per shard.
+    pub fn listed<C: FromIterator<PartitionId>>(&self) -> Option<C> {
+        let CurrentMap { core, cores, .. } = *self.current;
+        self.with_map(|map, own| {
+            let is_shard = self.is_of_core || own.is_some_and(|shard| shard.core.is_none());
+            let is_listed = |&partition: &PartitionId| {
+                map.entry(partition).0.is_listed
+                    && (!self.is_of_core || partition.core(cores) == core)
+            };
+            (map.routes && is_shard).then(|| PartitionId::all().filter(is_listed).collect())
+        })
+    }
+
+    /// Tells how far a request is from its key; `None` if slots do not say.
+    ///
+    /// # Errors
+    ///
+    /// The redirect, if one is due.
+    #[inline]
+    pub fn route(
+        &mut self,
+        key: &[u8],
+        company: Company,
+        now: impl FnOnce() -> Duration,
+    ) -> Result<Option<Route>, Error> {
+        let CurrentMap { core, cores, .. } = *self.current;
+        let (map, changes) = &*self.current.map.borrow();
+        if !map.routes {
+            return Ok(None);
+        }
+        let slot = slot_of(key);
+        let partition = PartitionId::of_slot(slot);
+        let (entry, shard) = map.entry(partition);
+        if !shard.has(map.me, core) && entry.may_redirect {
+            let now = now();
+            self.stale.take_if(|stale| stale.changes != *changes);
+            let stale = self.stale.get_or_insert_with(|| Stale::new(*changes, now));
+            let (waited, patience) = (now.saturating_sub(stale.since), self.current.patience);
+            let (word, bit) = (partition.index() / 64, 1 << (partition.index() % 64));
+            let is_due = match company {
+                Company::Alone => waited >= patience,
+                Company::Pipeline => {
+                    stale.moved[word] & bit != 0 || map.is_draining && waited >= 2 * patience
+                }
+                Company::Transaction => false,
+            };
+            if is_due {
+                stale.moved[word] |= bit;
+                return Err(moved(slot, shard));
+            }
+        }
+        Ok(Some(match entry.is_stored {
+            true if Placement::Slots.core(partition, cores) == core => Route::Direct,
+            true => Route::OtherCore,
+            false => Route::OtherNode,
+        }))
+    }
+}
+
+impl Stale {
+    #[cold]
+    fn new(changes: u64, since: Duration) -> Box<Self> {
+        Box::new(Self {
+            changes,
+            since,
+            moved: [0; _],
+        })
+    }
+}
+
+#[cold]
+fn moved(slot: u16, shard: &Shard) -> Error {
+    Error::coded("MOVED", format!("{slot} {}:{}", shard.host, shard.port))
+}

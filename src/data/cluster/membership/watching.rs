@@ -1,0 +1,105 @@
+//! Tells which members clients of Redis Cluster should be sent to.
+//!
+//! Such a client sends a share of its requests to every node of its map, so a silent node must leave
+//! the map long before it is suspect. Nodes with a [`ClusterPort`] therefore ping each other after
+//! half a heartbeat of silence. The verdict is local and changes no member's state: a wrong one costs
+//! only hops. Unlike probing, this costs each node messages in proportion to the cluster's size.
+
+use std::sync::Arc;
+
+use super::{Kind, Member, Membership, Stage, State};
+use crate::cluster::rng::Rng;
+use crate::hash::CoreCount;
+
+/// After so many half heartbeats of silence a member is unresponsive. It has missed two pings then.
+const SILENT_HALVES: u64 = 3;
+
+/// Where a node serves clients of Redis Cluster, under slot placement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterPort {
+    /// A name or an IP address, without brackets.
+    pub host: Arc<str>,
+    /// The port that all cores share. Core `i` also listens on `seed + 1 + i`.
+    pub seed: u16,
+    pub cores: CoreCount,
+}
+
+/// What this node has heard of one process.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    heard_ms: Option<u64>,
+    pinged_ms: u64,
+    is_responsive: bool,
+}
+
+impl Watch {
+    pub(super) fn hear(&mut self, now_ms: u64) {
+        self.heard_ms = Some(now_ms);
+    }
+
+    /// Returns whether the verdict has changed.
+    fn judge(&mut self, now_ms: u64, half_ms: u64) -> bool {
+        let is_recent = |heard_ms| now_ms.saturating_sub(heard_ms) < SILENT_HALVES * half_ms;
+        let is_responsive = self.heard_ms.is_some_and(is_recent);
+        std::mem::replace(&mut self.is_responsive, is_responsive) != is_responsive
+    }
+
+    fn takes_ping(&mut self, now_ms: u64, half_ms: u64) -> bool {
+        let last_ms = self.pinged_ms.max(self.heard_ms.unwrap_or(0));
+        let is_due = now_ms.saturating_sub(last_ms) >= half_ms;
+        if is_due {
+            self.pinged_ms = now_ms;
+        }
+        is_due
+    }
+}
+
+impl Membership {
+    pub(super) fn watches(&self) -> bool {
+        self.me.identity.cluster_port.is_some()
+    }
+
+    pub(super) fn watch(&mut self) {
+        if !self.watches() {
+            return;
+        }
+        let (now_ms, half_ms) = (self.now_ms, self.config.heartbeat_ms.div_ceil(2));
+        let (mut has_changed, mut due) = (false, Vec::new());
+        for (id, peer) in &mut self.others {
+            if peer.member.state.is_probed() && peer.member.identity.cluster_port.is_some() {
+                has_changed |= peer.said.watch.judge(now_ms, half_ms);
+                if peer.said.watch.takes_ping(now_ms, half_ms) {
+                    due.push(Arc::clone(id));
+                }
+            }
+        }
+        if has_changed {
+            self.mark_changed();
+        }
+        due.iter().for_each(|id| self.send(id, Kind::Ping, None));
+    }
+
+    /// Records whether other nodes have left a core of this one behind, and tells them all.
+    pub fn set_behind(&mut self, is_behind: bool, rng: &mut Rng) {
+        // Releases without slot placement reject the flag.
+        if self.watches() && self.placing.is_behind != is_behind {
+            self.placing.is_behind = is_behind;
+            self.mark_changed();
+            self.review(rng);
+        }
+    }
+
+    /// Whether a member would serve clients of Redis Cluster promptly, and without a hop.
+    pub fn takes_clients(&self, member: &Member) -> bool {
+        let standing = &member.standing;
+        let peer = self.others.get(&member.identity.id);
+        // In a rebalance every node lacks partitions, but only those that it does not serve yet.
+        let has_data = standing.holding || standing.stage != Stage::Settled;
+        member.identity.cluster_port.is_some()
+            && member.state == State::Alive
+            && peer.is_none_or(|peer| peer.said.watch.is_responsive)
+            && has_data
+            && !standing.draining
+            && !standing.behind
+    }
+}

@@ -1,0 +1,344 @@
+//! The cluster ports: the slot map, redirects, and Sentinel. tests/clients/cluster has real clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hypercache::slot::{SLOT_COUNT, slot_of};
+
+use super::client::{Client, LISTENS};
+use crate::support::cluster::{Cluster, until};
+use crate::support::files::Folder;
+use crate::support::node::{Node, command};
+
+const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
+const SEED: (&str, &str) = ("HYPERCACHE_REDIS_CLUSTER_ADDR", "127.0.0.1:0");
+const TWO_CORES: (&str, &str) = ("HYPERCACHE_CORES", "2");
+
+fn seed(node: &Node) -> Client {
+    Client::at(node.serving["redis_cluster"].as_str().unwrap())
+}
+
+/// Each node has the cluster port 17000 at its own address.
+fn launch(cluster: &mut Cluster, node: usize, env: &[(&str, &str)]) {
+    let seed = cluster.address(node, 17000);
+    cluster.launch_with(node, &[&[(SEED.0, &*seed)], env].concat());
+}
+
+fn start(count: usize, env: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::prepare(count, &[&[SLOTS, TWO_CORES, LISTENS], env].concat());
+    (0..count).for_each(|node| launch(&mut cluster, node, &[]));
+    cluster.settle();
+    cluster
+}
+
+/// The address of each range's shard, by the range's last slot.
+#[derive(Debug, PartialEq)]
+struct Map(BTreeMap<u16, String>);
+
+impl Map {
+    fn of(node: &Node) -> Self {
+        let reply = seed(node).ask("CLUSTER SLOTS").replace(['[', ']'], "");
+        let words = Vec::from_iter(reply.split(' '));
+        let (mut ranges, mut next) = (BTreeMap::new(), 0);
+        for [first, last, host, port, id] in words.as_chunks().0 {
+            assert_eq!((first.parse(), id.len()), (Ok(next), 40));
+            next = last.parse::<u16>().unwrap() + 1;
+            ranges.insert(next - 1, format!("{host}:{port}"));
+        }
+        assert_eq!(next, SLOT_COUNT);
+        Self(ranges)
+    }
+
+    /// Waits until a node announces so many shards.
+    fn with_shards(node: &Node, count: usize) -> Self {
+        let mut map = Self::of(node);
+        until("the map has its shards", || {
+            map = Self::of(node);
+            map.shards().len() == count
+        });
+        map
+    }
+
+    fn shards(&self) -> BTreeSet<&str> {
+        self.0.values().map(|shard| &**shard).collect()
+    }
+
+    fn shard_of(&self, key: &str) -> &str {
+        self.0.range(slot_of(key.as_bytes())..).next().unwrap().1
+    }
+
+    fn keys_at<'a>(&'a self, shard: &'a str) -> impl Iterator<Item = String> {
+        let keys = (0..).map(|number| format!("key{number}"));
+        keys.filter(move |key| self.shard_of(key) == shard)
+    }
+
+    /// Sends each request to the shard of its key, and expects that reply. It goes in a pipeline, so
+    /// that no change of the map on a busy machine redirects it.
+    fn expect(&self, keys: usize, request: impl Fn(&str) -> String, reply: &str) {
+        let shards = self.shards().into_iter();
+        let mut clients = BTreeMap::from_iter(shards.map(|it| (it, Client::at(it))));
+        for key in (0..keys).map(|number| format!("key{number}")) {
+            let client = clients.get_mut(self.shard_of(&key)).unwrap();
+            assert_eq!(client.ask(&format!("{}\r\nPING", request(&key))), reply);
+            assert_eq!(client.reply(), "PONG");
+        }
+    }
+}
+
+fn routed(cluster: &Cluster, route: &str) -> u64 {
+    let name = format!("redis_cluster_requests_total{{route=\"{route}\"}}");
+    let nodes = cluster.running();
+    nodes.map(|node| cluster.node(node).metric(&name)).sum()
+}
+
+/// Repeats a request that is served meanwhile until it is redirected, and returns the redirect.
+fn until_moved(client: &mut Client, request: &str) -> String {
+    let mut reply = String::new();
+    until("the client is redirected", || {
+        reply = client.ask(request);
+        reply.starts_with('-')
+    });
+    reply
+}
+
+#[test]
+fn the_map_leads_to_the_core_of_the_primary() {
+    let cluster = start(5, &[]);
+    let map = Map::with_shards(cluster.node(0), 10);
+    assert!(map.0.len() <= 2 * 128);
+    (1..5).for_each(|node| assert_eq!(Map::with_shards(cluster.node(node), 10), map));
+    for key in ["key1", "key2", "key3"] {
+        let primary = cluster.address(cluster.owners(key)[0], 1700);
+        assert!(map.shard_of(key).starts_with(&primary));
+    }
+    map.expect(100, |key| format!("SET {key} v"), "OK");
+    assert_eq!(routed(&cluster, "direct"), 100);
+    assert_eq!(cluster.connect(3).get("/v1/cache/key7").text(), "v");
+    assert_eq!(Client::of(cluster.node(2)).ask("GET key8"), "v");
+}
+
+#[test]
+fn keys_of_several_slots_are_served_together() {
+    let cluster = start(3, &[]);
+    let mut client = seed(cluster.node(0));
+    client.send("MSET a 1 b 2 c 3\r\nMGET a b c\r\n");
+    assert_eq!([client.reply(), client.reply()], ["OK", "[1 2 3]"]);
+    assert_eq!(client.transaction(&["INCR a", "INCR b"]), "[2 3]");
+}
+
+#[test]
+fn a_stale_client_is_served_and_then_redirected() {
+    let cluster = start(1, &[]);
+    let map = Map::with_shards(cluster.node(0), 2);
+    let (wrong, right) = (cluster.address(0, 17001), cluster.address(0, 17002));
+    let mut keys = map.keys_at(&right);
+    let (key, other) = (keys.next().unwrap(), keys.next().unwrap());
+    let mut client = Client::at(&wrong);
+    assert_eq!(client.ask(&format!("SET {key} 1")), "OK");
+    let moved = format!("-MOVED {} {right}", slot_of(key.as_bytes()));
+    assert_eq!(until_moved(&mut client, &format!("GET {key}")), moved);
+
+    // A write that was served would overtake the request that is on its way to the other shard.
+    client.send(format!("SET {key} 2\r\nSET {other} 2\r\n"));
+    assert_eq!([client.reply(), client.reply()], [&*moved, "OK"]);
+    let requests = [format!("INCR {other}"), format!("INCR {key}")];
+    assert_eq!(client.transaction(&requests), "[3 2]");
+    assert_eq!(routed(&cluster, "moved"), 2);
+}
+
+#[test]
+fn a_frozen_node_leaves_the_map_and_returns() {
+    let cluster = start(3, &[]);
+    let whole = Map::with_shards(cluster.node(0), 6);
+    whole.expect(50, |key| format!("SET {key} v"), "OK");
+    cluster.node(2).signal(libc::SIGSTOP);
+    let map = Map::with_shards(cluster.node(0), 4);
+    map.expect(50, |key| format!("GET {key}"), "v");
+    let nodes = seed(cluster.node(0)).ask("CLUSTER NODES");
+    let frozen = format!("{}@17001 slave,fail ", cluster.address(2, 17001));
+    assert!(nodes.contains(&frozen), "{nodes}");
+    assert_eq!(nodes.matches("myself").count(), 1);
+    cluster.node(2).signal(libc::SIGCONT);
+    assert_eq!(Map::with_shards(cluster.node(0), 6), whole);
+}
+
+#[test]
+fn a_draining_node_redirects_before_it_leaves() {
+    let mut cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
+    let map = Map::with_shards(cluster.node(0), 6);
+    let shard = cluster.address(0, 17001);
+    let key = map.keys_at(&shard).next().unwrap();
+    let mut client = Client::at(&shard);
+    assert_eq!(client.ask(&format!("INCR {key}")), "1");
+    let mut node = cluster.take(0);
+    node.signal(libc::SIGTERM);
+    let (mut last, mut reply) = (1, String::new());
+    until("the client is redirected", || {
+        reply = client.ask(&format!("INCR {key}"));
+        reply.parse().map(|count| last = count).is_err()
+    });
+    let next = reply.rsplit(' ').next().unwrap();
+    assert!(map.shards().contains(next) && next != shard, "{reply}");
+    let count = Client::at(next).ask(&format!("INCR {key}"));
+    assert_eq!(count, (last + 1).to_string());
+    assert!(node.wait().success());
+}
+
+#[test]
+fn a_large_cluster_has_one_shard_per_node() {
+    let cluster = start(3, &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "5")]);
+    let map = Map::with_shards(cluster.node(1), 3);
+    assert_eq!(Vec::from_iter(map.shards()), cluster.addresses(17000));
+    assert!(map.0.len() <= 128);
+}
+
+#[test]
+fn the_local_map_stays_in_its_zone() {
+    let local = ("HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "true");
+    let mut cluster = Cluster::prepare(5, &[SLOTS, local]);
+    for (node, zone) in ["a", "a", "b", "b", "c"].into_iter().enumerate() {
+        launch(&mut cluster, node, &[("HYPERCACHE_ZONE", zone)]);
+    }
+    cluster.settle();
+    until("the roster has zones", || {
+        let is_settled = |node| cluster.metric(node, "RosterChanging") == 0;
+        (0..5).all(|node| cluster.metric(node, "RosterEpoch") > 1 && is_settled(node))
+    });
+    let near = [0, 1].map(|node| cluster.address(node, 17001));
+    let map = Map::with_shards(cluster.node(0), 2);
+    assert_eq!(Vec::from_iter(map.shards()), near);
+    map.expect(100, |key| format!("GET {key}"), "nil");
+    assert_eq!(routed(&cluster, "direct"), 100);
+
+    cluster.kill(1);
+    let map = Map::with_shards(cluster.node(0), 1);
+    assert_eq!(Vec::from_iter(map.shards()), near[..1]);
+}
+
+#[test]
+fn the_three_forms_of_the_map_agree() {
+    let node = Node::start(&[SLOTS, SEED]);
+    let map = Map::with_shards(&node, 2);
+    let (shard, slots) = (&map.0[&63], "[0 63 128 191 ");
+    let mut client = Client::at(shard);
+    let id = client.ask("CLUSTER MYID");
+    let port = shard.rsplit(':').next().unwrap();
+    let shards = client.ask("CLUSTER SHARDS");
+    assert!(shards.starts_with(&format!("[[slots {slots}")), "{shards}");
+    assert!(shards.contains(&format!("16319] nodes [[id {id} port {port} ip 127.0.0.1 ")));
+    let line = format!("{id} {shard}@{port} myself,master - 0 0 1 connected 0-63 128-191 ");
+    assert!(client.ask("CLUSTER NODES").starts_with(&line));
+    assert!(
+        client
+            .ask("CLUSTER INFO")
+            .starts_with("cluster_state:ok\r\n")
+    );
+    assert_eq!(client.ask("CLUSTER KEYSLOT a{foo}"), "12182");
+    assert!(
+        client
+            .ask("CLUSTER MEET a 1")
+            .starts_with("-ERR CLUSTER supports")
+    );
+}
+
+#[test]
+fn only_cluster_ports_announce_cluster_mode() {
+    let node = Node::start(&[SLOTS, SEED, LISTENS]);
+    let (mut plain, mut client) = (Client::of(&node), seed(&node));
+    assert_eq!(client.ask("RESET"), "RESET");
+    assert!(client.ask("HELLO").contains("mode cluster"));
+    assert!(client.ask("INFO").contains("cluster_enabled:1"));
+    assert!(plain.ask("HELLO").contains("mode standalone"));
+    assert!(plain.ask("INFO").contains("cluster_enabled:0"));
+    let refusal = plain.ask("CLUSTER SLOTS");
+    assert!(
+        refusal.contains("HYPERCACHE_REDIS_CLUSTER_ADDR"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn command_tells_where_keys_are() {
+    let node = Node::start(&[SEED]);
+    let mut client = seed(&node);
+    for (request, reply) in [
+        (
+            "INFO publish",
+            "[[publish 3 [write pubsub] 0 0 0 [] [] [] []]]",
+        ),
+        (
+            "INFO zdiff",
+            "[[zdiff -3 [readonly movablekeys] 0 0 0 [] [] [] []]]",
+        ),
+        ("GETKEYS EVAL script 2 a b c", "[a b]"),
+        ("GETKEYS ZUNIONSTORE a 2 b c WEIGHTS 1 2", "[a b c]"),
+        ("GETKEYS MSET a 1 b 2", "[a b]"),
+        ("GETKEYS DBSIZE", "-ERR The command has no key arguments"),
+        ("GETKEYS nonsense a", "-ERR Invalid command specified"),
+    ] {
+        assert_eq!(client.ask(&format!("COMMAND {request}")), reply);
+    }
+}
+
+#[test]
+fn without_slots_there_is_one_shard() {
+    let host = ("HYPERCACHE_REDIS_ADVERTISE_HOST", "cache.example");
+    let node = Node::start(&[SEED, host]);
+    let port = node.serving["redis_cluster"].as_str().unwrap();
+    let shard = port.replace("127.0.0.1", host.1);
+    assert_eq!(Map::of(&node), Map([(SLOT_COUNT - 1, shard)].into()));
+    assert_eq!(seed(&node).ask("SET a 1"), "OK");
+}
+
+#[test]
+fn sentinel_names_the_plain_port() {
+    let node = Node::start(&[LISTENS]);
+    let address = node.serving["redis"].as_str().unwrap();
+    let (host, port) = address.split_once(':').unwrap();
+    let mut client = Client::of(&node);
+    let named = client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME any");
+    assert_eq!(named, format!("[{host} {port}]"));
+    let listed = format!("[[name mymaster ip {host} port {port} ");
+    assert!(client.ask("SENTINEL MASTERS").starts_with(&listed));
+    assert!(client.ask("SENTINEL MASTER any").starts_with("[name any "));
+    assert_eq!(client.ask("SENTINEL SENTINELS any"), "[]");
+    assert!(client.ask("SENTINEL FAILOVER any").starts_with("-ERR"));
+}
+
+#[test]
+fn a_node_of_the_other_placement_stays_out() {
+    let mut cluster = Cluster::start(3, &[("HYPERCACHE_JOIN_TIMEOUT", "1s")]);
+    assert_eq!(cluster.connect(0).put("/v1/cache/k", b"v").status, 200);
+    cluster.kill(2);
+    cluster.launch_with(2, &[SLOTS]);
+    let stray = cluster.node(2);
+    assert!(stray.has_logged_soon("waiting for incompatible peers"));
+    assert!(stray.has_logged("HYPERCACHE_PLACEMENT"));
+    let health = stray.connect_management().get("/health");
+    assert_eq!((health.status, &*health.text()), (503, "incompatible peer"));
+    assert_eq!(cluster.connect(1).get("/v1/cache/k").text(), "v");
+}
+
+#[test]
+fn a_snapshot_of_the_other_placement_stops_the_start() {
+    for (written, other) in [("slots", "hash"), ("hash", "slots")] {
+        let folder = Folder::new();
+        let dir = folder.path("");
+        let env = |placement| [(SLOTS.0, placement), ("HYPERCACHE_SNAPSHOT_DIR", &*dir)];
+        let mut node = Node::start(&env(written));
+        assert_eq!(node.connect().put("/v1/cache/k", b"v").status, 200);
+        node.signal(libc::SIGTERM);
+        assert!(node.wait().success());
+        let refusal = Node::try_spawn(command(&env(other))).err().unwrap();
+        let way_out = format!("start with HYPERCACHE_PLACEMENT={written}");
+        assert!(refusal.contains(&way_out), "{refusal}");
+        let node = Node::start(&[&env(written)[..], &[("HYPERCACHE_CORES", "3")]].concat());
+        assert_eq!(node.connect().get("/v1/cache/k").text(), "v");
+    }
+}
+
+#[test]
+fn the_ports_of_the_cores_must_exist() {
+    let last = (SEED.0, "127.0.0.1:65534");
+    let refusal = Node::try_spawn(command(&[SLOTS, last])).err().unwrap();
+    assert!(refusal.contains("one for each core"), "{refusal}");
+}
