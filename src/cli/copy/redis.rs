@@ -227,11 +227,7 @@ impl Source {
 
 /// The databases that the URL and `--namespace` select; none for all.
 fn named_databases(in_url: Option<u32>, namespaces: &[Namespace]) -> Result<Vec<u32>, Failure> {
-    let database = |namespace: &Namespace| {
-        let number = namespace.name().parse().ok();
-        number.filter(|&number| Namespace::of_database(number) == *namespace)
-    };
-    let mut named = BTreeSet::from_iter(namespaces.iter().filter_map(database));
+    let mut named = BTreeSet::from_iter(namespaces.iter().filter_map(Namespace::database));
     named.retain(|&number| in_url.is_none_or(|only| only == number));
     match namespaces.first() {
         None => Ok(Vec::from_iter(in_url)),
