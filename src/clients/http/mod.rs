@@ -45,6 +45,7 @@ use crate::clients::keyspace::batch::Kind;
 use crate::clients::keyspace::keys;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
+use crate::hash::Placement;
 use crate::http::{Head, Status};
 use crate::namespace::Namespace;
 use crate::server::owners;
@@ -296,9 +297,10 @@ fn respond_otherwise(
             let config = cluster.config();
             let core = config.core.index().to_string();
             let cores = config.cores.get().to_string();
-            let extra: [(&str, &[u8]); 2] = [
+            let extra: [(&str, &[u8]); 3] = [
                 ("X-Cache-Core", core.as_bytes()),
                 ("X-Cache-Cores", cores.as_bytes()),
+                ("X-Cache-Placement", Placement::chosen().name().as_bytes()),
             ];
             writer.respond(Status::Ok, "text/plain", b"ok", &extra);
         }

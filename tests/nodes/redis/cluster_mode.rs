@@ -215,6 +215,12 @@ fn the_local_map_stays_in_its_zone() {
 }
 
 #[test]
+fn http_clients_learn_the_placement() {
+    let health = Node::start(&[SLOTS]).connect().get("/healthz");
+    assert_eq!(health.header("X-Cache-Placement"), Some("slots"));
+}
+
+#[test]
 fn the_three_forms_of_the_map_agree() {
     let node = Node::start(&[SLOTS, SEED]);
     let map = Map::with_shards(&node, 2);
