@@ -129,6 +129,7 @@ pub fn cores(snapshot: &Snapshot, at_ms: u64, uptime_seconds: f64) -> Value {
         "pinned": snapshot.plan.reason.pinned,
         "cpus": snapshot.plan.cpu_list(),
         "cpu_quota": snapshot.plan.quota_cores,
+        "busy_poll_us": snapshot.plan.busy_poll_us(),
         "memory": {
             "resident_bytes": snapshot.process().resident_bytes,
             "limit_bytes": snapshot.memory().items.get(),
@@ -163,6 +164,7 @@ fn of_core(snapshot: &Snapshot, core: usize) -> Value {
         "mailbox_depth": snapshot.cores[core].mailbox_depth,
         "stall_ns_max": counters.stall_us_max.get() * 1000,
         "cpu_us": counters.cpu_us.get(),
+        "polling_us": counters.polling_us.get(),
         "slow_requests": counters.slow_requests.get(),
     })
 }

@@ -25,7 +25,7 @@ pub mod usage;
 pub mod verifying;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
@@ -62,6 +62,8 @@ pub struct LocalNode {
     pub draining: AtomicBool,
     /// What it leaves to its next start beside its items: known once it leaves, if it is to leave any.
     pub checkpoint: OnceLock<Checkpoint>,
+    /// How long cores poll after their last operation. Once they run, it can only fall to 0.
+    pub busy_poll_us: AtomicU64,
     /// The mailbox of each core.
     pub mailboxes: Vec<Sender<CoreMessage>>,
     pub control: Sender<ControlMessage>,
@@ -124,6 +126,7 @@ impl LocalNode {
             readiness: Readiness::new(cores.get()),
             draining: AtomicBool::new(false),
             checkpoint: OnceLock::new(),
+            busy_poll_us: AtomicU64::new(0),
             mailboxes,
             control,
             clears,

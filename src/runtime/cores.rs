@@ -14,6 +14,10 @@
 //! changes size or other processes use it ([`super::Neighbours`]). The main thread checks
 //! periodically and then unpins the cores ([`CorePlan::unpinned`]).
 //!
+//! Busy polling takes more evidence than pinning, because it takes the CPU from others. Unless the
+//! settings ask for it, cores poll only on CPUs that match a limit, and under no quota that polling
+//! could use up.
+//!
 //! A plan has 1 to [`CORES_MAX`] cores. The affinity mask must be readable; any other unreadable
 //! input is treated as absent.
 
@@ -21,6 +25,7 @@ use std::fmt;
 use std::io;
 use std::os::unix::thread::JoinHandleExt;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use core_affinity::CoreId;
 
@@ -30,6 +35,10 @@ pub const CORES_MAX: usize = 1024;
 
 /// How close a limit must be to the number of CPUs to be equal to it.
 const LIMIT_TOLERANCE_CORES: f64 = 0.01;
+
+/// How long cores poll by default. When 5,000 requests a second reach eight cores at random, a core
+/// waits 1.6 ms on average, and longer than this for one request in 500.
+const BUSY_POLL_AUTO: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CoreFacts {
@@ -49,6 +58,8 @@ pub struct CoreFacts {
     pub never_pin: bool,
     /// Whether to refuse to run on shared CPUs.
     pub exclusive_required: bool,
+    /// How long pinned cores are to poll, if the settings say so.
+    pub busy_poll: Option<Duration>,
 }
 
 /// Reads what the machine tells. What the settings say is left empty.
@@ -92,6 +103,18 @@ impl CoreFacts {
             Ownership::Quota
         }
     }
+
+    fn busy_poll(&self, reason: PlanReason) -> Duration {
+        let is_exclusive = matches!(
+            reason.ownership,
+            Ownership::Exclusive | Ownership::ExclusiveAsTold
+        );
+        // The other threads need some of a quota, too.
+        let needed = (reason.cores + 1) as f64 - LIMIT_TOLERANCE_CORES;
+        let is_safe = is_exclusive && self.quota_cores.is_none_or(|quota| quota >= needed);
+        let wanted = self.busy_poll.or(is_safe.then_some(BUSY_POLL_AUTO));
+        wanted.filter(|_| reason.pinned).unwrap_or_default()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -105,6 +128,8 @@ pub struct CorePlan {
     /// The CPUs that were counted: those of the mask that are in the cpuset.
     pub mask: Vec<usize>,
     pub quota_cores: Option<f64>,
+    /// How long a core polls after its last operation; zero if it sleeps at once.
+    pub busy_poll: Duration,
 }
 
 impl CorePlan {
@@ -122,8 +147,13 @@ impl CorePlan {
             reason,
             warning: None,
             mask,
+            busy_poll: Duration::ZERO,
             ..*self
         }
+    }
+
+    pub fn busy_poll_us(&self) -> u64 {
+        self.busy_poll.as_micros() as u64
     }
 
     pub fn quota_text(&self) -> String {
@@ -275,15 +305,21 @@ pub fn plan(facts: &CoreFacts) -> Result<CorePlan, CorePlanError> {
     if facts.exclusive_required && !reason.pinned {
         return Err(CorePlanError::NotExclusive { reason });
     }
+    let busy_poll = facts.busy_poll(reason);
+    let mut warnings = Vec::from_iter(warning(reason).or(mask_warning));
+    if facts.busy_poll.is_some_and(|asked| asked != busy_poll) {
+        warnings.push("HYPERCACHE_BUSY_POLL has no effect: only pinned cores poll".to_owned());
+    }
     Ok(CorePlan {
         cpus: match reason.pinned {
             true => mask.iter().copied().take(cores).map(Some).collect(),
             false => vec![None; cores],
         },
         reason,
-        warning: warning(reason).or(mask_warning),
+        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         mask,
         quota_cores: facts.quota_cores,
+        busy_poll,
     })
 }
 
@@ -485,6 +521,31 @@ mod tests {
             ..facts(4, None)
         };
         assert!(plan(&bare_metal).unwrap().reason.pinned);
+    }
+
+    #[test]
+    fn auto_polls_only_on_exclusive_cpus() {
+        // Of four CPUs: quota, limit, whether exclusive ones are required, cores, polls.
+        let table = [
+            (None, None, false, None, false),
+            (None, None, true, None, false),
+            (None, Some(4.0), false, None, true),
+            (None, Some(4.0), false, Some(5), false),
+            (None, Some(2.0), false, None, false),
+            (Some(4.0), Some(4.0), false, None, false),
+            (Some(4.0), Some(4.0), true, None, false),
+            (Some(4.0), Some(4.0), true, Some(3), true),
+        ];
+        for (quota, cpu_limit, exclusive_required, override_cores, polls) in table {
+            let facts = CoreFacts {
+                cpu_limit,
+                exclusive_required,
+                override_cores,
+                ..facts(4, quota)
+            };
+            let busy_poll = plan(&facts).unwrap().busy_poll;
+            assert_eq!(busy_poll, BUSY_POLL_AUTO * u32::from(polls), "{facts:?}");
+        }
     }
 
     #[test]

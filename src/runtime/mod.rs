@@ -45,6 +45,7 @@ use self::glommio as backend;
 use self::monoio as backend;
 
 pub use self::alarm::Alarm;
+pub use self::backend::Poller;
 pub use self::clocks::{ClusterClock, boot_id, boot_ms, thread_cpu_time, wall_micros, wall_time};
 pub use self::connection_timeouts::{CUT_MAX, Deadlines, Timeouts, Wait, Watch};
 pub use self::cores::{

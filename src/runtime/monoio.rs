@@ -11,8 +11,9 @@
 //! - A dropped operation loses bytes: see the parent module's `pending`.
 
 use std::cell::RefCell;
+use std::fs::File;
 use std::future::{Future, poll_fn};
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -27,6 +28,7 @@ use monoio::io::{AsyncReadRent, AsyncWriteRent};
 use monoio::net::{TcpListener, TcpStream, UnixStream};
 use monoio::time::TimeDriver;
 use monoio::{IoUringDriver, LegacyDriver, RuntimeBuilder};
+use rustix::event::{EventfdFlags, eventfd};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::driver::{DriverChoice, DriverKind, DriverReport};
@@ -189,6 +191,48 @@ async fn yield_once() {
         Poll::Pending
     })
     .await;
+}
+
+/// Keeps a core from sleeping.
+pub struct Poller {
+    /// With epoll: an eventfd, and the same descriptor to wait for. A task that wakes itself goes to
+    /// the front of the queue, so one that calls [`yield_to_io`] again and again lets others run
+    /// only once in a millisecond.
+    event: Option<(File, UnixStream)>,
+}
+
+impl Poller {
+    /// Must be called on a core.
+    pub fn new() -> io::Result<Self> {
+        if !monoio::utils::is_legacy() {
+            return Ok(Self { event: None });
+        }
+        let fd = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
+        let readable = UnixStream::from_std(fd.try_clone()?.into())?;
+        let event = Some((fd.into(), readable));
+        Ok(Self { event })
+    }
+
+    /// Has the core look for I/O without waiting, and run the tasks that are ready.
+    pub async fn turn(&self) {
+        let Some((event, readable)) = self.event.as_ref().filter(|_| RunningCore::here()) else {
+            return super::yield_to_io().await;
+        };
+        let mut event: &File = event;
+        let (mut readable, mut is_set) = (pin!(readable.readable(false)), false);
+        // The event is set once this task waits for it, so only the next epoll_wait can wake it.
+        poll_fn(|context| {
+            if is_set || readable.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
+            // Adding one to an eventfd that is at 0 cannot fail.
+            let _ = event.write_all(&1_u64.to_ne_bytes());
+            is_set = true;
+            Poll::Pending
+        })
+        .await;
+        let _ = event.read_exact(&mut [0; 8]);
+    }
 }
 
 /// Sets the mode that the driver wants: with io_uring, operations on a non-blocking socket fail
@@ -370,4 +414,38 @@ fn steer_source(socket: &Socket, addr: SocketAddr, steering: Steering) -> io::Re
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn polling_finds_input_within_two_turns() {
+        for choice in [DriverChoice::Epoll, DriverChoice::Auto] {
+            let core = run_core(choice, |_| async {
+                let (poller, reads) = (Poller::new().unwrap(), Rc::new(Cell::new(0)));
+                let (mut here, there) = std::os::unix::net::UnixStream::pair().unwrap();
+                prepare(SockRef::from(&there)).unwrap();
+                let (mut there, counted) = (UnixStream::from_std(there).unwrap(), reads.clone());
+                let reader = monoio::spawn(async move {
+                    while there.read(vec![0; 8]).await.0.unwrap() > 0 {
+                        counted.set(counted.get() + 1);
+                    }
+                });
+                for sent in 1..100 {
+                    poller.turn().await;
+                    here.write_all(b"x").unwrap();
+                    poller.turn().await;
+                    poller.turn().await;
+                    assert_eq!(reads.get(), sent, "{choice:?}");
+                }
+                drop(here);
+                reader.await;
+            });
+            core.unwrap();
+        }
+    }
 }

@@ -230,6 +230,12 @@ settings! {
             "pin threads to CPUs that no other process uses; required refuses to start without such CPUs";
         pub require_exclusive_cpus: bool = "HYPERCACHE_REQUIRE_EXCLUSIVE_CPUS", "false", BOOLEAN,
             "true is the same as HYPERCACHE_PIN_CORES=required";
+        pub busy_poll: Option<Duration> = "HYPERCACHE_BUSY_POLL", "auto",
+            accepts("auto, 0, or a duration such as 500us, at most 1s", |v| none_if("auto", v, |v| match boolean(v) {
+                Some(false) => Some(Duration::ZERO),
+                _ => duration(v, Duration::ZERO..=Duration::from_secs(1)),
+            })),
+            "how long a pinned thread polls for the next request before it sleeps; auto is 10ms on CPUs that are known to be exclusive, and otherwise 0";
     }
 
     "Clients" {

@@ -38,6 +38,7 @@ pub(super) fn plan_cores(settings: &Settings) -> Result<CorePlan, StartError> {
     facts.override_cores = settings.cores;
     facts.never_pin = settings.pin_cores == Pinning::Never;
     facts.exclusive_required = settings.pin_cores == Pinning::Required;
+    facts.busy_poll = settings.busy_poll;
     let plan = runtime::plan(&facts).map_err(|error| StartError(error.to_string()))?;
     if let Some(warning) = &plan.warning {
         tracing::warn!("{warning}");

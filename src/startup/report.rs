@@ -76,6 +76,7 @@ pub(super) fn log_start(
         cpus = %plan.cpu_list(),
         cpu_quota = %plan.quota_text(),
         core_cpus = %plan.core_cpus_text(),
+        busy_poll_us = plan.busy_poll_us(),
         memory_limit_bytes = sources.memory.items.get(),
         "serving"
     );

@@ -121,6 +121,7 @@ fn follow_cpus(
         return;
     };
     let plan = Arc::new(plan.unpinned(now.mask, ownership));
+    (node.busy_poll_us).store(plan.busy_poll_us(), Ordering::Relaxed);
     for (core, thread) in cores.iter().enumerate() {
         if let Err(error) = runtime::set_affinity(thread, &plan.mask) {
             tracing::warn!(core, %error, "failed to unpin a core");

@@ -7,6 +7,7 @@ use std::io;
 use std::net::TcpListener;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
@@ -78,6 +79,7 @@ pub(super) fn start_cores(
 ) -> Result<Vec<JoinHandle<()>>, StartError> {
     let listeners = clients.into_iter().zip(peers);
     let cores = coordinators.into_iter().zip(listeners).zip(inboxes);
+    (node.busy_poll_us).store(plan.busy_poll_us(), Ordering::Relaxed);
     let start_core = |((mut coordinator, listeners), inbox): ((Coordinator, _), _)| {
         let core = coordinator.config().core;
         let cpu = plan.cpus[core.index()];

@@ -163,7 +163,9 @@ counters! {
     evicted = "evicted_items": Counter "Items evicted to make room";
     expired = "expired_items": Counter "Items removed because their TTL had passed";
     too_large = "values_too_large": Counter "Writes refused because the value was too large";
-    cpu_us = "core_cpu": Counter "CPU time of the core's thread" in US;
+    cpu_us = "core_cpu": Counter "CPU time of the core's thread, busy polling included" in US;
+    busy_us = "core_busy": Counter "CPU time of the core's thread without busy polling" in US;
+    polling_us = "core_polling": Counter "CPU time in which the core polled for requests and found none" in US;
     stall_us = "stall": Counter "Total event loop lag of the core" in US;
     stall_us_max = "stall_max": Gauge "Worst event loop lag of the core in the last minute" in US;
     slow_requests: Counter "Client requests that took longer than HYPERCACHE_SLOW_REQUEST";

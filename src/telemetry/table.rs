@@ -58,6 +58,7 @@ const OTHERS: &[Metric] = &[
         let cpus = s.plan.cpus.iter().enumerate();
         cpus.filter_map(|(core, cpu)| Some(Point::number(vec![label("core", core)], (*cpu)? as u64))).collect()
     })),
+    gauge("busy_poll", "How long a core polls for the next request before it sleeps; 0 if it does not poll", Node(|s| s.plan.busy_poll_us())).unit(Unit::US),
     gauge("cores", "Data cores", Node(|s| s.facts().cores as u64)),
     gauge("process.resident_memory", "Resident memory of the process", Node(|s| s.process().resident_bytes)).unit(Unit::BYTES),
     gauge("process.virtual_memory", "Virtual memory of the process", Node(|s| s.process().virtual_bytes)).unit(Unit::BYTES),

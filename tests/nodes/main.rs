@@ -39,6 +39,7 @@ mod otlp;
 mod peer_security;
 mod pipelined_order;
 mod planned_changes;
+mod polling;
 mod redis;
 mod reports;
 mod seccomp;

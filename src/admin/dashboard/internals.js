@@ -57,7 +57,8 @@ const latency = new Table("latency", "Latency by operation", [
 const cores = new Table("cores", "Cores", [
   { head: "Core", text: row => row.key },
   figures("Requests /s", rate, row => row.rate("requests")),
-  figures("CPU", percent, row => ratio(row.rate("cpu_us"), 1e6), { bar: row => ratio(row.rate("cpu_us"), 1e6) }),
+  figures("CPU", percent, row => ratio(row.rate("busy_us"), 1e6), { bar: row => ratio(row.rate("busy_us"), 1e6) }),
+  figures("Polling", percent, row => ratio(row.rate("polling_us"), 1e6)),
   figures("Hit ratio", percent, row => ratio(row.rate("hits"), row.rate("gets"))),
   figures("For other cores /s", rate, row => row.rate("operations_for_others")),
   figures("Mailbox", count, row => row.now.mailbox_depth),
@@ -105,6 +106,7 @@ function factsOf({ stats, metrics, rebalance }, minute) {
         (memory.process_limit_bytes ? " of " + bytes(memory.process_limit_bytes) : "")],
       ["Requests in flight", bytes(memory.buffered_bytes) + " of " + bytes(memory.buffer_limit_bytes)],
       ["I/O driver", stats.driver + (stats.pinned ? ", pinned cores" : "")],
+      ["Busy polling", stats.busy_poll_us ? nanoseconds(stats.busy_poll_us * 1000) + " after each request" : "off"],
       ["Slow requests", count(sum(stats.cores, core => core.slow_requests))],
       counter("Heartbeats answered", "HeartbeatSuccess"),
       counter("Heartbeats missed", "HeartbeatFailure", "warn"),

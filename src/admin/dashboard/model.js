@@ -32,7 +32,11 @@ function countersOf({ stats, metrics, usage }) {
     }
   };
   add("", metrics);
-  for (const core of stats.cores) for (const prefix of ["", `core ${core.core} `]) add(prefix, core);
+  for (const core of stats.cores) {
+    // Members of earlier releases do not poll.
+    const busy = { busy_us: core.cpu_us - (core.polling_us ?? 0) };
+    for (const prefix of ["", `core ${core.core} `]) add(prefix, { ...core, ...busy });
+  }
   for (const namespace of usage.namespaces) add(`namespace ${namespace.name} `, namespace);
   for (const row of usage.commands) for (const prefix of ["command ", `${row.protocol} ${row.command} `]) add(prefix, row);
   return counters;

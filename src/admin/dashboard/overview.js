@@ -113,7 +113,7 @@ function memberRow(model, member) {
     zone: member.zone || UNKNOWN,
     requests: period?.rate("requests"),
     busiest: 0,
-    cpu: ratio(period?.rate("cpu_us"), 1e6 * (stats?.cores.length ?? 0)),
+    cpu: ratio(period?.rate("busy_us"), 1e6 * (stats?.cores.length ?? 0)),
     memory: stats?.memory.store_bytes,
     limit: stats?.memory.limit_bytes,
     items: ofCores(reports, "items"),

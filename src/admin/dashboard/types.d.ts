@@ -41,6 +41,7 @@ interface StatsReport {
     bootstrapping: boolean;
     driver: string;
     pinned: boolean;
+    busy_poll_us?: number;
     memory: Counters;
     cores: Counters[];
     latency: Latency[];

@@ -39,6 +39,11 @@ pub struct Idle {
     state: Cell<State>,
     /// Rings to end the pause.
     pub alarm: Rc<Alarm>,
+    /// Whether something has happened since a tick or a busy poll last looked. Further events then
+    /// cost one comparison.
+    is_active: Cell<bool>,
+    /// Rings when `is_active` is set.
+    activity: Alarm,
 }
 
 impl Idle {
@@ -47,11 +52,29 @@ impl Idle {
     #[inline]
     #[must_use]
     pub fn ends_now(&self) -> bool {
+        !self.is_active.get() && self.become_active()
+    }
+
+    #[cold]
+    fn become_active(&self) -> bool {
+        self.is_active.set(true);
+        self.activity.ring();
         let was = self.state.replace(State::Busy);
         if was == State::Idle {
             self.alarm.ring();
         }
         was == State::Idle
+    }
+
+    /// Whether something has happened since the last call, or the last tick.
+    pub fn take_activity(&self) -> bool {
+        self.is_active.take()
+    }
+
+    /// Waits until something happens. May return early.
+    pub async fn next_activity(&self) {
+        self.is_active.set(false);
+        self.activity.rung().await;
     }
 
     pub fn is_idle(&self) -> bool {
@@ -69,6 +92,7 @@ impl Idle {
     /// until there is something to do, or `None` while something is in progress.
     pub fn begin(&self, due: impl FnOnce() -> Option<Duration>) -> Option<Duration> {
         if self.state.get() == State::Busy {
+            self.is_active.set(false);
             self.state.set(State::Quiet);
             return None;
         }

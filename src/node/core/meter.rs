@@ -51,7 +51,9 @@ pub struct Meter {
     slow_logs: RefCell<LogLimit>,
     watch: StallWatch,
     blocked_logs: RefCell<LogLimit>,
-    /// The CPU time of the thread when it was last read.
+    /// The CPU time that busy polling has taken.
+    polling: Cell<Duration>,
+    /// The thread's other CPU time when it was last read.
     cpu: Cell<Duration>,
     /// How long the thread had waited for a CPU by then.
     waited: Cell<Duration>,
@@ -77,6 +79,7 @@ impl Meter {
             slow_logs: RefCell::new(LogLimit::new(settings.slow_request_logs, now)),
             watch: StallWatch::new(now),
             blocked_logs: RefCell::new(LogLimit::new(BLOCKED_LOGS_PER_SECOND, now)),
+            polling: Cell::default(),
             cpu: Cell::new(runtime::thread_cpu()),
             waited: Cell::new(runtime::thread_waited()),
         }
@@ -111,6 +114,25 @@ impl Meter {
         self.watch.tick(now, &self.counters.work);
     }
 
+    /// Records CPU time in which the core polled and found nothing.
+    pub fn polled(&self, cpu: Duration) {
+        self.polling.set(self.polling.get() + cpu);
+    }
+
+    /// The thread's CPU time without polling, which would pass for work of the next piece.
+    fn busy_cpu(&self) -> Duration {
+        runtime::thread_cpu().saturating_sub(self.polling.get())
+    }
+
+    pub fn publish_cpu(&self) {
+        let counters = &self.counters;
+        let [busy, polling] =
+            [self.busy_cpu(), self.polling.get()].map(|cpu| cpu.as_micros() as u64);
+        counters.busy_us.set(busy);
+        counters.polling_us.set(polling);
+        counters.cpu_us.set(busy + polling);
+    }
+
     /// Records that a timer fired `late`.
     fn note_late(&self, late: Duration) {
         let worst = self.watch.note_late(late);
@@ -126,7 +148,7 @@ impl Meter {
 
     /// Begins a piece of work that is rare or long: its CPU time is measured exactly.
     pub fn begin(&self, work: Work) -> Piece {
-        let cpu = runtime::thread_cpu();
+        let cpu = self.busy_cpu();
         self.cpu.set(cpu);
         Piece {
             work,
@@ -168,7 +190,7 @@ impl Meter {
     fn note_work(&self, piece: Piece, wall: Duration) {
         let mut length = Length::of(wall, wall);
         if wall > SUSPICIOUS {
-            let now = runtime::thread_cpu();
+            let now = self.busy_cpu();
             let before = self.cpu.replace(now);
             length = match piece.cpu {
                 Some(began) => Length::of(wall, now.saturating_sub(began)),

@@ -17,7 +17,7 @@
 //! | [`inspect`] | reads an item for the dashboard |
 //! | [`clearing`] | clears everything, or a namespace |
 //! | [`ticks`], [`idle`] | periodic work, and when there is none |
-//! | [`prefetch`], [`balance`], [`slices`] | for speed only: skip them at first |
+//! | [`prefetch`], [`balance`], [`slices`], [`busy_poll`] | for speed only: skip them at first |
 //! | [`meter`], [`stalls`], [`spans`], [`sampling`] | for measuring only: skip them, too |
 //!
 //! All tasks of a core run on its one thread, so the shard needs no lock; no borrow of it is held across
@@ -34,6 +34,7 @@
 mod accept;
 pub mod admin;
 pub mod balance;
+mod busy_poll;
 mod clearing;
 mod http_service;
 mod idle;
@@ -180,6 +181,8 @@ pub struct Core {
     idle: Idle,
     /// Wakes [`Core::cluster_tick`] after the core was idle.
     peers_alarm: Alarm,
+    /// Tells [`Core::busy_poll`] of work that is no activity, such as the answer of a peer.
+    has_coordinated: Cell<bool>,
     counters: Arc<CoreCounters>,
     meter: Meter,
     sampler: Sampler,
@@ -276,6 +279,7 @@ impl Core {
 
             idle: Idle::default(),
             peers_alarm: Alarm::default(),
+            has_coordinated: Cell::new(false),
             meter: Meter::new(id, Arc::clone(&counters), settings, node.clock.clone()),
             counters,
             sampler: Sampler::new(),
@@ -299,6 +303,7 @@ impl Core {
         runtime::spawn(Rc::clone(&self).prefetch_for_all());
         runtime::spawn(Rc::clone(&self).tick());
         runtime::spawn(Rc::clone(&self).cluster_tick());
+        runtime::spawn(Rc::clone(&self).busy_poll());
         let mut messages = Vec::new();
         loop {
             inbox.recv_many(&mut messages).await;
@@ -446,6 +451,7 @@ impl Core {
     /// Carries out what the coordinator asks for: returns finished batches to their cores, and
     /// wakes connections.
     fn after_cluster(&self) {
+        self.has_coordinated.set(true);
         let mut finished = self.finished.take();
         let mut dirty = self.dirty.take();
         let mut woken = Vec::new();

@@ -200,9 +200,7 @@ impl Core {
         let shard = cluster.local().shard();
         let stats = shard.stats();
         let counters = &self.counters;
-        counters
-            .cpu_us
-            .set(runtime::thread_cpu().as_micros() as u64);
+        self.meter.publish_cpu();
         let uptime_ms = self.started.elapsed().as_millis() as u64;
         (counters.protocols.rate).sample(counters.requests.get(), uptime_ms);
         counters.connections_open.set(self.deadlines.open() as u64);

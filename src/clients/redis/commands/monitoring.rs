@@ -23,6 +23,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         call.counters.iter().map(|core| cell(core).get()).sum()
     };
     let usage = (call.usage)();
+    let polling_s = sum(|core| &core.polling_us) as f64 / 1e6;
     let uptime_s = (call.uptime)().as_secs();
     let misses = sum(|core| &core.gets).saturating_sub(sum(|core| &core.hits));
     let accepted = sum(|core| &core.connections_accepted);
@@ -79,6 +80,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         "role:master",
         "connected_slaves:0",
         "# CPU",
+        &format!("used_cpu_polling:{polling_s:.6}"),
         &format!("used_cpu_sys:{:.6}", usage.system_cpu.as_secs_f64()),
         &format!("used_cpu_user:{:.6}", usage.user_cpu.as_secs_f64()),
         "# Cluster",

@@ -1,0 +1,245 @@
+//! Busy polling: after its last operation on a key, a pinned core keeps looking at its sockets and
+//! mailbox for a while instead of sleeping. The next request then need not wait for a CPU to wake.
+//!
+//! One task polls, by having the core take turn after turn ([`Poller`]). Requests pay nothing for
+//! it: between turns the task looks at what the core counts anyway.
+//!
+//! - **Idle.** Probes, scrapes, heartbeats and anti-entropy touch no key, so they start no polling.
+//! - **Saturated.** A core that never runs out of work does not sleep either, so the task rests.
+//! - **Other threads** get the CPU after each empty turn. If one keeps it, the task rests too: the
+//!   scheduler prefers a core that wakes up over one that has yielded.
+//! - **Accounting.** The CPU time of empty turns is polling time. All the rest is busy time.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::Core;
+use crate::runtime::{self, Poller};
+
+/// A longer turn had work that nothing else tells of: a tick, a handshake, a slice of a long job.
+const EMPTY_TURN_MAX: Duration = Duration::from_micros(25);
+
+/// After work, so many turns may still complete its writes and start the next reads.
+const TRAILING_TURNS: u32 = 2;
+
+/// A core is saturated after so many turns in a row that were not empty.
+const SATURATED_TURNS: u32 = 256;
+
+/// It then rests so many times as long as these turns took.
+const SATURATED_REST: u32 = 8;
+
+/// Another thread that keeps the CPU for longer is in the way. A heartbeat takes far less.
+const YIELD_MAX: Duration = Duration::from_micros(500);
+
+/// The core then rests so many times as long, so that yielding costs it little of its time.
+const CROWDED_REST: u32 = 200;
+
+const REST_MAX: Duration = Duration::from_millis(500);
+
+/// What a core did in one turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// Operations on keys, which keep it polling.
+    Operations,
+    OtherWork,
+    Nothing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Working,
+    Empty,
+    Saturated { rest: Duration },
+    Expired,
+}
+
+/// Judges the turns of a core while it polls.
+#[derive(Debug)]
+struct Turns {
+    /// How long to poll after the last operation.
+    limit: Duration,
+    last_operation: Instant,
+    last_empty: Instant,
+    since_empty: u32,
+    since_work: u32,
+}
+
+impl Turns {
+    fn new(limit: Duration, now: Instant) -> Self {
+        Self {
+            limit,
+            last_operation: now,
+            last_empty: now,
+            since_empty: 0,
+            since_work: 0,
+        }
+    }
+
+    fn judge(&mut self, turn: Turn, began: Instant, now: Instant) -> Verdict {
+        if turn == Turn::Operations {
+            self.last_operation = now;
+        } else if now - self.last_operation >= self.limit {
+            return Verdict::Expired;
+        }
+        self.since_work = match turn == Turn::Nothing && now - began <= EMPTY_TURN_MAX {
+            true => self.since_work.saturating_add(1),
+            false => 0,
+        };
+        if self.since_work > TRAILING_TURNS {
+            (self.last_empty, self.since_empty) = (now, 0);
+            return Verdict::Empty;
+        }
+        debug_assert!(self.since_empty < SATURATED_TURNS, "polling has ended");
+        self.since_empty += 1;
+        if self.since_empty < SATURATED_TURNS {
+            return Verdict::Working;
+        }
+        let rest = (now - self.last_empty) * SATURATED_REST;
+        Verdict::Saturated { rest }
+    }
+}
+
+impl Core {
+    /// Polls whenever there were operations. Ends once this node does not poll.
+    pub(super) async fn busy_poll(self: Rc<Self>) {
+        if self.busy_poll_limit().is_zero() {
+            return;
+        }
+        let poller = match Poller::new() {
+            Ok(poller) => poller,
+            Err(error) => {
+                return tracing::warn!(core = self.id.index(), %error, "a core cannot busy poll");
+            }
+        };
+        while !self.busy_poll_limit().is_zero() {
+            let operations = self.operations();
+            while self.operations() == operations {
+                self.idle.next_activity().await;
+            }
+            if let Some(rest) = self.poll_turns(&poller).await {
+                runtime::sleep(rest.min(REST_MAX)).await;
+            }
+        }
+    }
+
+    /// Polls until there is no reason to. Returns how long to rest then, if at all.
+    async fn poll_turns(&self, poller: &Poller) -> Option<Duration> {
+        let mut began = Instant::now();
+        let mut turns = Turns::new(self.busy_poll_limit(), began);
+        let mut operations = self.operations();
+        // The thread's CPU time after the last turn, if that was empty.
+        let mut cpu = None;
+        while !self.busy_poll_limit().is_zero() {
+            poller.turn().await;
+            let before = std::mem::replace(&mut operations, self.operations());
+            let has_worked = self.idle.take_activity() | self.has_coordinated.take();
+            let turn = match (operations != before, has_worked) {
+                (true, _) => Turn::Operations,
+                (false, true) => Turn::OtherWork,
+                (false, false) => Turn::Nothing,
+            };
+            let now = Instant::now();
+            match turns.judge(turn, began, now) {
+                Verdict::Expired => break,
+                Verdict::Saturated { rest } => return Some(rest),
+                Verdict::Working => (began, cpu) = (now, None),
+                Verdict::Empty => {
+                    let used = runtime::thread_cpu();
+                    if let Some(before) = cpu.replace(used) {
+                        self.meter.polled(used.saturating_sub(before));
+                        std::thread::yield_now();
+                    }
+                    began = Instant::now();
+                    if began - now > YIELD_MAX {
+                        return Some((began - now) * CROWDED_REST);
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn busy_poll_limit(&self) -> Duration {
+        Duration::from_micros(self.node.busy_poll_us.load(Ordering::Relaxed))
+    }
+
+    /// A number that changes whenever this core reads, writes or passes on a key or a message.
+    fn operations(&self) -> u64 {
+        let cluster = self.cluster.borrow();
+        let (store, coordinator) = (cluster.stats(), cluster.counters());
+        let counts = [
+            store.gets,
+            store.sets,
+            store.removes,
+            cluster.copies().counts().hits,
+            coordinator.forward_get,
+            coordinator.write_attempts,
+            coordinator.changes,
+            self.counters.batches_sent.get(),
+            self.counters.operations_for_others.get(),
+            self.counters.messages_published.get(),
+            self.counters.messages_delivered.get(),
+        ];
+        counts.into_iter().fold(0, u64::wrapping_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Turn::{Nothing, Operations, OtherWork};
+    use super::Verdict::{Empty, Expired, Saturated, Working};
+    use super::*;
+
+    const US: Duration = Duration::from_micros(1);
+
+    /// The verdicts on turns that take `length` each.
+    fn judged(limit: Duration, length: Duration, all: &[Turn]) -> Vec<Verdict> {
+        let mut now = Instant::now();
+        let mut turns = Turns::new(limit, now);
+        let judge = |&turn: &Turn| {
+            now += length;
+            turns.judge(turn, now - length, now)
+        };
+        all.iter().map(judge).collect()
+    }
+
+    #[test]
+    fn only_operations_prolong_polling() {
+        let last = |turn| judged(3 * US, US, &[Nothing, turn, Nothing])[2];
+        assert_eq!(last(Operations), Working);
+        assert_eq!(last(OtherWork), Expired);
+    }
+
+    #[test]
+    fn turns_right_after_work_are_not_empty() {
+        let verdicts = judged(
+            REST_MAX,
+            US,
+            &[OtherWork, Nothing, Nothing, Nothing].repeat(2),
+        );
+        assert_eq!(verdicts, [Working, Working, Working, Empty].repeat(2));
+    }
+
+    #[test]
+    fn long_turns_are_not_empty() {
+        let verdicts = judged(REST_MAX, EMPTY_TURN_MAX + US, &[Nothing; 8]);
+        assert_eq!(verdicts, [Working; 8]);
+    }
+
+    #[test]
+    fn saturated_cores_rest() {
+        let turns = [Operations, Nothing].repeat(SATURATED_TURNS as usize / 2);
+        let rest = US * SATURATED_TURNS * SATURATED_REST;
+        let mut verdicts = judged(REST_MAX, US, &turns);
+        assert_eq!(verdicts.pop(), Some(Saturated { rest }));
+        assert!(verdicts.iter().all(|&verdict| verdict == Working));
+    }
+
+    #[test]
+    fn cores_with_empty_turns_never_rest() {
+        let turns = [Operations, Nothing, Nothing, Nothing].repeat(SATURATED_TURNS as usize);
+        let verdicts = judged(REST_MAX, US, &turns);
+        assert!(verdicts.iter().all(|it| matches!(it, Working | Empty)));
+    }
+}
