@@ -31,6 +31,7 @@ mod redis_commands;
 mod report;
 mod resp;
 mod rolling_restart;
+mod round_trip;
 mod slots;
 mod snapshot;
 mod soak;
@@ -68,6 +69,7 @@ struct Program {
 enum Command {
     Compare(compare::Options),
     Peers(peers::Options),
+    RoundTrip(round_trip::Options),
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
@@ -134,6 +136,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
     match command {
         Command::Compare(options) => compare::run(&options),
         Command::Peers(options) => peers::run(&options, targets),
+        Command::RoundTrip(options) => round_trip::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
         Command::Curve(options) => curve::run(&options, targets),
