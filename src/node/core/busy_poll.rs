@@ -6,8 +6,8 @@
 //!
 //! - **Idle.** Probes, scrapes, heartbeats and anti-entropy touch no key, so they start no polling.
 //! - **Saturated.** A core that never runs out of work does not sleep either, so the task rests.
-//! - **Other threads** get the CPU after each empty turn. If one keeps it, the task rests too: the
-//!   scheduler prefers a core that wakes up over one that has yielded.
+//! - **Other threads** get the CPU after each empty turn. If they keep taking it, the task rests
+//!   too: the scheduler prefers a core that wakes up over one that has yielded.
 //! - **Accounting.** The CPU time of empty turns is polling time. All the rest is busy time.
 
 use std::rc::Rc;
@@ -29,13 +29,17 @@ const SATURATED_TURNS: u32 = 256;
 /// It then rests so many times as long as these turns took.
 const SATURATED_REST: u32 = 8;
 
-/// Another thread that keeps the CPU for longer is in the way. A heartbeat takes far less.
-const YIELD_MAX: Duration = Duration::from_micros(500);
+/// A yield is long from here on. A heartbeat takes far less.
+const LONG_YIELD: Duration = Duration::from_micros(500);
 
-/// The core then rests so many times as long, so that yielding costs it little of its time.
+/// The CPU is crowded if a long yield follows another within so many times its length. One alone
+/// may be a scrape, or a pause of the virtual machine.
+const CROWDED_WITHIN: u32 = 4;
+
+/// The core then rests so many times that length, so that yielding costs it little of its time.
 const CROWDED_REST: u32 = 200;
 
-const REST_MAX: Duration = Duration::from_millis(500);
+const REST_MAX: Duration = Duration::from_secs(1);
 
 /// What a core did in one turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +67,7 @@ struct Turns {
     last_empty: Instant,
     since_empty: u32,
     since_work: u32,
+    last_long_yield: Option<Instant>,
 }
 
 impl Turns {
@@ -73,6 +78,7 @@ impl Turns {
             last_empty: now,
             since_empty: 0,
             since_work: 0,
+            last_long_yield: None,
         }
     }
 
@@ -97,6 +103,16 @@ impl Turns {
         }
         let rest = (now - self.last_empty) * SATURATED_REST;
         Verdict::Saturated { rest }
+    }
+
+    /// Judges a yield to other threads. Returns how long to rest if the CPU is crowded.
+    fn yielded(&mut self, began: Instant, now: Instant) -> Option<Duration> {
+        let length = now - began;
+        if length < LONG_YIELD {
+            return None;
+        }
+        let last = self.last_long_yield.replace(now)?;
+        (began - last < length * CROWDED_WITHIN).then(|| length * CROWDED_REST)
     }
 }
 
@@ -151,8 +167,8 @@ impl Core {
                         std::thread::yield_now();
                     }
                     began = Instant::now();
-                    if began - now > YIELD_MAX {
-                        return Some((began - now) * CROWDED_REST);
+                    if let Some(rest) = turns.yielded(now, began) {
+                        return Some(rest);
                     }
                 }
             }
@@ -234,6 +250,17 @@ mod tests {
         let mut verdicts = judged(REST_MAX, US, &turns);
         assert_eq!(verdicts.pop(), Some(Saturated { rest }));
         assert!(verdicts.iter().all(|&verdict| verdict == Working));
+    }
+
+    #[test]
+    fn only_repeated_long_yields_pause_polling() {
+        let start = Instant::now();
+        let mut turns = Turns::new(REST_MAX, start);
+        let mut yielded = |began, ended| turns.yielded(start + US * began, start + US * ended);
+        assert_eq!(yielded(0, 1000), None);
+        assert_eq!(yielded(1010, 1050), None);
+        assert_eq!(yielded(9000, 10_000), None);
+        assert_eq!(yielded(11_000, 12_000), Some(1000 * US * CROWDED_REST));
     }
 
     #[test]
