@@ -48,6 +48,14 @@ ports:
   redis: 0
   # memcached port, usually 11211. 0 disables it.
   memcached: 0
+  # Port for clients of Redis Cluster. 0 means 7000 with redisCluster.enabled, and otherwise disables it. Without redisCluster.enabled it announces one shard.
+  redisCluster: 0
+
+redisCluster:
+  # Cluster mode: place keys by slot, and open ports.redisCluster and one further port for each core. A running release cannot change this.
+  enabled: false
+  # Give each client a map of the pods in its own zone. Needs service.client.trafficDistribution.
+  localZone: false
 
 cluster:
   # Number of copies of each key.
@@ -252,10 +260,12 @@ podDisruptionBudget:
 autoscaling:
   # Create a HorizontalPodAutoscaler.
   enabled: false
-  # Maximum number of pods.
+  # Maximum number of pods. In cluster mode with TLS, at least this many pods have a Service, also without autoscaling.
   maxReplicas: 12
-  # Target CPU utilization in percent.
+  # Target CPU utilization in percent. Scaling on CPU turns busy polling off.
   cpuPercent: 60
+  # Pod metric from a metrics adapter, with the share of time that cores work (0 to 1). It replaces CPU utilization, and busy polling stays on.
+  busyMetric: ""
   # Additional HorizontalPodAutoscaler metrics. docs/kubernetes.md has one that pauses scale-down during a rebalance.
   metrics: []
   behavior:

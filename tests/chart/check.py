@@ -94,6 +94,10 @@ SCENARIOS = {
                    "--set", "service.ipFamilies={IPv6,IPv4}"],
     "another domain": ["--set", "clusterDomain=k8s.example", "--set", "nameOverride=cache"],
     "every protocol": ["--set", "ports.redis=6379,ports.memcached=11211,networkPolicy.enabled=true"],
+    "cluster mode": ["--set", "redisCluster.enabled=true,networkPolicy.enabled=true"],
+    "cluster mode with TLS": [*TLS, "--set", "redisCluster.enabled=true,ports.redis=6379,ports.redisCluster=6380"],
+    "one shard": ["--set", "ports.redisCluster=7000"],
+    "pods by work": ["--set", "autoscaling.enabled=true,autoscaling.busyMetric=hypercache_core_busy_ratio"],
     "every port moved": ["--set", "ports.api=9000,ports.mgmt=9001,ports.dist=9002",
                          "--set", "service.client.port=80,service.mgmt.port=81"],
     "a node port": ["--set", "service.client.type=NodePort,service.client.nodePort=30080",
@@ -171,6 +175,19 @@ REFUSED = {
     "auth.token.value=a\nb,auth.token.from=environment": ["several tokens", "auth.token.from=file"],
     "ports.dist=8080": ["ports.dist=8080", "own"],
     "ports.redis=8080": ["ports.redis=8080", "own"],
+    "ports.redis=6379,service.client.port=6379": ["service.client.port=6379", "ports.redis=6379"],
+    "ports.redisCluster=8081": ["ports.mgmt=8081", "ports.redisCluster=8081"],
+    "redisCluster.enabled=true,ports.redis=7000": ["ports.redis=7000", "ports.redisCluster=7000"],
+    "redisCluster.enabled=true,ports.redisCluster=7944": ["ports.dist=7946", "a core's port after ports.redisCluster=7944"],
+    "redisCluster.enabled=true,ports.redisCluster=65534": ["2 cores", "at most 65533"],
+    "redisCluster.enabled=true,cpuPinning.enabled=false,resources.limits.cpu=null": ["settings.HYPERCACHE_CORES"],
+    "redisCluster.enabled=true,settings.HYPERCACHE_REDIS_ADVERTISE_HOST=hyc.example": ["$(HYPERCACHE_NODE_ID)"],
+    "redisCluster.localZone=true": ["redisCluster.enabled=true"],
+    "extraEnv[0].name=HYPERCACHE_PLACEMENT,extraEnv[0].value=slots": ["set redisCluster.enabled"],
+    "extraEnv[0].name=HYPERCACHE_REDIS_CLUSTER_ADDR,extraEnv[0].value=:7000": ["set ports.redisCluster"],
+    "autoscaling.enabled=true,settings.HYPERCACHE_BUSY_POLL=auto": ["BUSY_POLL=auto", "autoscaling.busyMetric"],
+    "autoscaling.enabled=true,settings.HYPERCACHE_BUSY_POLL=0.5ms": ["BUSY_POLL=0.5ms", "autoscaling.busyMetric"],
+    "autoscaling.enabled=true,extraEnv[0].name=HYPERCACHE_BUSY_POLL,extraEnv[0].value=1ms": ["HYPERCACHE_BUSY_POLL"],
     "service.client.nodePort=30080": ["service.client.nodePort", "service.client.type"],
     "service.mgmt.nodePort=30080": ["service.mgmt.nodePort", "service.mgmt.type"],
     "service.client.type=NodePort,service.client.loadBalancerClass=x": ["type=LoadBalancer"],
@@ -196,6 +213,7 @@ REFUSED = {
     "service.client.advertiseAddress=hyc.example": ["advertiseAddress", "pattern"],
     "service.client.advertiseAddress=hyc.example:0": ["advertiseAddress", "pattern"],
     "settings.HYPERCACHE_EVICTON=lfu": ["HYPERCACHE_EVICTON"],
+    "settings.HYPERCACHE_PLACEMENT=slots": ["HYPERCACHE_PLACEMENT"],
     "settings.HYPERCACHE_SEEDS=a:1": ["HYPERCACHE_SEEDS"],
     "auth.token.existingSecret=No Name": ["existingSecret", "pattern"],
     "resources.limits.memory=4GB": ["memory"],
@@ -567,6 +585,75 @@ class Chart(unittest.TestCase):
         self.assertGreater(scale_in["periodSeconds"], 2 * (grace + ending))
         self.assertIn("from 5 to 12 pods", rendered.notes)
 
+    def test_polling_is_off_only_where_cpu_use_adds_pods(self):
+        def polling(scenario, *more):
+            return template([*SCENARIOS[scenario], *more]).variables.get("HYPERCACHE_BUSY_POLL")
+
+        self.assertIsNone(polling("defaults"))
+        self.assertEqual("0", polling("pods by load"))
+        self.assertEqual("0s", polling("pods by load", "--set", "settings.HYPERCACHE_BUSY_POLL=0s"))
+        self.assertIsNone(polling("pods by work"))
+        self.assertEqual("1ms", polling("pods by work", "--set", "settings.HYPERCACHE_BUSY_POLL=1ms"))
+        for kind, field in (("Resource", "resource"), ("ContainerResource", "containerResource")):
+            for name, expected in (("cpu", "0"), ("memory", None)):
+                metrics = json.dumps([{"type": kind, field: {"name": name}}])
+                self.assertEqual(expected, polling("pods by work", "--set-json", f"autoscaling.metrics={metrics}"))
+
+    def test_the_busy_metric_replaces_cpu_use(self):
+        (metric,) = self.rendered["pods by work"].one("HorizontalPodAutoscaler")["spec"]["metrics"]
+        target = {"type": "AverageValue", "averageValue": "600m"}
+        self.assertEqual({"metric": {"name": "hypercache_core_busy_ratio"}, "target": target}, metric["pods"])
+
+    def test_each_core_has_a_port_but_not_in_the_client_service(self):
+        for values, cores in [("replicaCount=5", 2), ("resources.limits.cpu=12", 12), ("settings.HYPERCACHE_CORES=3", 3),
+                              ("settings.HYPERCACHE_CORES=auto,cpuPinning.enabled=false,resources.limits.cpu=500m", 1)]:
+            rendered = template([*SCENARIOS["cluster mode"], "--set", values])
+            numbers = {it["name"]: it["containerPort"] for it in rendered.container["ports"]}
+            client, headless = (rendered.one("Service", f"hyc-hypercache{it}")["spec"]["ports"] for it in ("", "-headless"))
+            allowed = rendered.one("NetworkPolicy")["spec"]["ingress"][0]["ports"]
+            ports = list(range(7000, 7001 + cores))
+            self.assertEqual([8080, 7000], [numbers[it["targetPort"]] for it in client])
+            self.assertEqual([8080, 8081, 7946, *ports], [numbers[it["targetPort"]] for it in headless])
+            self.assertEqual([8080, *ports], [numbers[it["port"]] for it in allowed])
+            self.assertIn(f"on ports 7000 to {ports[-1]}", rendered.notes)
+
+    def test_redis_clients_are_told_a_host_that_outlasts_dns_caches(self):
+        def told(scenario, *more):
+            variables = pod.variables(template([*SCENARIOS[scenario], *more]), "hyc-hypercache-1", address="10.0.0.7")
+            return variables.get("HYPERCACHE_PLACEMENT"), variables.get("HYPERCACHE_REDIS_ADVERTISE_HOST")
+
+        service = "hyc-hypercache.hyc-prod.svc.cluster.local"
+        self.assertEqual((None, None), told("defaults"))
+        self.assertEqual((None, service), told("one shard"))
+        self.assertEqual((None, service), told("every protocol"))
+        self.assertEqual((None, None), told("a load balancer", *SCENARIOS["one shard"]))
+        self.assertEqual(("slots", "10.0.0.7"), told("cluster mode"))
+        self.assertEqual(("slots", "hyc-hypercache-1-redis.hyc-prod.svc.cluster.local"), told("cluster mode with TLS"))
+        own = "settings.HYPERCACHE_REDIS_ADVERTISE_HOST=$(HYPERCACHE_NODE_ID).hyc.example"
+        self.assertEqual(("slots", "hyc-hypercache-1.hyc.example"), told("cluster mode with TLS", "--set", own))
+
+    def test_with_tls_every_possible_pod_has_a_service(self):
+        def shards(rendered):
+            return {it["metadata"]["name"]: it["spec"] for it in rendered.all("Service") if it["metadata"]["name"].endswith("-redis")}
+
+        self.assertEqual({}, shards(self.rendered["cluster mode"]))
+        self.assertEqual({}, shards(self.rendered["TLS"]))
+        for values, count in (("replicaCount=5", 12), ("replicaCount=20", 21), ("autoscaling.maxReplicas=30", 30)):
+            rendered = template([*SCENARIOS["cluster mode with TLS"], "--set", values])
+            self.assertEqual(count, len(shards(rendered)))
+            last = shards(rendered)[f"hyc-hypercache-{count - 1}-redis"]
+            labels = pod_labels(rendered) | {"statefulset.kubernetes.io/pod-name": f"hyc-hypercache-{count - 1}"}
+            self.assertEqual(labels, last["selector"])
+            self.assertEqual([6379, 6380, 6381, 6382], [it["port"] for it in last["ports"]])
+            self.assertTrue(last["publishNotReadyAddresses"])
+
+    def test_notes_warn_of_maps_that_clients_cannot_use(self):
+        example = SCENARIOS["examples/redis-cluster.yaml"]
+        for values, words in (("service.client.type=LoadBalancer", "addresses inside Kubernetes"),
+                              ("service.client.trafficDistribution=", "the map of any zone")):
+            self.assertIn(words, template([*example, "--set", values]).notes)
+            self.assertNotIn(words, self.rendered["examples/redis-cluster.yaml"].notes)
+
     def test_selectors_select_the_pods_of_their_release_alone(self):
         everything = template([*SCENARIOS["all monitoring"], *SCENARIOS["a network policy"]])
         other = template(release="other")
@@ -722,7 +809,7 @@ class Chart(unittest.TestCase):
         owned = {it["name"] for rendered in self.rendered.values() for it in rendered.container["env"]}
         given = {"HYPERCACHE_EVICTION", "HYPERCACHE_CONNECTIONS", "HYPERCACHE_BUFFER_LIMIT",
                  "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
-                 "HYPERCACHE_OIDC_TOKEN_FILE"}
+                 "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
         self.assertLessEqual(given, owned)
         expected = set(settings()) - (owned - given) - NO_VALUES
         self.assertEqual(sorted(expected), offered)

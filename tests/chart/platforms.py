@@ -72,6 +72,12 @@ class ReusedValues(unittest.TestCase):
                     self.assertCountEqual(now.objects + now.tests, reused.objects + reused.tests)
                     self.assertEqual(now.notes, reused.notes)
 
+    def test_an_image_of_a_release_gets_no_variable_that_it_lacks(self):
+        added = {"HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
+        for tag, expected in (("0.3.0", set()), ("v0.3.1", set()), ("0.4.0", added), ("0.30.0", added)):
+            variables = reusing(RELEASES[-1], EVERYTHING, f"ports.redis=6379,image.tag={tag}").variables
+            self.assertEqual(expected, added & set(variables), tag)
+
 
 class Platforms(unittest.TestCase):
     def test_a_registry_applies_to_both_images_and_replaces_their_host(self):

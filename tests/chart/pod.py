@@ -33,7 +33,7 @@ def secrets_of(rendered):
     }
 
 
-def variables(rendered, pod_name, secrets=None):
+def variables(rendered, pod_name, secrets=None, address="10.78.0.1"):
     """The environment, as `$(NAME)` expands to what stands above it."""
     secrets = secrets_of(rendered) | (secrets or {})
     container, known = rendered.container, {}
@@ -49,7 +49,7 @@ def variables(rendered, pod_name, secrets=None):
             reference = source["secretKeyRef"]
             value = secrets.get(reference["name"], PLACEHOLDER)[reference["key"]].decode()
         else:
-            fields = {"metadata.name": pod_name, "spec.nodeName": "machine-1",
+            fields = {"metadata.name": pod_name, "spec.nodeName": "machine-1", "status.podIP": address,
                       "metadata.labels['topology.kubernetes.io/zone']": "zone-1"}
             value = fields[source["fieldRef"]["fieldPath"]]
         known[it["name"]] = value

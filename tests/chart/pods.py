@@ -82,8 +82,9 @@ class Release:
         return address(ordinal + 1, self.family)
 
     def publish(self, count, domain):
-        """Gives the names of the first pods addresses, and the client Service the first one's."""
+        """Gives the names of the first pods and of their Services addresses, and the client Service the first one's."""
         names = [(f"{self.name}-{it}.{self.name}-headless.{domain}", self.address(it)) for it in range(count)]
+        names += [(f"{self.name}-{it}-redis.{domain}", self.address(it)) for it in range(count)]
         names.append((f"{self.name}.{domain}", self.address(0)))
         hosts = self.work / "hosts"
         hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{at} {name}\n" for name, at in names))
@@ -95,7 +96,7 @@ class Release:
         name = f"{self.name}-{ordinal}"
         root = self.work / name
         pod.mount(self.rendered, root, self.secrets)
-        variables = pod.variables(self.rendered, name, self.secrets) | BESIDES
+        variables = pod.variables(self.rendered, name, self.secrets, self.address(ordinal)) | BESIDES
         with open(self.log(ordinal), "ab") as log:
             process = subprocess.Popen(
                 ["unshare", "--net", "sh", "-c", 'read -r go && exec "$0"', NODE],
@@ -180,11 +181,21 @@ class Release:
             variables[it["name"]] = self.secrets[reference["name"]][reference["key"]].decode()
         for volume in test["spec"].get("volumes", []):
             files = self.work / "test-tls"
-            files.mkdir()
+            files.mkdir(exist_ok=True)
             for name, content in self.secrets[volume["secret"]["secretName"]].items():
                 (files / name).write_bytes(content)
             script = script.replace("/tls/", f"{files}/")
         return subprocess.run([*shell, script], env=variables, capture_output=True, text=True)
+
+
+def tls_secret(*names):
+    authority = trustme.CA()
+    issued = authority.issue_cert(*names)
+    return {
+        "tls.crt": b"".join(it.bytes() for it in issued.cert_chain_pems),
+        "tls.key": issued.private_key_pem.bytes(),
+        "ca.crt": authority.cert_pem.bytes(),
+    }
 
 
 class Pods(unittest.TestCase):
@@ -247,13 +258,7 @@ class Pods(unittest.TestCase):
             *PROTOCOLS,
         ]
         domain = f"{NAMESPACE}.svc.k8s.example"
-        authority = trustme.CA()
-        issued = authority.issue_cert(f"hyc-cache.{domain}", f"*.hyc-cache-headless.{domain}")
-        tls = {
-            "tls.crt": b"".join(it.bytes() for it in issued.cert_chain_pems),
-            "tls.key": issued.private_key_pem.bytes(),
-            "ca.crt": authority.cert_pem.bytes(),
-        }
+        tls = tls_secret(f"hyc-cache.{domain}", f"*.hyc-cache-headless.{domain}")
         secrets = {"hyc-tls": tls, "hyc-token": {"token": b"a-token"}}
         rendered = template(arguments)
         with tempfile.TemporaryDirectory() as work, Release(work, rendered, 6, secrets) as release:
@@ -268,3 +273,33 @@ class Pods(unittest.TestCase):
             self.assertEqual(3, done.stdout.count("and back"))
             for ordinal in range(3):
                 self.assertEqual(0, release.terminate(ordinal))
+
+    def cluster_test(self, values, family=4, certified=None):
+        """What `helm test` finds on one pod."""
+        if certified:
+            values += ",tls.client.existingSecret=hyc-tls,tests.tls.existingSecret=hyc-tls"
+        rendered = template(["--set", f"replicaCount=1,auth.token.value=a-token,{values}"])
+        domain = f"{NAMESPACE}.svc.cluster.local"
+        secrets = {"hyc-tls": tls_secret(f"{certified}.{domain}")} if certified else {}
+        with tempfile.TemporaryDirectory() as work, Release(work, rendered, family, secrets) as release:
+            release.publish(1, domain)
+            release.start(0)
+            release.await_ready([0])
+            done = release.helm_test()
+            return done.returncode, done.stdout + done.stderr
+
+    def test_the_test_reaches_each_announced_shard(self):
+        for arguments, shard in [
+            (("ports.redisCluster=7000", 4, "hyc-hypercache"), "hyc-hypercache.hyc-prod.svc.cluster.local:7000"),
+            (("redisCluster.enabled=true", 6), "[fd78::1]:7001"),
+            (("redisCluster.enabled=true", 4, "*"), "hyc-hypercache-0-redis.hyc-prod.svc.cluster.local:7001"),
+        ]:
+            with self.subTest(shard):
+                code, said = self.cluster_test(*arguments)
+                self.assertEqual(0, code, said)
+                self.assertIn(f"a value went through {shard} and back", said)
+
+    def test_the_test_names_a_shard_that_the_certificate_lacks(self):
+        code, said = self.cluster_test("redisCluster.enabled=true", certified="hyc-hypercache")
+        self.assertEqual(1, code, said)
+        self.assertRegex(said, "the shard at hyc-hypercache-0-redis.* answered: .*certificate")

@@ -13,7 +13,9 @@ NAME = "hyc-hypercache"
 STORING_RELEASE = "1954cdaa"
 ON = ("--set", "autoscaling.enabled=true")
 # Another image would replace the pods.
-SAME_IMAGE = ("--set", "image.tag=same")
+SAME_IMAGE = ("--set", "image.tag=0.3.0")
+# So would a change of polling, which autoscaling on CPU turns off.
+NO_POLLING = ("--set", "settings.HYPERCACHE_BUSY_POLL=0")
 WARNING = "This revision stores the number of pods"
 
 
@@ -75,7 +77,7 @@ def rolls_back(site):
 def is_turned_off(site):
     """Autoscaling: turning it off and rolling that back keep the pods, and replicaCount then sets their number."""
     site.make_namespace(RESTRICTED)
-    site.install(*ON)
+    site.install(*ON, *NO_POLLING)
     scale_out(site, 9)
     with keeping(site, 9):
         change(site, "autoscaling.enabled=false,replicaCount=9")
@@ -104,7 +106,7 @@ def refuses_to_stop_several_pods(site):
 def is_turned_on(site):
     """Autoscaling: turning it on and rolling that back keep the pods, and Helm warns of the stored number."""
     site.make_namespace(RESTRICTED)
-    site.install()
+    site.install(*NO_POLLING)
     with keeping(site, 5):
         for _ in range(2):
             expect("warned of", WARNING in site.upgrade(*ON), True)
@@ -165,7 +167,7 @@ def is_handed_over_by_an_upgrade(site):
 def is_handed_over_beforehand(site):
     """Autoscaling: if another field manager holds the number first, the revision that turns it on is safe too."""
     site.make_namespace(RESTRICTED)
-    site.install()
+    site.install(*NO_POLLING)
     with keeping(site, 5):
         claim = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": NAME}, "spec": {"replicas": 5}}
         path = f"/apis/apps/v1/namespaces/{site.namespace}/statefulsets/{NAME}?fieldManager=handover"

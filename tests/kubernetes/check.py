@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import autoscaling
+import cluster_mode
 import pods
 from controlplane import NAMESPACED, ControlPlane, Refused, wait_for
 from helm import RESTRICTED, Site, expect, expect_stayed
@@ -494,7 +495,8 @@ def takes_over_from_helm_3(site):
 
 def cases_of(helm, chart):
     yield from CASES
-    for function in autoscaling.CASES + (autoscaling.CASES_OF_HELM_4 if helm == "helm4" else []):
+    of_helm_4 = autoscaling.CASES_OF_HELM_4 if helm == "helm4" else []
+    for function in autoscaling.CASES + of_helm_4 + cluster_mode.WITHOUT_MACHINES:
         yield function.__doc__.rstrip("."), function
     for values in files_of_values(chart):
         shown = f"{values.relative_to(chart)} installs, upgrades and uninstalls"
@@ -532,7 +534,7 @@ def check_objects(server, only, chart):
 def check_pods(server, only, chart, node, last):
     alone, together = (
         [case for case in cases if re.search(only, f"pods: {case.__doc__}")]
-        for cases in (pods.ONE_AT_A_TIME, pods.SIDE_BY_SIDE)
+        for cases in (pods.ONE_AT_A_TIME, cluster_mode.SIDE_BY_SIDE + pods.SIDE_BY_SIDE)
     )
     if not alone + together:
         return

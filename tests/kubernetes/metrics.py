@@ -1,25 +1,31 @@
-"""The two APIs that a HorizontalPodAutoscaler reads, in place of the metrics server and the Prometheus
-adapter. The figures are real: CPU time is the kubelet's, and `hypercache_unsettled` comes from the
-pods' own metrics, as the query in docs/kubernetes.md computes it."""
+"""The three APIs that a HorizontalPodAutoscaler reads, in place of the metrics server and the Prometheus
+adapter. The figures are real: CPU time is the kubelet's, and the others come from the pods' own
+metrics, as the queries in docs/kubernetes.md compute them."""
 
 import contextlib
 import http.client
 import http.server
 import json
+import re
 import socketserver
 import ssl
 import threading
+import time
 import urllib.parse
 
 from controlplane import FOLDER, HOST, MACHINE, condition, wait_for
-from running import metrics_of
+from running import manage, metrics_of
 
 PORT, VERSION = 4443, "v1beta1"
+BUSY = "hypercache_core_busy_ratio"
 # The one resource of each API group, and its kind.
 GROUPS = {
     "metrics.k8s.io": ("pods", "PodMetrics"),
     "external.metrics.k8s.io": ("hypercache_unsettled", "ExternalMetricValue"),
+    "custom.metrics.k8s.io": (f"pods/{BUSY}", "MetricValue"),
 }
+# The first scrape of each pod: its time, and the seconds that a core had worked.
+FIRST_SCRAPES = {}
 
 
 def cpu_use(server, namespace):
@@ -47,6 +53,19 @@ def unsettled(server, namespace):
         yield {"metricName": "hypercache_unsettled", "value": str(min(max(values), 1))}
 
 
+def busy_ratios(server, namespace):
+    for pod in server.list("pods", "/api/v1", namespace):
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            if condition(pod, "Ready"):
+                cores = re.findall(r"(?m)^hypercache_core_busy_seconds_total\{.*\} (\S+)$", manage(pod, "/metrics"))
+                now, worked = time.monotonic(), sum(map(float, cores)) / len(cores)
+                then, before = FIRST_SCRAPES.setdefault(pod["metadata"]["uid"], (now, worked))
+                if now > then:
+                    about = {"kind": "Pod", "name": pod["metadata"]["name"], "namespace": namespace}
+                    ratio = (worked - before) / (now - then)
+                    yield {"describedObject": about, "metricName": BUSY, "value": f"{ratio * 1000:.0f}m"}
+
+
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
@@ -56,8 +75,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
                 name, kind = GROUPS[group]
                 resources = [{"name": name, "kind": kind, "namespaced": True, "verbs": ["get"]}]
                 self.reply(apiVersion="v1", kind="APIResourceList", groupVersion=f"{group}/{VERSION}", resources=resources)
-            case ["apis", group, _, "namespaces", namespace, name]:
-                measure = cpu_use if name == "pods" else unsettled
+            case ["apis", group, _, "namespaces", namespace, *_, name]:
+                measure = {"pods": cpu_use, "hypercache_unsettled": unsettled, BUSY: busy_ratios}[name]
                 items = list(measure(self.server.kubernetes, namespace))
                 self.reply(apiVersion=f"{group}/{VERSION}", kind=f"{GROUPS[group][1]}List", items=items)
             case _:
@@ -81,7 +100,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 def serve_metrics(server):
-    """Serves both APIs until this process ends, and registers them with the API server."""
+    """Serves the APIs until this process ends, and registers them with the API server."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(FOLDER / "tls.crt", FOLDER / "tls.key")
     listener = socketserver.ThreadingTCPServer((HOST, PORT), Handler)

@@ -12,7 +12,7 @@ from controlplane import MACHINE
 from helm import expect, expect_stayed
 from kubelet import DNS_TTL_S, UNCACHED, ttl_of
 from load import QUORUM, Client, busy
-from metrics import cpu_use
+from metrics import BUSY, cpu_use
 from running import IMAGE, LAST, NODE, THIS, TOKEN, cgroup_of, container_of, kill, manage, metrics_of, set_values
 
 # Three nodes that share the machine's CPUs, with each other and with the pods of other cases.
@@ -307,6 +307,15 @@ def is_autoscaled_two_at_once(site):
         return load.check()
 
 
+def is_autoscaled_by_work(site):
+    """With a busy metric, the autoscaler adds pods when their cores work."""
+    options = set_values(autoscaling__enabled="true", autoscaling__busyMetric=BUSY, autoscaling__cpuPercent=2)
+    site.start(3, *SCALED, *options, *set_values(autoscaling__maxReplicas=4, autoscaling__behavior__scaleUp__stabilizationWindowSeconds=0))
+    expect("idle pods", site.stateful_set()["spec"]["replicas"], 3)
+    with busy(Client(*site.client_of())):
+        expect("busy pods", next_size(site, 3), 4)
+
+
 def survives_the_loss_of_a_zone(site):
     """Pods take their zone from their machine, else from a value, and a zone can be lost."""
     # Kubernetes 1.33 copies the zone under another name.
@@ -415,6 +424,7 @@ SIDE_BY_SIDE = [
     comes_back_from_snapshots,
     grows_and_shrinks,
     comes_back_when_killed_for_memory,
+    is_autoscaled_by_work,
     ends_at_sigterm,
     passes_its_test,
     takes_service_account_tokens,

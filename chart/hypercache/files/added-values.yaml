@@ -3,7 +3,8 @@
 image: {registry: ""}
 commonLabels: {}
 commonAnnotations: {}
-ports: {redis: 0, memcached: 0}
+ports: {redis: 0, memcached: 0, redisCluster: 0}
+redisCluster: {enabled: false, localZone: false}
 cluster: {zoneLabel: topology.kubernetes.io/zone}
 auth:
   oidc: {allowHttp: false, kubernetes: false}
@@ -14,6 +15,7 @@ autoscaling:
   enabled: false
   maxReplicas: 12
   cpuPercent: 60
+  busyMetric: ""
   metrics: []
   behavior:
     scaleUp:

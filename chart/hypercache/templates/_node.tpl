@@ -87,6 +87,11 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- end -}}
 {{- end }}
 
+{{/* "yes" if the image is of 0.3.0 or earlier. A node does not start with a variable that it does not know. */}}
+{{- define "hypercache.hasEarlierImage" -}}
+{{- if regexMatch "^v?0[.][1-3]([.-]|$)" (.Values.image.tag | default "") }}yes{{ end -}}
+{{- end }}
+
 {{- define "hypercache.environment" -}}
 - name: HYPERCACHE_NODE_ID
   valueFrom:
@@ -98,12 +103,30 @@ An entry without `secret` is the pod's service account token and the CA of the A
     fieldRef:
       fieldPath: metadata.labels['{{ . }}']
 {{- end }}
+{{- if .Values.redisCluster.enabled }}
+- name: POD_IP
+  valueFrom:
+    fieldRef:
+      fieldPath: status.podIP
+{{- end }}
 {{- $set := dict -}}
 {{- $set = set $set "HYPERCACHE_API_ADDR" (printf ":%d" (int .Values.ports.api)) -}}
 {{- range $name := list "redis" "memcached" -}}
 {{- with get $.Values.ports $name -}}
 {{- $set = set $set (printf "HYPERCACHE_%s_ADDR" (upper $name)) (printf ":%d" (int .)) -}}
 {{- end -}}
+{{- end -}}
+{{- with include "hypercache.seedPort" . -}}
+{{- $set = set $set "HYPERCACHE_REDIS_CLUSTER_ADDR" (printf ":%s" .) -}}
+{{- end -}}
+{{- with include "hypercache.redisHost" . -}}
+{{- $set = set $set "HYPERCACHE_REDIS_ADVERTISE_HOST" . -}}
+{{- end -}}
+{{- if .Values.redisCluster.enabled -}}
+{{- $set = set $set "HYPERCACHE_PLACEMENT" "slots" -}}
+{{- end -}}
+{{- if .Values.redisCluster.localZone -}}
+{{- $set = set $set "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE" "true" -}}
 {{- end -}}
 {{- $set = set $set "HYPERCACHE_MGMT_ADDR" (printf ":%d" (int .Values.ports.mgmt)) -}}
 {{- $set = set $set "HYPERCACHE_DIST_ADDR" (printf "$(HYPERCACHE_NODE_ID).%s:%d" (include "hypercache.podDomain" .) (int .Values.ports.dist)) -}}
@@ -127,6 +150,9 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- end -}}
 {{- if .Values.cpuPinning.requireExclusive -}}
 {{- $set = set $set "HYPERCACHE_PIN_CORES" "required" -}}
+{{- end -}}
+{{- if and (include "hypercache.scalesOnCpu" .) (not (include "hypercache.hasEarlierImage" .)) -}}
+{{- $set = set $set "HYPERCACHE_BUSY_POLL" "0" -}}
 {{- end -}}
 {{- if .Values.ioUring.enabled -}}
 {{- $set = set $set "HYPERCACHE_IO_DRIVER" "io_uring" -}}

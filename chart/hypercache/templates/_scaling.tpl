@@ -54,6 +54,17 @@ yes
 {{- end -}}
 {{- end }}
 
+{{/* "yes" if the autoscaler follows the pods' CPU use, which a polling core holds near 100 % under light load. */}}
+{{- define "hypercache.scalesOnCpu" -}}
+{{- with .Values.autoscaling -}}
+{{- $onCpu := not .busyMetric -}}
+{{- range .metrics -}}
+{{- $onCpu = or $onCpu (has "cpu" (list (dig "resource" "name" "" .) (dig "containerResource" "name" "" .))) -}}
+{{- end -}}
+{{- if and .enabled $onCpu }}yes{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/* The most pods that the values allow. */}}
 {{- define "hypercache.maxReplicas" -}}
 {{ ternary .Values.autoscaling.maxReplicas .Values.replicaCount .Values.autoscaling.enabled | int64 }}

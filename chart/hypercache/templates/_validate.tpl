@@ -6,6 +6,7 @@
 {{- include "hypercache.validateIntervals" . -}}
 {{- include "hypercache.validateTermination" . -}}
 {{- include "hypercache.validateCredentials" . -}}
+{{- include "hypercache.validateRedisCluster" . -}}
 {{- include "hypercache.validateServices" . -}}
 {{- include "hypercache.validateAutoscaling" . -}}
 {{- include "hypercache.validateVariables" . -}}
@@ -167,14 +168,23 @@
 {{- if and .Values.serviceMonitor.enabled .Values.podMonitor.enabled -}}
 {{- fail "serviceMonitor.enabled and podMonitor.enabled would scrape every pod twice: enable only one of them" -}}
 {{- end -}}
-{{- $ports := list (int .Values.ports.api) (int .Values.ports.mgmt) (int .Values.ports.dist) -}}
-{{- range $name := list "redis" "memcached" -}}
-{{- with get $.Values.ports $name -}}
-{{- $ports = append $ports (int .) -}}
+{{- $listeners := list -}}
+{{- range $name := list "api" "mgmt" "dist" -}}
+{{- $listeners = append $listeners (dict "name" $name "port" (get $.Values.ports $name)) -}}
 {{- end -}}
+{{- $taken := dict -}}
+{{- $seed := printf "ports.redisCluster=%s" (include "hypercache.seedPort" .) -}}
+{{- range concat $listeners (include "hypercache.protocolPorts" . | fromYamlArray) -}}
+{{- $port := toString (int .port) -}}
+{{- $value := eq .name "redis-cluster" | ternary $seed (printf "ports.%s=%s" .name $port) -}}
+{{- if .ofCore }}{{ $value = printf "a core's port after %s" $seed }}{{ end -}}
+{{- with get $taken $port -}}
+{{- fail (printf "%s collides with %s: each listener needs its own port" . $value) -}}
 {{- end -}}
-{{- if ne (len (uniq $ports)) (len $ports) -}}
-{{- fail (printf "ports.api=%v, ports.mgmt=%v, ports.dist=%v, ports.redis=%v, ports.memcached=%v: each listener needs its own port" .Values.ports.api .Values.ports.mgmt .Values.ports.dist .Values.ports.redis .Values.ports.memcached) -}}
+{{- $_ := set $taken $port $value -}}
+{{- if and (eq (int .port) (int $.Values.service.client.port)) (not .ofCore) (not (has . $listeners)) -}}
+{{- fail (printf "service.client.port=%s collides with %s: each needs its own port in the client Service" $port $value) -}}
+{{- end -}}
 {{- end -}}
 {{- end }}
 
@@ -182,6 +192,12 @@
 {{- $most := int64 .Values.autoscaling.maxReplicas -}}
 {{- if and .Values.autoscaling.enabled (lt $most (int64 .Values.replicaCount)) -}}
 {{- fail (printf "autoscaling.maxReplicas=%d is less than replicaCount=%d, which is the minimum: raise the first or lower the second" $most (int64 .Values.replicaCount)) -}}
+{{- end -}}
+{{- $settings := .Values.settings | default dict -}}
+{{- if and (include "hypercache.scalesOnCpu" .) (hasKey $settings "HYPERCACHE_BUSY_POLL") -}}
+{{- if not (regexMatch "^(0+[a-z]*|false|off|no)$" (toString $settings.HYPERCACHE_BUSY_POLL)) -}}
+{{- fail (printf "settings.HYPERCACHE_BUSY_POLL=%v makes pods look fully loaded, so autoscaling on CPU would run to autoscaling.maxReplicas: leave it unset, or set autoscaling.busyMetric and no CPU metric" $settings.HYPERCACHE_BUSY_POLL) -}}
+{{- end -}}
 {{- end -}}
 {{- $installed := include "hypercache.installedScale" . | fromYaml -}}
 {{- $running := int64 $installed.replicas -}}

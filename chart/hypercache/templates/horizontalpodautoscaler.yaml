@@ -16,12 +16,22 @@ spec:
   minReplicas: {{ $.Values.replicaCount }}
   maxReplicas: {{ include "hypercache.maxReplicas" $ }}
   metrics:
+    {{- if .busyMetric }}
+    - type: Pods
+      pods:
+        metric:
+          name: {{ .busyMetric | quote }}
+        target:
+          type: AverageValue
+          averageValue: {{ eq (int .cpuPercent) 100 | ternary "1" (printf "%dm" (mul .cpuPercent 10)) | quote }}
+    {{- else }}
     - type: Resource
       resource:
         name: cpu
         target:
           type: Utilization
           averageUtilization: {{ .cpuPercent }}
+    {{- end }}
     {{- with .metrics }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

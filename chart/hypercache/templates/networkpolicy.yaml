@@ -16,10 +16,8 @@ spec:
     # Clients.
     - ports:
         - port: api
-        {{- range $name := list "redis" "memcached" }}
-        {{- if get $.Values.ports $name }}
-        - port: {{ $name }}
-        {{- end }}
+        {{- range include "hypercache.protocolPorts" . | fromYamlArray }}
+        - port: {{ .name }}
         {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from:

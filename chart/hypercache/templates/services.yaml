@@ -1,5 +1,11 @@
 {{- include "hypercache.defaults" . -}}
 {{- $selector := include "hypercache.selectorLabels" . }}
+{{- $ports := include "hypercache.protocolPorts" . | fromYamlArray }}
+{{- define "hypercache.servicePort" -}}
+- name: {{ .name }}
+  port: {{ .port }}
+  targetPort: {{ .name }}
+{{- end }}
 {{- define "hypercache.ipFamilies" -}}
 {{- with .Values.service.ipFamilyPolicy -}}
 ipFamilyPolicy: {{ . }}
@@ -34,12 +40,8 @@ spec:
     - name: dist
       port: {{ .Values.ports.dist }}
       targetPort: dist
-    {{- range $name := list "redis" "memcached" }}
-    {{- with get $.Values.ports $name }}
-    - name: {{ $name }}
-      port: {{ . }}
-      targetPort: {{ $name }}
-    {{- end }}
+    {{- range $ports }}
+    {{- include "hypercache.servicePort" . | nindent 4 }}
     {{- end }}
 ---
 apiVersion: v1
@@ -82,11 +84,9 @@ spec:
       {{- with .Values.service.client.nodePort }}
       nodePort: {{ . }}
       {{- end }}
-    {{- range $name := list "redis" "memcached" }}
-    {{- with get $.Values.ports $name }}
-    - name: {{ $name }}
-      port: {{ . }}
-      targetPort: {{ $name }}
+    {{- range $ports }}
+    {{- if not .ofCore }}
+    {{- include "hypercache.servicePort" . | nindent 4 }}
     {{- end }}
     {{- end }}
 ---
@@ -110,3 +110,30 @@ spec:
       {{- with .Values.service.mgmt.nodePort }}
       nodePort: {{ . }}
       {{- end }}
+{{- if include "hypercache.hasPodServices" . }}
+{{- range until (int (include "hypercache.podServices" .)) }}
+{{- $pod := printf "%s-%d" (include "hypercache.fullname" $) . }}
+---
+# The slot map decides when clients use this pod, not its readiness.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $pod }}-redis
+  namespace: {{ $.Release.Namespace }}
+  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "shard")) | nindent 2 }}
+spec:
+  publishNotReadyAddresses: true
+  {{- with include "hypercache.ipFamilies" $ }}
+  {{- . | nindent 2 }}
+  {{- end }}
+  selector:
+    {{- $selector | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ $pod }}
+  ports:
+    {{- range $ports }}
+    {{- if hasPrefix "redis" .name }}
+    {{- include "hypercache.servicePort" . | nindent 4 }}
+    {{- end }}
+    {{- end }}
+{{- end }}
+{{- end }}

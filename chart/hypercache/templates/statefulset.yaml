@@ -92,11 +92,9 @@ spec:
               containerPort: {{ .Values.ports.mgmt }}
             - name: dist
               containerPort: {{ .Values.ports.dist }}
-            {{- range $name := list "redis" "memcached" }}
-            {{- with get $.Values.ports $name }}
-            - name: {{ $name }}
-              containerPort: {{ . }}
-            {{- end }}
+            {{- range include "hypercache.protocolPorts" . | fromYamlArray }}
+            - name: {{ .name }}
+              containerPort: {{ .port }}
             {{- end }}
           env:
             {{- include "hypercache.environment" . | nindent 12 }}

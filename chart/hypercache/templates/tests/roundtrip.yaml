@@ -13,6 +13,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 {{- $host := printf "%s.%s.svc.%s" (include "hypercache.fullname" .) .Release.Namespace .Values.clusterDomain }}
+{{- $seed := include "hypercache.seedPort" . }}
 {{- $client := printf "%s:%d" $host (int .Values.service.client.port) }}
 # Writes and reads a value through each port of the client Service, as a client in this namespace would.
 apiVersion: v1
@@ -80,11 +81,11 @@ spec:
           [ "$got" = "$value" ] || { echo "put '$value' and got '$got'"; exit 1; }
           ask -X DELETE "$url"
           echo "a value went through {{ $client }} and back"
-          {{- if or .Values.ports.redis .Values.ports.memcached }}
+          {{- if or .Values.ports.redis .Values.ports.memcached $seed }}
           key=helm-test-$HOSTNAME
-          # send PORT LINE...: prints the replies.
+          # send ADDRESS LINE...: prints the replies.
           send() {
-            address={{ $host }}:$1
+            address=$1
             shift
             {{- if $tls.existingSecret }}
             # Gopher is curl's only way to send plain lines over TLS: they go in the URL, percent-encoded.
@@ -98,24 +99,49 @@ spec:
             printf '%s\r\n' "$@" | connect "telnet://$address"
             {{- end }}
           }
-          # check PORT LINE...: whether the value is among the replies.
+          # check ADDRESS LINE...: whether the value is among the replies.
           check() {
             got=$(send "$@" 2>&1) || true
             case $got in
-              *"$value"*) echo "a value went through {{ $host }}:$1 and back" ;;
+              *"$value"*) echo "a value went through $1 and back" ;;
               *) return 1 ;;
             esac
           }
           {{- end }}
+          {{- if or .Values.ports.redis $seed }}
+          # redis send|check ADDRESS LINE...: logs in first, and quits afterwards.
+          redis() {
+            action=$1 address=$2
+            shift 2
+            [ -z "$token" ] || set -- '*2' '$4' AUTH '$'"${#token}" "$token" "$@"
+            $action "$address" "$@" QUIT
+          }
+          {{- end }}
           {{- with .Values.ports.redis }}
-          set -- "SET $key \"$value\" EX 60" "GET $key" "DEL $key" QUIT
-          [ -z "$token" ] || set -- '*2' '$4' AUTH '$'"${#token}" "$token" "$@"
-          check {{ . }} "$@" || { echo "the Redis port answered: $got"; exit 1; }
+          redis check {{ $host }}:{{ . }} "SET $key \"$value\" EX 60" "GET $key" "DEL $key" ||
+            { echo "the Redis port answered: $got"; exit 1; }
+          {{- end }}
+          {{- with $seed }}
+          # Cluster clients must reach every address in the map, and the certificate must fit it.
+          map=$(redis send {{ $host }}:{{ . }} "CLUSTER NODES" 2>&1) || true
+          shards=0 shard=
+          set -f
+          for word in $map; do
+            case $word in
+              *:*@*) shard=${word%%@*}; continue ;;
+              master | myself,master) ;;
+              *) continue ;;
+            esac
+            case $shard in *:*:*) shard="[${shard%:*}]:${shard##*:}" ;; esac
+            redis check "$shard" "ECHO \"$value\"" || { echo "the shard at $shard answered: $got"; exit 1; }
+            shards=$((shards + 1))
+          done
+          [ $shards != 0 ] || { echo "the Redis Cluster port answered: $map"; exit 1; }
           {{- end }}
           {{- with .Values.ports.memcached }}
           set -- "set $key 0 60 ${#value}" "$value" "get $key" "delete $key" quit
           # A login looks like a write, so it is tried second: an open port would store the token.
-          check {{ . }} "$@" || check {{ . }} "set login 0 1 ${#token}" "$token" "$@" ||
+          check {{ $host }}:{{ . }} "$@" || check {{ $host }}:{{ . }} "set login 0 1 ${#token}" "$token" "$@" ||
             { echo "the memcached port answered: $got"; exit 1; }
           {{- end }}
       {{- with $token }}
