@@ -77,8 +77,6 @@ pub struct SlotMap {
     pub me: NodeIx,
     /// Whether slots tell where keys are. If not, one shard has them all.
     pub routes: bool,
-    /// Whether this node is about to leave.
-    pub is_draining: bool,
 }
 
 impl SlotMap {
@@ -97,7 +95,6 @@ impl SlotMap {
                 entries: PartitionId::all().map(|_| entry).collect(),
                 me,
                 routes: false,
-                is_draining: false,
             };
         }
         let mut members = Members::of(view, own, settings.redis_cluster_local_zone);
@@ -129,7 +126,6 @@ impl SlotMap {
             shards,
             me,
             routes: true,
-            is_draining: view.node(me).is_some_and(|me| me.draining),
         }
     }
 

@@ -7,10 +7,8 @@
 //! - every node knows that this one takes no clients, so none sends the client here again.
 //!
 //! Then only a request that comes [alone](Company::Alone) is redirected, because several clients hand
-//! a redirect within a pipeline or transaction to the application, as an error. There are two exceptions:
-//!
-//! - Later requests for the same partition follow it. If they were served, they would overtake it.
-//! - A draining node redirects pipelines after twice the patience. Their connection would break next.
+//! a redirect within a pipeline or transaction to the application, as an error. But later requests for the
+//! same partition follow it in any case: if they were served, they would overtake it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -142,13 +140,10 @@ impl Routing {
             let now = now();
             self.stale.take_if(|stale| stale.changes != *changes);
             let stale = self.stale.get_or_insert_with(|| Stale::new(*changes, now));
-            let (waited, patience) = (now.saturating_sub(stale.since), self.current.patience);
             let (word, bit) = (partition.index() / 64, 1 << (partition.index() % 64));
             let is_due = match company {
-                Company::Alone => waited >= patience,
-                Company::Pipeline => {
-                    stale.moved[word] & bit != 0 || map.is_draining && waited >= 2 * patience
-                }
+                Company::Alone => now.saturating_sub(stale.since) >= self.current.patience,
+                Company::Pipeline => stale.moved[word] & bit != 0,
                 Company::Transaction => false,
             };
             if is_due {
