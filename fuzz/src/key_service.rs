@@ -194,12 +194,7 @@ impl<F: Format, J: Job<F>> Service for Core<F, J> {
                     let cluster = self.cluster.borrow();
                     let shard = cluster.local().shard();
                     while scan.step(shard, CoreId::new(0), CoreCount::ONE, NOW) {}
-                    let (found, truncated) = request.merge(vec![scan]);
-                    answer = Some(Answer::Keys(Keys {
-                        keys: found,
-                        truncated,
-                        silent: 0,
-                    }));
+                    answer = Some(Answer::Keys(Keys::of(&request, vec![scan], 0)));
                 }
                 // The threads of a node do that.
                 Step::Clear(_) => answer = Some(Answer::Cleared(Err(NotCleared::Busy))),

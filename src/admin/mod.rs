@@ -335,7 +335,7 @@ impl Admin {
             }
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
             Operation::Top => return Ok(Some(Job::Top)),
-            Operation::Keys => return Ok(Some(Job::Keys(requests::cursor(head.query)?))),
+            Operation::Keys => return Ok(Some(Job::Keys(requests::position(head.query)?))),
             Operation::Digests => return Ok(Some(Job::Digests(requests::cursor(head.query)?))),
             Operation::Events => return Ok(Some(Job::Events)),
             Operation::Dashboard => dashboard::respond(writer),
@@ -427,7 +427,7 @@ pub enum Job {
     Reports(Topic),
     Inspect(inspector::Request),
     /// List the keys of partitions from this one on.
-    Keys(PartitionId),
+    Keys(crate::store::Position),
     Digests(PartitionId),
     /// Stream events until the client closes the connection.
     Events,

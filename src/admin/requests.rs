@@ -11,8 +11,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::clients::keyspace::keys;
-use crate::hash::{PARTITION_COUNT, PartitionId};
+use crate::clients::keyspace::{keys, scan};
+use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
@@ -23,12 +23,12 @@ use crate::node::messages::CoreMessage;
 use crate::runtime::{self, oneshot};
 use crate::server::ApiError;
 use crate::server::response::as_text;
-use crate::store::{HOT_KEYS_SAMPLE, HotKey};
+use crate::store::{HOT_KEYS_SAMPLE, HotKey, Position};
 
 /// How many of them callers with the scope read may have: they must not keep others from controls.
 const READERS_MAX: usize = ADMIN_REQUESTS_MAX / 2;
 
-/// A page of keys ends after the partition with which it has so many.
+/// A page of keys ends once it has so many. Under hash placement it ends with a partition.
 const KEYS_PER_PAGE: usize = 1000;
 
 /// Partitions on one page of digests.
@@ -125,20 +125,23 @@ impl Cores {
         answer.await.map_err(gone)?
     }
 
-    /// A page of `/internal/keys`: the keys of whole partitions.
-    pub async fn keys(&self, from: PartitionId) -> Result<Value, ApiError> {
+    /// A page of `/internal/keys`.
+    pub async fn keys(&self, from: Position) -> Result<Value, ApiError> {
         // Each core has its share of the partitions, and so of a page.
         let wanted = KEYS_PER_PAGE.div_ceil(self.node.mailboxes.len().max(1));
         let request = |reply| AdminRequest::Keys(from, wanted, reply);
         let cores = self.ask(READERS_MAX, request)?.await?;
         // The page goes as far as all cores have looked.
         let next = cores.iter().filter_map(|found| found.next).min();
-        let mut partitions = Vec::from_iter(cores.iter().flat_map(|found| &found.partitions));
-        partitions.retain(|(partition, _)| next.is_none_or(|next| *partition < next));
-        partitions.sort_by_key(|(partition, _)| *partition);
-        let keys = partitions.iter().flat_map(|(_, keys)| keys);
-        let keys = Vec::from_iter(keys.map(|key| as_text(key)));
-        Ok(json!({"keys": keys, "next_cursor": next.map(PartitionId::index)}))
+        let mut spans = Vec::from_iter(cores.iter().flat_map(|found| &found.spans));
+        spans.retain(|(span, _)| next.is_none_or(|next| span.start() < next));
+        spans.sort_by_key(|(span, _)| span.start());
+        let keys = spans.iter().flat_map(|(_, keys)| keys);
+        Ok(json!({
+            "keys": Vec::from_iter(keys.map(|key| as_text(key))),
+            "next_cursor": next.and_then(Position::cursor),
+            "placement": Placement::chosen().name(),
+        }))
     }
 
     /// A page of `/internal/merkle`.
@@ -154,6 +157,15 @@ impl Cores {
             json!({"partition": line.partition.index(), "digest": digest, "items": line.items})
         });
         Ok(json!({"partitions": Vec::from_iter(lines), "next_cursor": next}))
+    }
+}
+
+/// The position that a page of keys begins with.
+pub fn position(query: Option<&[u8]>) -> Result<Position, ApiError> {
+    let number = Query::first(query, b"cursor").and_then(|value| as_text(&value).parse().ok());
+    match number.map(scan::position_of) {
+        Some(position) if position < Position::END => Ok(position),
+        _ => cursor(query).map(|partition| Position::of_partition(partition.index())),
     }
 }
 

@@ -186,4 +186,23 @@ pub struct Keys {
     pub truncated: bool,
     /// How many nodes did not answer.
     pub silent: usize,
+    /// Where the next listing begins.
+    pub reach: crate::store::Position,
+    /// The result of [`scan::Goal::Count`].
+    pub count: usize,
+}
+
+impl Keys {
+    /// Merges the finished scans of all cores and nodes.
+    pub fn of(request: &scan::Request, scans: Vec<scan::KeyScan>, silent: usize) -> Self {
+        let (reach, count) = (request.reach(&scans), scan::Request::count(&scans));
+        let (keys, truncated) = request.merge(scans);
+        Self {
+            keys,
+            truncated,
+            silent,
+            reach,
+            count,
+        }
+    }
 }

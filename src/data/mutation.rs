@@ -102,6 +102,12 @@ pub enum Mutation {
     FloorNotInherited,
     /// A node adopts a peer's floor before it stores the peer's items.
     AdoptBeforeFetch,
+    /// A denied item of a span is dropped without a tombstone, though the floor is below it.
+    DropAboveFloor,
+    /// A new owner holds a large partition without a sweep under the floor that it has adopted.
+    SweepOnce,
+    /// A new owner adopts the floor that its source had when a sweep began.
+    InheritFirstFloor,
     /// An operation reports a key as absent before a quorum has the denial.
     AbsenceUnconfirmed,
     /// A snapshot has no floors.

@@ -24,6 +24,7 @@ mod identity;
 mod incompatible;
 mod invalidate;
 mod large_items;
+mod large_tag;
 mod leases;
 mod lifecycle;
 mod lost_majority;

@@ -27,6 +27,12 @@ macro_rules! rule {
                 assert!(super::$scenario());
             }
 
+            #[test]
+            fn holds_span_by_span() {
+                crate::world::SPAN_KEYS_MAX.set(0);
+                assert!(super::$scenario());
+            }
+
             #[cfg(feature = "mutations")]
             #[test]
             fn its_faults_are_found() {

@@ -11,7 +11,7 @@ use hypercache_data::store::{Attributes, Resident};
 use crate::history::{self, Broken, Done, Kind, Request};
 use crate::register::{self, Ask, Came};
 use crate::scenarios::put;
-use crate::world::{NEVER_MS, World, WorldSettings};
+use crate::world::{NEVER_MS, SPAN_KEYS_MAX, World, WorldSettings};
 use crate::{Driver, agreement, quiet, seeds, settle};
 
 const SEEDS: u64 = 50;
@@ -81,6 +81,8 @@ pub fn undo_renewals(world: &mut World) {
 
 /// Runs clients and faults, and lets the cluster come to rest.
 fn drive(seed: u64, operate: impl Fn(&mut Driver, &mut World)) -> Result<World, Broken> {
+    // Every other seed compares the partition span by span.
+    SPAN_KEYS_MAX.set([usize::MAX, 1][seed as usize % 2]);
     let mut rng = Rng::new(seed);
     let settings = WorldSettings {
         nodes: [3, 3, 4, 5][rng.below(4)],

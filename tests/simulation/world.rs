@@ -4,7 +4,7 @@
 //! Time moves from event to event. Nothing here sleeps, and the same seed always gives
 //! the same history.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::convert::Infallible;
@@ -39,6 +39,8 @@ use hypercache_data::store::{
 
 thread_local! {
     static PLACEMENTS: RefCell<Placements> = RefCell::default();
+    /// `Config::span_keys_max` of the nodes that this thread starts.
+    pub static SPAN_KEYS_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The results of `crowd_keys`, by the number of partitions and of keys.
     static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
@@ -478,6 +480,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         turn_ms: TURN_MS,
+        span_keys_max: SPAN_KEYS_MAX.get(),
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,
         copies_bytes_max: 1 << 20,

@@ -26,6 +26,7 @@ pub const COORDINATOR: coordinator::Config = coordinator::Config {
     delta_bytes_min: 0,
     turn_ms: 100,
     transfer_rate: 0,
+    span_keys_max: usize::MAX,
     drop_grace_ms: 1_000,
     bootstrap_timeout_ms: 30_000,
     copies_bytes_max: 0,

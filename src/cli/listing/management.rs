@@ -1,7 +1,7 @@
 //! Lists keys through `GET /internal/keys` on the management listener of every node.
 //!
-//! Each node lists its own replicas, in the order of partitions. The node that is furthest behind
-//! is asked next, so only a few partitions are held while duplicates are removed.
+//! Each node lists its own replicas, in the order of positions. The node that is furthest behind
+//! is asked next, so only a few pages are held while duplicates are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,9 @@ use super::pages::{Lister, is_lossy};
 use super::{Key, prefixes};
 use crate::cli::failure::Failure;
 use crate::cli::server::{Generation, Server};
-use crate::hash::{KeyHash, PARTITION_COUNT};
+use crate::hash::Placement;
 use crate::namespace::Namespace;
+use crate::store::Position;
 
 #[derive(Deserialize)]
 struct Config {
@@ -24,6 +25,8 @@ struct Page {
     /// Stored keys as lossy text.
     keys: Vec<String>,
     next_cursor: Option<usize>,
+    /// Absent in releases that have only hash placement.
+    placement: Option<String>,
 }
 
 pub fn list(
@@ -32,9 +35,12 @@ pub fn list(
     given: &[Server],
 ) -> Result<(), Failure> {
     let others = other_members(lister, given)?;
-    let mut cursors: Vec<(usize, &Server)> =
-        given.iter().chain(&others).map(|node| (0, node)).collect();
-    let mut pending: BTreeMap<usize, BTreeSet<Key>> = BTreeMap::new();
+    let mut cursors: Vec<(Position, &Server)> = given
+        .iter()
+        .chain(&others)
+        .map(|node| (Position::START, node))
+        .collect();
+    let mut pending: BTreeMap<Position, BTreeSet<Key>> = BTreeMap::new();
     let mut has_markers = false;
     while let Some((cursor, node)) = cursors.iter_mut().min_by_key(|(cursor, _)| *cursor) {
         let later = pending.split_off(cursor);
@@ -43,17 +49,19 @@ pub fn list(
                 .into_values()
                 .flatten(),
         )?;
-        lister
-            .observer
-            .progress(*cursor as f64 / PARTITION_COUNT as f64);
-        if *cursor >= PARTITION_COUNT {
+        lister.observer.progress(cursor.share());
+        let Some(number) = cursor.cursor() else {
             break;
-        }
+        };
         let response =
-            node.send_retrying("GET", &format!("/internal/keys?cursor={cursor}"), &[], &[])?;
+            node.send_retrying("GET", &format!("/internal/keys?cursor={number}"), &[], &[])?;
         let malformed = response.malformed();
         let page: Page = response.json()?;
-        let next = page.next_cursor.unwrap_or(PARTITION_COUNT);
+        let next = page.next_cursor.map_or(Position::END, Position::of_cursor);
+        let placement = match page.placement.as_deref() == Some(Placement::Slots.name()) {
+            true => Placement::Slots,
+            false => Placement::Hash,
+        };
         *cursor = Some(next).filter(|next| next > cursor).ok_or(malformed)?;
         for stored in &page.keys {
             let marked = stored.strip_prefix(char::REPLACEMENT_CHARACTER);
@@ -62,10 +70,10 @@ pub fn list(
             match marked.map_or(Some((Namespace::DEFAULT, stored.as_str())), in_namespace) {
                 Some((namespace, text)) if is_lossy(text) => lister.found_lossy(namespace, text)?,
                 Some((namespace, text)) => {
-                    let partition = KeyHash::of(&namespace.stored(text.as_bytes())).partition();
+                    let hash = placement.hash(&namespace.stored(text.as_bytes()));
                     let bytes = text.into();
                     pending
-                        .entry(partition.index())
+                        .entry(Position::of(hash))
                         .or_default()
                         .insert(Key { namespace, bytes });
                 }

@@ -10,6 +10,7 @@ use crate::cli::retry::retrying;
 use crate::cli::server::{Response, Server, encoded, is_transient};
 use crate::hash::PARTITION_COUNT;
 use crate::namespace::Namespace;
+use crate::store::Position;
 
 /// Pages grow until they have about this many keys. A core merges a page without yielding.
 const KEYS_PER_PAGE: usize = 2000;
@@ -67,11 +68,11 @@ pub fn list(server: &Server, filter: &Filter, observer: &mut dyn Observer) -> Re
                 partitions = PARTITION_COUNT.min(2 * partitions);
             }
             let keys: Option<Vec<Key>> = page.keys.into_iter().map(Listed::decode).collect();
-            let advances = page.next_cursor.is_none_or(|next| next > cursor);
+            let reach = page.next_cursor.map_or(Position::END, Position::of_cursor);
+            let advances = reach > Position::of_cursor(cursor);
             observer.keys(keys.filter(|_| advances).ok_or(malformed)?)?;
             next = page.next_cursor;
-            let share = next.unwrap_or(PARTITION_COUNT) as f64 / PARTITION_COUNT as f64;
-            observer.progress((pass as f64 + share) / passes.len() as f64);
+            observer.progress((pass as f64 + reach.share()) / passes.len() as f64);
         }
     }
     Ok(())

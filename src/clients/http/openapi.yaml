@@ -390,8 +390,8 @@ paths:
       x-scope: read
       summary: The keys of some of the 4096 partitions. A scan to the end returns every key that exists throughout it.
       parameters:
-        - { name: cursor, in: query, description: The first partition., schema: { type: integer, minimum: 0, default: 0 } }
-        - { name: partitions, in: query, description: How many partitions to scan., schema: { type: integer, minimum: 1, default: 16 } }
+        - { name: cursor, in: query, description: "The first partition, or the `next_cursor` of the last page.", schema: { type: integer, minimum: 0, default: 0 } }
+        - { name: partitions, in: query, description: "How many partitions to scan. With slot placement, a page that has enough keys ends sooner.", schema: { type: integer, minimum: 1, default: 16 } }
         - { name: match, in: query, description: A pattern as in Redis. At most 1024 bytes., schema: { type: string, default: "*" } }
         - { name: namespace, in: query, description: All namespaces if absent., schema: { type: string, pattern: "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$" } }
         - { name: X-Cache-Consistency, in: header, description: "With ONE, a scan without a quorum lists what the nodes that answer have. Any other value, or none, needs a quorum.", schema: { type: string } }
@@ -413,7 +413,7 @@ paths:
                         namespace: { type: string }
                         key: { type: string }
                         key_base64: { type: string, description: In place of a key that is not UTF-8. }
-                  next_cursor: { type: [ integer, "null" ], description: Null after the last partition. }
+                  next_cursor: { type: [ integer, "null" ], description: "Null after the last partition. With slot placement it may be a place within a partition: a number from 4096 on, in no order." }
                   missing_partitions: { type: integer, description: Only without a quorum. How many of the partitions have no owner that answered. }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }

@@ -1,12 +1,12 @@
 //! `GET /v1/scan`: the keys of a range of partitions, in one namespace or in all.
 //!
 //! Unlike a [listing](super::list), a scan has no limit, keeps keys that are not UTF-8 intact, and
-//! returns every key that exists throughout it, because keys never change partition.
+//! returns every key that exists throughout it, because keys never change position. Under
+//! slot placement a page may end before the partitions that were asked for do.
 //!
 //! It needs a quorum, unless the request itself asks for ONE: the node's default does not count.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,13 +14,14 @@ use serde::Serialize;
 
 use crate::auth::{Identity, Scope};
 use crate::clients::keyspace::keys;
-use crate::clients::keyspace::scan::{self, KeyScan, number};
+use crate::clients::keyspace::scan::{self, Goal, KeyScan, PAGE_KEYS_MAX, number};
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
-use crate::hash::{PARTITION_COUNT, PartitionId};
+use crate::hash::{PartitionId, Placement};
 use crate::http::{Head, Query, Status};
 use crate::namespace::{self, Namespace};
 use crate::server::{ApiError, ResponseWriter};
+use crate::store::Position;
 
 const PARTITIONS_DEFAULT: usize = 16;
 
@@ -29,7 +30,7 @@ pub struct Request {
     pub scan: scan::Request,
     /// `None` for all.
     namespace: Option<Namespace>,
-    partitions: Range<usize>,
+    start: Position,
     needs_quorum: bool,
 }
 
@@ -67,11 +68,12 @@ impl Request {
                 .map(|value| number(name, &value, least))
                 .transpose()
         };
-        let start = number("cursor", 0)?.unwrap_or(0).min(PARTITION_COUNT);
+        let start = scan::position_of(number("cursor", 0)?.unwrap_or(0));
         let partitions = number("partitions", 1)?.unwrap_or(PARTITIONS_DEFAULT);
-        let end = start.saturating_add(partitions).min(PARTITION_COUNT);
+        let end = start.partition_index().saturating_add(partitions);
         let pattern = given("match").unwrap_or(Cow::Borrowed(b"*"));
-        let scan = scan::Request::of_partitions(start..end, scan::check_pattern(&pattern)?);
+        let mut scan = scan::Request::of_partitions(start, end, scan::check_pattern(&pattern)?);
+        scan.goal = Goal::resumable(Placement::chosen(), PAGE_KEYS_MAX);
         let namespace = given("namespace")
             .map(|name| keys::namespace(&name))
             .transpose()?;
@@ -97,7 +99,7 @@ impl Request {
         Ok(Self {
             scan,
             namespace,
-            partitions: start..end,
+            start,
             needs_quorum: head.consistency.and_then(Consistency::parse) != Some(Consistency::One),
         })
     }
@@ -112,6 +114,7 @@ impl Request {
             let message = format!("cannot list all keys: {} did not answer", silent.join(", "));
             return writer.error(&ApiError::unavailable(message));
         }
+        let reach = self.scan.reach(&scans);
         let (keys, truncated) = self.scan.merge(scans);
         if truncated {
             return writer.error(&ApiError::too_large(
@@ -120,21 +123,21 @@ impl Request {
         }
         let body = ScanResponse {
             keys: keys.iter().filter_map(|key| self.listed(key)).collect(),
-            next_cursor: Some(self.partitions.end).filter(|&end| end < PARTITION_COUNT),
-            missing_partitions: (!has_quorum).then(|| self.missing_partitions(view, silent)),
+            next_cursor: reach.cursor(),
+            missing_partitions: (!has_quorum).then(|| self.missing_partitions(view, silent, reach)),
         };
         writer.json(Status::Ok, &body);
     }
 
     /// An owner that restarted empty, and has not copied its data since, does not count.
-    fn missing_partitions(&self, view: &View, silent: &[String]) -> usize {
+    fn missing_partitions(&self, view: &View, silent: &[String], reach: Position) -> usize {
         let has_keys = |&owner: &NodeIx| {
             view.node(owner)
                 .is_some_and(|node| node.holding && !silent.iter().any(|id| **id == *node.id))
         };
         let scanned = PartitionId::all()
-            .take(self.partitions.end)
-            .skip(self.partitions.start);
+            .skip(self.start.partition_index())
+            .take_while(|partition| Position::of_partition(partition.index()) < reach);
         scanned
             .filter(|&partition| !view.owners(partition).iter().any(has_keys))
             .count()

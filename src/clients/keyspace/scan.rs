@@ -5,26 +5,32 @@
 //! ([`Request::merge`]). A scan by partition range ([`Request::of_partitions`]) returns every key that
 //! exists throughout the scan.
 //!
+//! Under slot placement one partition may have all keys. There each core stops after a page
+//! ([`Goal::Page`]), and the listing reaches only as far as all have come ([`Request::reach`]).
+//!
 //! A replica may lag behind a delete or a clear that was acknowledged. So scans report versions and
 //! their newest deletes, and the last write of each key wins, as in a read. That happens after each
 //! scan has applied its limits, so a truncated listing can have fewer than `max` keys.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::glob::KeyFilter;
 use super::keys;
+use super::partition_set::PartitionSet;
+use crate::bytes::{Malformed, Reader};
 use crate::clients::collections::{known_type, type_name};
 use crate::clock::{UnixMs, Version};
-use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
+use crate::cluster::View;
+use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
-use crate::peers::keys::{Entry, Format};
+use crate::peers::keys::{self as wire, Entry, Format};
 use crate::server::ApiError;
 use crate::server::response::as_text;
-use crate::store::{Resident, Shard, ValueView};
+use crate::store::{Position, Resident, Shard, ValueView};
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which a node scans all namespaces at once.
 pub const KNOWS_ALL_NAMESPACES: u8 = 8;
@@ -48,12 +54,47 @@ const DELETES_MAX: usize = 1024;
 /// A scan's estimated memory use per typical key.
 const KEY_BYTES_GUESS: usize = 128;
 
-/// How many items one step of a scan looks at, give or take a partition.
+/// How many items one step of a scan looks at, give or take a table.
 const ITEMS_PER_STEP: usize = 2048;
 
 /// This many byte comparisons count as one more item. A pattern may need one for each pair of its
 /// own bytes and the key's.
 const COMPARISONS_PER_ITEM: usize = 256;
+
+/// The most keys of a page, give or take a table. A core merges a page without yielding.
+pub const PAGE_KEYS_MAX: usize = 1024;
+
+/// A page with few matches ends after so many items for each key that it was to have.
+const ITEMS_PER_PAGE_KEY: usize = 16;
+
+/// What each core finds in the range of a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// All keys, or the smallest if they are too many. Only this is known to release 0.3.0.
+    All,
+    /// The keys from the start of the range on, until there are about so many.
+    Page(usize),
+    /// How many keys each partition has.
+    Count,
+}
+
+impl Goal {
+    /// Of a scan that its client can resume, with about `keys` keys at a time.
+    pub fn resumable(placement: Placement, keys: usize) -> Self {
+        match placement {
+            Placement::Hash => Self::All,
+            Placement::Slots => Self::Page(keys.min(PAGE_KEYS_MAX)),
+        }
+    }
+}
+
+/// Where a client's cursor points. Under hash placement, cursors are only partitions.
+pub fn position_of(cursor: usize) -> Position {
+    match Placement::chosen() {
+        Placement::Hash => Position::of_partition(cursor),
+        Placement::Slots => Position::of_cursor(cursor),
+    }
+}
 
 /// A request for a key listing.
 #[derive(Clone, Debug)]
@@ -64,8 +105,11 @@ pub struct Request {
     /// The filter's source text, for forwarding to peers.
     pattern: Arc<[u8]>,
     matches_max: usize,
-    /// The partitions to scan.
-    partitions: Range<usize>,
+    /// The range to scan. It ends with a partition.
+    positions: Range<Position>,
+    /// The only partitions to scan; `None` for all.
+    pub scope: Option<Arc<PartitionSet>>,
+    pub goal: Goal,
     /// The format in which a peer returns its keys.
     pub format: Format,
     /// The only type to list. Peers before protocol 8 reject it.
@@ -111,8 +155,14 @@ pub struct KeyScan {
     type_name: Option<&'static str>,
     pattern_len: usize,
     matches_max: usize,
-    /// The partitions left to scan.
-    partitions: Range<usize>,
+    /// The range that is left.
+    positions: Range<Position>,
+    scope: Option<Arc<PartitionSet>>,
+    goal: Goal,
+    /// The items looked at so far.
+    items: usize,
+    /// For [`Goal::Count`], the keys of each partition that has any.
+    counts: BTreeMap<PartitionId, u32>,
     /// The smallest matching keys, largest on top.
     found: BinaryHeap<Entry>,
     found_bytes: usize,
@@ -123,30 +173,51 @@ pub struct KeyScan {
 }
 
 impl KeyScan {
-    /// Scans the next few partitions of `core`. Returns whether any remain.
+    /// Scans the next few tables of `core`. Returns whether there is more to do.
     pub fn step(&mut self, shard: &Shard, core: CoreId, cores: CoreCount, now: UnixMs) -> bool {
         let mut looked_at = 0;
         while looked_at < ITEMS_PER_STEP
-            && let Some(partition) = self.partitions.next().and_then(PartitionId::new)
+            && !self.is_done()
+            && let Some(partition) = self.positions.start.partition()
         {
-            if partition.core(cores) == core {
-                // Flushed items are never visited, but skipping them takes time until they are freed.
-                looked_at += 1 + shard.stored_len(partition);
-                shard.scan_stored(partition, |item| {
-                    looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
-                    if let Some(key) = self.select(item.key()) {
-                        let mut write = item.resident();
-                        // A value of another type hides an older one on a lagging replica.
-                        write.tombstone |= self.type_name.is_some_and(|wanted| {
-                            let value = item.value().map_or(&[][..], ValueView::bytes);
-                            type_name(item.attributes(), value) != wanted
-                        });
-                        self.add(key, write, now);
+            let is_wanted = partition.core(cores) == core && is_in(&self.scope, partition);
+            let step = is_wanted.then(|| shard.step_from(self.positions.start));
+            let Some((span, items)) = step.flatten() else {
+                self.positions.start = Position::of_partition(partition.index() + 1);
+                continue;
+            };
+            // Flushed items are never visited, but skipping them takes time until they are freed.
+            looked_at += 1 + items;
+            let mut count = 0;
+            shard.scan_stored(span, |item| {
+                looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
+                if let Some(key) = self.select(item.key()) {
+                    let mut write = item.resident();
+                    // A value of another type hides an older one on a lagging replica.
+                    write.tombstone |= self.type_name.is_some_and(|wanted| {
+                        let value = item.value().map_or(&[][..], ValueView::bytes);
+                        type_name(item.attributes(), value) != wanted
+                    });
+                    match self.goal {
+                        Goal::Count => count += u32::from(!is_deleted(write, now)),
+                        Goal::All | Goal::Page(_) => self.add(key, write, now),
                     }
-                });
+                }
+            });
+            if count > 0 {
+                *self.counts.entry(partition).or_default() += count;
             }
+            self.items += items;
+            self.positions.start = span.end();
         }
-        !self.partitions.is_empty()
+        !self.is_done()
+    }
+
+    fn is_done(&self) -> bool {
+        self.positions.is_empty()
+            || matches!(self.goal, Goal::Page(keys)
+                if self.found.len() + self.deletes.len() >= keys
+                    || self.items >= keys * ITEMS_PER_PAGE_KEY)
     }
 
     /// The form in which a stored key is reported, if it is wanted.
@@ -169,7 +240,7 @@ impl KeyScan {
     }
 
     fn add(&mut self, key: &[u8], write: Resident, now: UnixMs) {
-        let deleted = write.tombstone || write.expires_at.is_some_and(|at| at <= now);
+        let deleted = is_deleted(write, now);
         let entry = || Entry {
             key: key.into(),
             version: write.version,
@@ -208,6 +279,15 @@ impl KeyScan {
     }
 }
 
+fn is_deleted(write: Resident, now: UnixMs) -> bool {
+    write.tombstone || write.expires_at.is_some_and(|at| at <= now)
+}
+
+/// Whether a partition is in a scope. `None` has all.
+pub fn is_in(scope: &Option<Arc<PartitionSet>>, partition: PartitionId) -> bool {
+    scope.as_ref().is_none_or(|set| set.contains(partition))
+}
+
 impl Request {
     /// Parses the query of a client or a peer. Its parameter names were already validated by
     /// [`crate::server::parameters::check`].
@@ -221,7 +301,9 @@ impl Request {
             filter: Arc::new(KeyFilter::Prefix(Vec::new())),
             pattern: Arc::from(&b""[..]),
             matches_max: MATCHES_DEFAULT,
-            partitions: 0..PARTITION_COUNT,
+            positions: Position::START..Position::END,
+            scope: None,
+            goal: Goal::All,
             format: Format::Keys,
             type_name: None,
         };
@@ -243,8 +325,10 @@ impl Request {
                     request.filter = Arc::new(KeyFilter::Redis(check_pattern(&value)?.to_vec()));
                     request.pattern = Arc::from(&*value);
                 }
-                b"from" => request.partitions.start = number("from", &value, 0)?,
-                b"to" => request.partitions.end = number("to", &value, 0)?.min(PARTITION_COUNT),
+                b"from" => {
+                    request.positions.start = Position::of_partition(number("from", &value, 0)?)
+                }
+                b"to" => request.positions.end = Position::of_partition(number("to", &value, 0)?),
                 b"type" => request.type_name = known_type(&value),
                 b"versions" => request.format = Format::Versions,
                 _ => {}
@@ -253,14 +337,42 @@ impl Request {
         Ok(request)
     }
 
-    /// Lists the keys in `partitions` that match a Redis pattern.
-    pub fn of_partitions(partitions: Range<usize>, pattern: &[u8]) -> Self {
+    /// Parses the query of a peer. Clients have other meanings for these further parameters.
+    ///
+    /// # Errors
+    ///
+    /// As [`Request::parse`].
+    pub fn of_peer(query: Option<&[u8]>) -> Result<Self, ApiError> {
+        let mut request = Self::parse(query)?;
+        for (name, value) in Query::new(query.unwrap_or_default()).flatten() {
+            match name.as_ref() {
+                b"offset" => {
+                    let offset = number("offset", &value, 0)?;
+                    request.positions.start = request.positions.start.at_offset(offset as u32);
+                }
+                b"page" => request.goal = Goal::Page(number("page", &value, 1)?.min(PAGE_KEYS_MAX)),
+                b"count" => request.goal = Goal::Count,
+                b"scope" => {
+                    let scope = PartitionSet::decode(&value);
+                    let scope = scope.ok_or_else(|| ApiError::bad_request("malformed scope"))?;
+                    request.scope = Some(Arc::new(scope));
+                }
+                _ => {}
+            }
+        }
+        Ok(request)
+    }
+
+    /// Lists the keys that match a Redis pattern, from `start` to before the partition `end`.
+    pub fn of_partitions(start: Position, end: usize, pattern: &[u8]) -> Self {
         Self {
             namespace: Some(Namespace::DEFAULT),
             filter: Arc::new(KeyFilter::Redis(pattern.to_vec())),
             pattern: Arc::from(pattern),
             matches_max: MATCHES_MAX,
-            partitions,
+            positions: start..Position::of_partition(end),
+            scope: None,
+            goal: Goal::All,
             format: Format::Keys,
             type_name: None,
         }
@@ -280,6 +392,17 @@ impl Request {
         Self { namespace, ..self }
     }
 
+    /// The request as this node carries it out. It counts only partitions that it owns, because no
+    /// delete corrects the count of a retired one.
+    pub fn here(&self, view: &View) -> Self {
+        let mut request = self.clone();
+        if self.goal == Goal::Count {
+            let is_counted = |&one: &PartitionId| view.owns(one) && is_in(&self.scope, one);
+            request.scope = Some(Arc::new(PartitionId::all().filter(is_counted).collect()));
+        }
+        request
+    }
+
     /// Estimated memory use per core or node queried.
     pub fn weight(&self) -> usize {
         ((self.matches_max + DELETES_MAX) * KEY_BYTES_GUESS).min(SCAN_BYTES_MAX)
@@ -293,7 +416,11 @@ impl Request {
             type_name: self.type_name,
             pattern_len: self.pattern.len(),
             matches_max: self.matches_max,
-            partitions: self.partitions.clone(),
+            positions: self.positions.clone(),
+            scope: self.scope.clone(),
+            goal: self.goal,
+            items: 0,
+            counts: BTreeMap::new(),
             found: BinaryHeap::new(),
             found_bytes: 0,
             deletes: BinaryHeap::new(),
@@ -305,12 +432,24 @@ impl Request {
     pub fn query(&self) -> String {
         let bytes = self.pattern.iter();
         let pattern: String = bytes.map(|byte| format!("%{byte:02X}")).collect();
-        let Range { start, end } = self.partitions;
+        let [start, end] =
+            [self.positions.start, self.positions.end].map(Position::partition_index);
         let query = match &*self.filter {
             KeyFilter::Redis(_) => format!("match={pattern}&from={start}&to={end}"),
             _ => format!("q={pattern}"),
         };
         let mut query = format!("{query}&max={}", self.matches_max);
+        match self.goal {
+            Goal::All => {}
+            Goal::Page(keys) => query.push_str(&format!("&page={keys}")),
+            Goal::Count => query.push_str("&count=1"),
+        }
+        if let offset @ 1.. = self.positions.start.offset() {
+            query.push_str(&format!("&offset={offset}"));
+        }
+        if let Some(scope) = &self.scope {
+            query.push_str(&format!("&scope={}", scope.encode()));
+        }
         if self.format == Format::Versions {
             query.push_str("&versions=1");
         }
@@ -325,13 +464,84 @@ impl Request {
         }
     }
 
-    /// Wraps a peer's results as a finished scan.
-    pub fn found_elsewhere(&self, entries: Vec<Entry>, truncated: bool) -> KeyScan {
-        KeyScan {
-            found: entries.into(),
-            truncated,
-            ..self.scan()
+    /// Encodes this node's finished scans for the peer that asked, in about `bytes_max` at most.
+    ///
+    /// A page begins with its [reach](Request::reach): a partition (2 bytes) and an offset (4).
+    /// Counts are only pairs of a partition (2) and a number (4).
+    pub fn answer(&self, scans: Vec<KeyScan>, bytes_max: usize) -> Vec<u8> {
+        let pair = |partition: usize, number: u32| {
+            let partition = (partition as u16).to_le_bytes();
+            partition.into_iter().chain(number.to_le_bytes())
+        };
+        let mut body = Vec::new();
+        match self.goal {
+            Goal::All => {}
+            Goal::Page(_) => {
+                let reach = self.reach(&scans);
+                body.extend(pair(reach.partition_index(), reach.offset()));
+            }
+            Goal::Count => {
+                let counts = scans.iter().flat_map(|scan| &scan.counts);
+                body.extend(counts.flat_map(|(partition, &count)| pair(partition.index(), count)));
+                return body;
+            }
         }
+        let (entries, truncated) = self.last_writes(scans);
+        wire::encode(self.format, truncated, &entries, bytes_max, &mut body);
+        body
+    }
+
+    /// The inverse of [`Request::answer`]: a peer's results as a finished scan.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`], also for a page that has made no progress.
+    pub fn found_elsewhere(&self, body: &[u8]) -> Result<KeyScan, Malformed> {
+        let (mut scan, mut reader) = (self.scan(), Reader(body));
+        scan.positions.start = self.positions.end;
+        match self.goal {
+            Goal::All => {}
+            Goal::Page(_) => {
+                let partition = Position::of_partition(reader.u16()?.into());
+                scan.positions.start = partition.at_offset(reader.u32()?);
+                if scan.positions.start <= self.positions.start && !self.positions.is_empty() {
+                    return Err(Malformed);
+                }
+            }
+            Goal::Count => {
+                while !reader.0.is_empty() {
+                    let partition = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
+                    scan.counts.insert(partition, reader.u32()?);
+                }
+                return Ok(scan);
+            }
+        }
+        let (truncated, entries) = wire::decode(self.format, reader.0)?;
+        (scan.found, scan.truncated) = (entries.into(), truncated);
+        Ok(scan)
+    }
+
+    /// How far all finished scans have come. The listing is complete up to there.
+    pub fn reach(&self, scans: &[KeyScan]) -> Position {
+        let reaches = scans.iter().map(|scan| scan.positions.start);
+        reaches.fold(self.positions.end, Position::min)
+    }
+
+    /// The result of [`Goal::Count`]. Of each partition, the owner with the most keys counts.
+    pub fn count(scans: &[KeyScan]) -> usize {
+        let mut most = BTreeMap::new();
+        for (partition, &count) in scans.iter().flat_map(|scan| &scan.counts) {
+            let most = most.entry(partition).or_insert(count);
+            *most = count.max(*most);
+        }
+        most.into_values().map(|count| count as usize).sum()
+    }
+
+    fn position_of(&self, found: &[u8]) -> Position {
+        Position::of(match &self.namespace {
+            Some(namespace) => KeyHash::of(&namespace.stored(found)),
+            None => KeyHash::of(found),
+        })
     }
 
     /// Merges finished scans: the smallest keys that exist, in order, and whether some were left out.
@@ -342,12 +552,15 @@ impl Request {
     }
 
     /// Like [`Request::merge`], but with versions and deletes.
-    pub fn last_writes(&self, scans: Vec<KeyScan>) -> (Vec<Entry>, bool) {
+    fn last_writes(&self, scans: Vec<KeyScan>) -> (Vec<Entry>, bool) {
         let truncated = scans.iter().any(|scan| scan.truncated);
-        let mut entries = Vec::new();
+        let (reach, mut entries) = (self.reach(&scans), Vec::new());
         for scan in scans {
-            entries.extend(scan.found);
-            entries.extend(scan.deletes.into_iter().map(|Reverse((_, entry))| entry));
+            let deletes = scan.deletes.into_iter().map(|Reverse((_, entry))| entry);
+            let all = scan.found.into_iter().chain(deletes);
+            // Another scan may yet find a delete of a key beyond the reach.
+            let went_on = scan.positions.start > reach;
+            entries.extend(all.filter(|entry| !went_on || self.position_of(&entry.key) < reach));
         }
         // Sort descending, so that deduplication keeps the last write of each key.
         entries.sort_unstable_by(|one, other| other.cmp(one));
@@ -367,7 +580,7 @@ mod tests {
     use super::*;
     use crate::clock::Origin;
     use crate::cluster::local::LocalStore;
-    use crate::hash::KeyHash;
+    use crate::hash::PARTITION_COUNT;
     use crate::store::{Attributes, ShardConfig, ValueIn};
 
     const NOW: UnixMs = UnixMs(1_000);
@@ -401,19 +614,18 @@ mod tests {
 
     #[test]
     fn another_node_is_asked_for_the_same_keys() {
-        let asked = Request::of_partitions(7..9, b"a*&/");
+        let asked = Request::of_partitions(Position::of_partition(7), 9, b"a*&/");
         let understood = request(&asked.query()).unwrap();
-        assert_eq!(understood.partitions, 7..9);
+        assert_eq!(understood.positions, asked.positions);
         assert_eq!(understood.filter, asked.filter);
         assert_eq!(understood.matches_max, asked.matches_max);
     }
 
-    #[test]
-    fn flushed_items_count_against_a_step() {
-        let (core, cores) = (CoreId::new(0), CoreCount::ONE);
+    /// A store of one core with so many keys.
+    fn filled(keys: usize) -> LocalStore {
         let shard = Shard::new(ShardConfig {
-            cores,
-            core,
+            cores: CoreCount::ONE,
+            core: CoreId::new(0),
             items_max: 0,
             bytes_max: 64 << 20,
             value_bytes_max: 1,
@@ -422,13 +634,68 @@ mod tests {
             eviction: crate::store::EvictionPolicy::Sieve,
         });
         let mut store = LocalStore::new(shard.unwrap(), Origin(1));
-        for number in 0..10 * ITEMS_PER_STEP {
-            let (key, value) = (number.to_le_bytes(), ValueIn::Bytes(b""));
+        for number in 0..keys {
+            let (key, value) = (format!("{number}").into_bytes(), ValueIn::Bytes(b""));
             let put = store.put(KeyHash::of(&key), &key, value, Attributes::NONE, None, NOW);
             put.unwrap();
         }
+        store
+    }
+
+    /// Has a peer with this store answer, and returns how many items it looked at.
+    fn ask_peer(asked: &Request, store: &LocalStore) -> (KeyScan, usize) {
+        let understood = Request::of_peer(Some(asked.query().as_bytes())).unwrap();
+        let mut scan = understood.scan();
+        while scan.step(store.shard(), CoreId::new(0), CoreCount::ONE, NOW) {}
+        let items = scan.items;
+        let answer = understood.answer(vec![scan], usize::MAX);
+        (asked.found_elsewhere(&answer).unwrap(), items)
+    }
+
+    #[test]
+    fn a_scope_skips_other_partitions() {
+        let store = filled(5_000);
+        let partitions = || PartitionId::all().step_by(7);
+        let stored = partitions().map(|one| store.shard().stored_len(one)).sum();
+        let mut asked = Request::of_partitions(Position::START, PARTITION_COUNT, b"*");
+        asked.scope = Some(Arc::new(partitions().collect()));
+        let (scan, looked_at) = ask_peer(&asked, &store);
+        let (keys, _) = asked.merge(vec![scan]);
+        assert_eq!((keys.len(), looked_at), (stored, stored));
+        let is_in_scope = |key: &[u8]| KeyHash::of(key).partition().index().is_multiple_of(7);
+        assert!(keys.iter().all(|key| is_in_scope(key)));
+        asked.goal = Goal::Count;
+        assert_eq!(Request::count(&[ask_peer(&asked, &store).0]), stored);
+    }
+
+    #[test]
+    fn pages_of_unequal_replicas_list_each_key_once() {
+        let stores = [filled(3_000), filled(1_000)];
+        let (mut next, mut listed) = (Position::START, Vec::new());
+        while next < Position::END {
+            let mut asked = Request::of_partitions(next, PARTITION_COUNT, b"*");
+            asked.goal = Goal::Page(100);
+            let scans = Vec::from_iter(stores.iter().map(|store| ask_peer(&asked, store).0));
+            next = asked.reach(&scans);
+            let (keys, _) = asked.merge(scans);
+            assert!(keys.len() < 110, "{}", keys.len());
+            listed.extend(keys);
+        }
+        let distinct = std::collections::BTreeSet::from_iter(&listed).len();
+        assert_eq!((listed.len(), distinct), (3_000, 3_000));
+    }
+
+    #[test]
+    fn a_client_cannot_ask_for_pages() {
+        assert_eq!(request("page=2&count=1").unwrap().goal, Goal::All);
+    }
+
+    #[test]
+    fn flushed_items_count_against_a_step() {
+        let (core, cores) = (CoreId::new(0), CoreCount::ONE);
+        let mut store = filled(10 * ITEMS_PER_STEP);
         let steps = |store: &LocalStore| {
-            let mut scan = Request::of_partitions(0..PARTITION_COUNT, b"*").scan();
+            let mut scan = Request::of_partitions(Position::START, PARTITION_COUNT, b"*").scan();
             (0..)
                 .take_while(|_| scan.step(store.shard(), core, cores, NOW))
                 .count()
@@ -492,7 +759,8 @@ mod tests {
                 .put(hash, &key, value, Attributes::NONE, None, NOW)
                 .unwrap();
         }
-        let mut scan = Request::of_partitions(0..PARTITION_COUNT, &[b'?'; 1000]).scan();
+        let mut scan =
+            Request::of_partitions(Position::START, PARTITION_COUNT, &[b'?'; 1000]).scan();
         assert!(scan.step(store.shard(), core, cores, NOW));
         assert_eq!(scan.found.len(), 1);
     }

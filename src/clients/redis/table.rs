@@ -55,7 +55,7 @@ const COMMANDS: &[Command] = &[
     row(Keys, "copy source destination [DB number] [REPLACE]", Across(moves::copy),
         "Copies a value of any type with its expiry.").needs(Write, TwoWithDatabase).returns(Always),
     row(Server, "dbsize", Handler(keys::dbsize),
-        "Counts the keys of the database; an estimate above a few thousand.").needs(Read, Database),
+        "Counts the keys of the database; with hash placement, an estimate above a few thousand.").needs(Read, Database),
     row(Numbers, "decr key", OnKey(numbers::add),
         "Subtracts 1 from an integer. A missing key counts as 0.").needs(Write, One),
     row(Numbers, "decrby key number", OnKey(numbers::add),

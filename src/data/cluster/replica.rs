@@ -16,7 +16,9 @@ use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Applied, ItemView, PREFETCHED_MAX, StoredItem, TooLarge, ValueView, Write};
+use crate::store::{
+    Applied, Digest, ItemView, PREFETCHED_MAX, Span, StoredItem, TooLarge, ValueView, Write,
+};
 
 /// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -139,13 +141,13 @@ impl Coordinator {
     }
 
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
-        let admits_scan = |partition| budget.admits_keys(self.local.shard().stored_len(partition));
+        let admits_scan = |span| budget.admits_keys(self.scan_cost(span));
         match op {
             PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 reply.len() < budget.reply_end
             }
-            PeerOp::Compare { partition, .. } => admits_scan(*partition),
-            PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.partition),
+            PeerOp::Compare { span, .. } => admits_scan(*span),
+            PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.span),
             PeerOp::Fetch { .. } => budget.admits_item(),
             // The answers to all others are small and quick.
             _ => true,
@@ -221,15 +223,8 @@ impl Coordinator {
                 Answer::Stored { holding: false }.encode(reply);
             }
             PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),
-            PeerOp::Compare { partition, digest } => {
-                let holding = self.sync.holds(partition);
-                if self.compared_digest(partition) == digest {
-                    Answer::Same { holding }.encode(reply);
-                } else {
-                    budget.charge_keys(self.local.shard().stored_len(partition));
-                    let leaves = self.leaf_digests(partition, now);
-                    put_differs(reply, holding, self.local.shard().floor(partition), &leaves);
-                }
+            PeerOp::Compare { span, digest } => {
+                self.handle_compare(span, digest, budget, now, reply)
             }
             PeerOp::Exchange(op) => self.handle_exchange(&op, budget, now, reply),
             PeerOp::Fetch { partition, hashes } => {
@@ -355,7 +350,7 @@ impl Coordinator {
         let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
             if self.refusal(partition).is_some() {
                 Verdict::Refused
-            } else if self.compared_digest(partition) != digest {
+            } else if self.compared_digest(partition.into()) != digest {
                 Verdict::Differs
             } else {
                 let holding = self.sync.holds(partition);
@@ -366,6 +361,31 @@ impl Coordinator {
         Answer::Compared { verdicts }.encode(reply);
     }
 
+    fn handle_compare(
+        &mut self,
+        span: Span,
+        digest: Digest,
+        budget: &mut Budget,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        let holding = self.sync.holds(span.partition());
+        let floor = self.local.shard().floor(span.partition());
+        let is_same = self.compared_digest(span) == digest;
+        if is_same && span.is_whole() {
+            let floor = Version::ZERO;
+            return Answer::Same { holding, floor }.encode(reply);
+        }
+        budget.charge_keys(self.scan_cost(span));
+        if is_same {
+            Answer::Same { holding, floor }.encode(reply);
+        } else if self.is_large(span) {
+            Answer::Large { holding, floor }.encode(reply);
+        } else {
+            put_differs(reply, holding, floor, &self.leaf_digests(span, now));
+        }
+    }
+
     fn handle_exchange(
         &mut self,
         op: &ExchangeOp<'_>,
@@ -373,12 +393,15 @@ impl Coordinator {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let partition = op.partition;
-        budget.charge_keys(self.local.shard().stored_len(partition));
+        let partition = op.span.partition();
+        budget.charge_keys(self.scan_cost(op.span));
         let (floor, holding) = (
             self.local.shard().floor(partition),
             self.sync.holds(partition),
         );
+        if self.is_large(op.span) {
+            return Answer::Large { holding, floor }.encode(reply);
+        }
         let their_floor = match op.takes {
             Takes::Above(floor) if self.view.has_floors() => floor,
             _ => Version::ZERO,
@@ -389,7 +412,7 @@ impl Coordinator {
         let view = Arc::clone(&self.view);
         // A holder takes no doubts, so asking for them would never end.
         let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
-        self.for_each_entry(partition, op.leaves, now, |entry, item| {
+        self.for_each_entry(op.span, op.leaves, now, |entry, item| {
             let own = (entry.version, entry.origin);
             // A sender that denies a claim must hear of it all the same, to record its doubt.
             let hands_over = match theirs.take(entry.hash) {

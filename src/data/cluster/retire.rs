@@ -29,6 +29,7 @@ pub struct Retired {
     partitions: Vec<Option<Retirement>>,
     count: usize,
     dropped: u64,
+    writes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -36,6 +37,8 @@ struct Retirement {
     since: SteadyMs,
     /// Owners that hold the partition and have all its local data.
     in_step: Vec<NodeIx>,
+    /// When it last took a write, in writes to all retired partitions.
+    written: u64,
 }
 
 impl Retired {
@@ -44,6 +47,7 @@ impl Retired {
             partitions: vec![None; PARTITION_COUNT],
             count: 0,
             dropped: 0,
+            writes: 0,
         }
     }
 
@@ -70,7 +74,13 @@ impl Retired {
         let place = &mut self.partitions[partition.index()];
         if place.is_none() {
             let in_step = Vec::new();
-            *place = Some(Retirement { since, in_step });
+            // It may have taken any write until now.
+            self.writes += 1;
+            *place = Some(Retirement {
+                since,
+                in_step,
+                written: self.writes,
+            });
             self.count += 1;
         }
     }
@@ -100,7 +110,14 @@ impl Retired {
     pub(super) fn touch(&mut self, partition: PartitionId) {
         if let Some(retirement) = &mut self.partitions[partition.index()] {
             retirement.in_step.clear();
+            self.writes += 1;
+            retirement.written = self.writes;
         }
+    }
+
+    /// A number that changes whenever a retired partition takes a write.
+    pub(super) fn last_write(&self, partition: PartitionId) -> Option<u64> {
+        Some(self.partitions[partition.index()].as_ref()?.written)
     }
 
     /// How many non-empty retired partitions are not yet synced to enough owners.

@@ -14,6 +14,8 @@
 //!                                                 └──► Fetch(hashes) ─────┘
 //! ```
 //!
+//! A partition with too many keys for that is halved until it has not (`sweep`).
+//!
 //! A missing partition is copied from one peer at a time. Sessions with other peers work on other
 //! partitions and compare it again afterwards, when usually nothing differs.
 //!
@@ -51,6 +53,7 @@
 
 mod exchange;
 mod floors;
+mod sweep;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,7 +66,10 @@ use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::Consistency;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
+use crate::store::Span;
 use exchange::{Fetching, Step};
+use sweep::Sweeps;
+pub use sweep::span_keys_max;
 
 /// The longest period over which transfer credit accumulates.
 const CREDIT_MS_MAX: i64 = 100;
@@ -149,6 +155,8 @@ struct Session {
     steps: VecDeque<Step>,
     exchanges_open: usize,
     fetching: Vec<Fetching>,
+    /// The large partitions in progress.
+    sweeps: Sweeps,
     /// Keys the peer asked for.
     wanted: VecDeque<KeyHash>,
     offers_open: usize,
@@ -167,8 +175,8 @@ struct Session {
     next_is_first: bool,
     /// Whether this session left a partition for the other node to copy.
     skipped: bool,
-    /// The peer's floors for partitions whose leaves were compared and are not exchanged yet.
-    floors: Vec<(PartitionId, Version)>,
+    /// The peer's floors for spans whose leaves were compared and are not exchanged yet.
+    floors: Vec<(Span, Version)>,
     /// The horizon that this session will support; `None` once it has left anything out.
     pending_horizon: Option<Version>,
     /// The horizon that the last complete session supports, unless the members changed since.
@@ -184,6 +192,7 @@ impl Session {
             steps: VecDeque::new(),
             exchanges_open: 0,
             fetching: Vec::new(),
+            sweeps: Sweeps::default(),
             floors: Vec::new(),
             wanted: VecDeque::new(),
             offers_open: 0,

@@ -9,8 +9,9 @@
 //!   wins, regardless of reordering or duplication. A stale write changes nothing.
 //! * **Limits hold after every call.** Items, bytes and tombstones are bounded, and the call that
 //!   needs room makes it. Bytes are counted as allocated, the shard's own structures included.
-//! * **Bounded work.** No call walks all items: tables are small and grow one at a time, the timing
-//!   wheel advances in steps, and eviction sweeps stop after a fixed number of items.
+//! * **Bounded work.** No call walks all items: tables split before they are large, the timing
+//!   wheel advances in steps, and eviction sweeps stop after a fixed number of items. A partition can
+//!   be any size, so callers walk it by [`Shard::step_from`].
 //! * **Exact expiry.** An item is invisible from the millisecond it expires, reaped or not. Reads
 //!   never extend its TTL.
 //!
@@ -31,6 +32,7 @@ mod change_log;
 mod copies;
 mod curve;
 mod digest;
+mod directory;
 mod eviction;
 mod floors;
 mod frequency;
@@ -48,6 +50,7 @@ mod pool;
 mod shard;
 mod shared;
 mod slab;
+mod span;
 mod table;
 mod tag_marks;
 mod tagged_reads;
@@ -64,6 +67,7 @@ pub use change_log::ChangeLog;
 pub use copies::{Copies, CopyCounts};
 pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use digest::Digest;
+pub use directory::TABLE_ITEMS_MAX;
 pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
@@ -75,5 +79,6 @@ pub use marks::{
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use shard::{PREFETCHED_MAX, QUOTAS_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
+pub use span::{POSITIONS_PER_PARTITION, Position, Span};
 pub use tag_marks::TagMarks;
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

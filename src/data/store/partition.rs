@@ -1,33 +1,24 @@
 //! The partitions of one core: their tables and their digests.
 //!
-//! A shard always has about [`PARTITION_COUNT`] tables, however many cores the node
-//! runs: with fewer partitions per core, each is cut into more tables. So a table
-//! holds a four-thousandth of the shard, and growing one, which rehashes it, stays
-//! well below a millisecond for tens of millions of items.
-//!
 //! The caller must route each key to its core. A hash of another core's partition trips a debug
 //! assertion; in release builds it is still memory-safe.
 
 use std::mem::size_of;
 
 use super::digest::Digest;
+use super::directory::{Part, Tables};
 use super::item::{Item, ItemId};
 use super::memory::malloc_charge;
 use super::slab::Slab;
-use super::table::Table;
+use super::span::{POSITIONS_PER_PARTITION, Position, Span};
 use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId};
-
-/// Within the hash's top 48 bits, the bits just below this one select a partition's table.
-const TABLE_BIT_END: u32 = 29;
 
 /// The tables and digests of all partitions of a core.
 pub(super) struct Partitions {
-    tables: Box<[Table]>,
+    tables: Box<[Tables]>,
     digests: Box<[Digest]>,
     cores: CoreCount,
     core: CoreId,
-    /// Each partition has 2^table_bits tables.
-    table_bits: u32,
     table_bytes: usize,
 }
 
@@ -35,13 +26,11 @@ impl Partitions {
     pub(super) fn new(cores: CoreCount, core: CoreId) -> Self {
         // Rounded up, so that every partition id has a place, ours or not.
         let owned = PARTITION_COUNT.div_ceil(cores.get());
-        let table_bits = (PARTITION_COUNT / owned).ilog2();
         Self {
-            tables: (0..owned << table_bits).map(|_| Table::default()).collect(),
+            tables: (0..owned).map(|_| Tables::default()).collect(),
             digests: vec![Digest::default(); owned].into_boxed_slice(),
             cores,
             core,
-            table_bits,
             table_bytes: 0,
         }
     }
@@ -58,67 +47,88 @@ impl Partitions {
         hash: KeyHash,
         key: &[u8],
     ) -> Option<(ItemId, Item<'a>)> {
-        self.tables[self.table_of(hash)].find(slab, hash, key)
+        self.tables[self.place_for(hash)]
+            .get(hash)
+            .find(slab, hash, key)
     }
 
     /// The likely item for a hash that this core owns. Reads no item.
     #[inline]
     pub(super) fn guess(&self, hash: KeyHash) -> Option<ItemId> {
-        self.tables[self.table_of(hash)].guess(hash)
+        self.tables[self.place_for(hash)].get(hash).guess(hash)
     }
 
     /// Adds an item whose key is not present yet.
     pub(super) fn insert(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
-        let at = self.table_of(hash);
-        self.change_table(at, |table| table.insert(slab, hash, id));
-        let digest = self.digest_mut(hash.partition());
-        *digest = digest.with(slab.item(id).digest(hash));
+        let at = self.place_for(hash);
+        self.tables[at].insert(slab, hash, id, &mut self.table_bytes);
+        self.update_digests(at, hash, Digest::default(), slab.item(id).digest(hash));
     }
 
     /// Removes an item, which must be present.
     pub(super) fn remove(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
-        let at = self.table_of(hash);
-        self.change_table(at, |table| table.remove(slab, hash, id));
-        let digest = self.digest_mut(hash.partition());
-        *digest = digest.without(slab.item(id).digest(hash));
+        let at = self.place_for(hash);
+        self.update_digests(at, hash, slab.item(id).digest(hash), Digest::default());
+        self.tables[at].remove(slab, hash, id, &mut self.table_bytes);
     }
 
-    /// Updates the digest of `partition` after an overwrite.
-    pub(super) fn replaced(&mut self, partition: PartitionId, old: Digest, new: Digest) {
-        let digest = self.digest_mut(partition);
-        *digest = digest.without(old).with(new);
+    /// Updates the digests after an overwrite.
+    pub(super) fn replaced(&mut self, hash: KeyHash, old: Digest, new: Digest) {
+        self.update_digests(self.place_for(hash), hash, old, new);
     }
 
-    /// The digest of one partition.
-    pub(super) fn digest(&self, partition: PartitionId) -> Digest {
-        if self.owns(partition) {
-            self.digests[self.place_of(partition)]
-        } else {
-            Digest::default()
+    /// The digest of a span. Reads only the items of tables that are partly in it.
+    pub(super) fn digest(&self, slab: &Slab, span: Span) -> Digest {
+        if span.is_whole() && self.owns(span.partition()) {
+            return self.digests[span.partition().place(self.cores)];
         }
+        let of_item = |id| slab.item(id).digest(slab[id].hash());
+        let digests = self.parts(span).map(|part| match part.digest {
+            Some(digest) if covers(span, &part) => digest,
+            _ => ids_in(slab, span, &part)
+                .map(of_item)
+                .fold(Digest::default(), Digest::with),
+        });
+        digests.fold(Digest::default(), Digest::with)
     }
 
     /// This core's items whose key hash matches in the 48 bits that replicas compare.
     pub(super) fn with_hash(&self, slab: &Slab, hash: KeyHash) -> impl Iterator<Item = ItemId> {
-        let table = self.owns(hash.partition()).then(|| self.table_of(hash));
-        table
-            .into_iter()
-            .flat_map(move |at| self.tables[at].with_hash(slab, hash))
+        let tables = self.tables_of(hash.partition()).into_iter();
+        tables.flat_map(move |tables| tables.get(hash).with_hash(slab, hash))
     }
 
     /// Updates the id of a moved item.
     pub(super) fn moved(&mut self, hash: KeyHash, from: ItemId, to: ItemId) {
-        self.tables[self.table_of(hash)].moved(hash, from, to);
+        self.tables[self.place_for(hash)].moved(hash, from, to);
     }
 
-    /// Every item of one partition, in no particular order.
-    pub(super) fn ids(&self, partition: PartitionId) -> impl Iterator<Item = ItemId> {
-        self.tables_of(partition).iter().flat_map(Table::ids)
+    /// Every item of a span, in no particular order.
+    pub(super) fn ids(&self, slab: &Slab, span: Span) -> impl Iterator<Item = ItemId> {
+        self.parts(span)
+            .flat_map(move |part| ids_in(slab, span, &part))
     }
 
-    /// How many items one partition holds.
-    pub(super) fn len(&self, partition: PartitionId) -> usize {
-        self.tables_of(partition).iter().map(Table::len).sum()
+    /// How many items a span holds. Reads only the items of tables that are partly in it.
+    pub(super) fn len(&self, slab: &Slab, span: Span) -> usize {
+        if span.is_whole() {
+            return self.tables_of(span.partition()).map_or(0, Tables::len);
+        }
+        let lens = self.parts(span).map(|part| match covers(span, &part) {
+            true => part.table.len(),
+            false => ids_in(slab, span, &part).count(),
+        });
+        lens.sum()
+    }
+
+    /// The span from a position to the end of its table, and how many items that table has.
+    pub(super) fn step_from(&self, start: Position) -> Option<(Span, usize)> {
+        let (partition, offset) = (start.partition()?, start.offset());
+        let part = self.tables_of(partition).map(|tables| tables.part(offset));
+        let (end, len) = part.map_or((POSITIONS_PER_PARTITION, 0), |part| {
+            (part.offsets.end, part.table.len())
+        });
+        Some((Span::new(partition, offset..end)?, len))
     }
 
     /// The memory used by tables and digests.
@@ -129,41 +139,36 @@ impl Partitions {
 
     /// The memory used when all tables are empty.
     pub(super) fn bytes_fixed(&self) -> usize {
-        malloc_charge(self.tables.len() * size_of::<Table>())
+        malloc_charge(self.tables.len() * size_of::<Tables>())
             + malloc_charge(self.digests.len() * size_of::<Digest>())
     }
 
     /// The tables of one partition; none if another core owns it.
-    fn tables_of(&self, partition: PartitionId) -> &[Table] {
-        if !self.owns(partition) {
-            return &[];
-        }
-        let first = self.place_of(partition) << self.table_bits;
-        &self.tables[first..first + (1 << self.table_bits)]
+    fn tables_of(&self, partition: PartitionId) -> Option<&Tables> {
+        self.owns(partition)
+            .then(|| &self.tables[partition.place(self.cores)])
     }
 
-    fn change_table(&mut self, at: usize, change: impl FnOnce(&mut Table)) {
-        let table = &mut self.tables[at];
-        let before = table.bytes();
-        change(table);
-        self.table_bytes = self.table_bytes - before + table.bytes();
+    /// The tables that have positions of a span, in order.
+    fn parts(&self, span: Span) -> impl Iterator<Item = Part<'_>> {
+        let (tables, mut left) = (self.tables_of(span.partition()), span.offsets());
+        std::iter::from_fn(move || {
+            let part = tables?.part(left.next()?);
+            left.start = part.offsets.end;
+            Some(part)
+        })
     }
 
     #[inline]
-    fn table_of(&self, hash: KeyHash) -> usize {
+    fn update_digests(&mut self, at: usize, hash: KeyHash, old: Digest, new: Digest) {
+        self.digests[at] = self.digests[at].without(old).with(new);
+        self.tables[at].update_digest(hash, old, new);
+    }
+
+    #[inline]
+    fn place_for(&self, hash: KeyHash) -> usize {
         debug_assert!(self.owns(hash.partition()), "the partition of another core");
-        let mask = (1 << self.table_bits) - 1;
-        let within = (hash.0 >> 16 >> (TABLE_BIT_END - self.table_bits)) as usize & mask;
-        self.place_of(hash.partition()) << self.table_bits | within
-    }
-
-    fn digest_mut(&mut self, partition: PartitionId) -> &mut Digest {
-        &mut self.digests[self.place_of(partition)]
-    }
-
-    #[inline]
-    fn place_of(&self, partition: PartitionId) -> usize {
-        partition.place(self.cores)
+        hash.partition().place(self.cores)
     }
 
     fn owns(&self, partition: PartitionId) -> bool {
@@ -171,37 +176,39 @@ impl Partitions {
     }
 }
 
+fn covers(span: Span, part: &Part<'_>) -> bool {
+    span.offsets().start <= part.offsets.start && part.offsets.end <= span.offsets().end
+}
+
+/// The items of one table that are in a span.
+fn ids_in<'s, 't>(
+    slab: &'s Slab,
+    span: Span,
+    part: &Part<'t>,
+) -> impl Iterator<Item = ItemId> + use<'s, 't> {
+    let is_covered = covers(span, part);
+    let ids = part.table.ids();
+    ids.filter(move |&id| is_covered || span.contains(slab[id].hash()))
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::table::Table;
     use super::*;
 
     #[test]
-    fn a_shard_has_thousands_of_tables_whatever_the_number_of_cores() {
-        for count in [1, 2, 3, 7, 64, 1000, CoreCount::MAX] {
-            let cores = CoreCount::new(count).unwrap();
-            for core in [CoreId::new(0), CoreId::new(count as u16 - 1)] {
-                let tables = Partitions::new(cores, core).tables.len();
-                assert!(
-                    (2048..=4096 + 64).contains(&tables),
-                    "{tables} with {count} cores"
-                );
-            }
-        }
+    fn a_partition_takes_no_more_than_a_table() {
+        assert_eq!(size_of::<Tables>(), size_of::<Table>());
     }
 
     #[test]
     fn every_hash_of_every_core_has_a_table() {
         for count in [1, 3, 64, CoreCount::MAX] {
             let cores = CoreCount::new(count).unwrap();
-            for partition in PartitionId::all() {
+            for partition in PartitionId::all().take(66) {
                 let partitions = Partitions::new(cores, partition.core(cores));
-                for low in [0, u64::MAX >> 12] {
-                    let hash = KeyHash((partition.index() as u64) << 52 | low);
-                    assert!(partitions.table_of(hash) < partitions.tables.len());
-                }
-                if partition.index() > 64 {
-                    break;
-                }
+                let hash = KeyHash((partition.index() as u64) << 52);
+                assert!(partitions.place_for(hash) < partitions.tables.len());
             }
         }
     }

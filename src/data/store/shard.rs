@@ -63,6 +63,7 @@ use super::partition::Partitions;
 use super::permit::CopyPermits;
 use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::slab::Slab;
+use super::span::{Position, Span};
 use super::tag_marks::TagMarks;
 use super::tagged_reads::TaggedReads;
 use super::timing_wheel::Wheel;
@@ -543,25 +544,31 @@ impl Shard {
     pub fn drop_step(&mut self, partition: PartitionId, steps_max: usize) -> usize {
         // The floor would deny the dropped items, which other owners still need.
         self.floors.reset(partition);
-        let ids: Vec<_> = self.partitions.ids(partition).take(steps_max).collect();
+        let ids: Vec<_> = self.ids(partition).take(steps_max).collect();
         for &id in &ids {
             self.remove(id);
         }
-        if !ids.is_empty() && self.partitions.len(partition) == 0 {
+        if !ids.is_empty() && self.stored_len(partition) == 0 {
             self.curve.clear(Some(partition));
         }
         self.tidy(ids.len());
         ids.len()
     }
 
-    /// A partition's digest; the empty digest if another core owns it.
-    pub fn digest(&self, partition: PartitionId) -> Digest {
-        self.partitions.digest(partition)
+    /// The digest of a partition or a span; the empty digest if another core owns it.
+    pub fn digest(&self, span: impl Into<Span>) -> Digest {
+        self.partitions.digest(&self.slab, span.into())
     }
 
-    /// Visits every visible item of one partition, in no particular order.
-    pub fn scan(&self, partition: PartitionId, now: UnixMs, mut visit: impl FnMut(ItemView<'_>)) {
-        for id in self.partitions.ids(partition) {
+    /// The next span of a walk in the order of hashes, and how many items a scan of it looks at:
+    /// at most [`TABLE_ITEMS_MAX`](super::TABLE_ITEMS_MAX), give or take a few. `None` at the end.
+    pub fn step_from(&self, start: Position) -> Option<(Span, usize)> {
+        self.partitions.step_from(start)
+    }
+
+    /// Visits every visible item of a partition or a span, in no particular order.
+    pub fn scan(&self, span: impl Into<Span>, now: UnixMs, mut visit: impl FnMut(ItemView<'_>)) {
+        for id in self.ids(span) {
             let item = self.slab.item(id);
             if item.is_visible(now) && self.fate_of(&item).is_shown() {
                 visit(item.view());
@@ -569,9 +576,9 @@ impl Shard {
         }
     }
 
-    /// Visits the items that make up a partition's digest, including tombstones and expired ones.
-    pub fn scan_stored(&self, partition: PartitionId, mut visit: impl FnMut(StoredItem<'_>)) {
-        let ids: Vec<_> = self.partitions.ids(partition).collect();
+    /// Visits the items that make up a span's digest, including tombstones and expired ones.
+    pub fn scan_stored(&self, span: impl Into<Span>, mut visit: impl FnMut(StoredItem<'_>)) {
+        let ids: Vec<_> = self.ids(span).collect();
         // Prefetch: a partition's items are scattered across memory.
         for ids in ids.chunks(FETCHED_AT_ONCE) {
             self.fetch(ids.iter().copied());
@@ -581,9 +588,13 @@ impl Shard {
         }
     }
 
-    /// How many items a partition stores. [`Shard::scan_stored`] visits all but the cleared ones.
-    pub fn stored_len(&self, partition: PartitionId) -> usize {
-        self.partitions.len(partition)
+    /// How many items a span stores. [`Shard::scan_stored`] visits all but the cleared ones.
+    pub fn stored_len(&self, span: impl Into<Span>) -> usize {
+        self.partitions.len(&self.slab, span.into())
+    }
+
+    fn ids(&self, span: impl Into<Span>) -> impl Iterator<Item = ItemId> {
+        self.partitions.ids(&self.slab, span.into())
     }
 
     /// Finds items by key hash, including tombstones and expired ones. Ignores the low 16 bits of
@@ -679,8 +690,7 @@ impl Shard {
         let old = self.slab.item(old_id);
         let is_tombstone = matches!(item.body, Body::Tombstone);
         let digest = Digest::of(hash, item.version, item.origin, is_tombstone);
-        self.partitions
-            .replaced(hash.partition(), old.digest(hash), digest);
+        self.partitions.replaced(hash, old.digest(hash), digest);
         // Only an evictable value that replaces another inherits its eviction position.
         let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
         self.unschedule(old_id);

@@ -1,12 +1,12 @@
 //! One hash table of ids.
 //!
 //! A slot takes 4 bytes plus hashbrown's tag byte. Growing prefetches and rehashes every key, which
-//! is quick because tables stay small (see `partition.rs`). A table shrinks when less than an
+//! is quick because tables stay small (see `directory.rs`). A table shrinks when less than an
 //! eighth full, and holds no memory when empty.
 //!
 //! hashbrown takes the position from the low bits of a hash and its tag from the
-//! top 7. The top 12 bits are equal within a partition and would make every tag the
-//! same, so [`spread`] moves varying bits there.
+//! top 7. The top bits are equal within a table and would make every tag the
+//! same, so [`spread`] mixes varying bits into them.
 
 use std::hint::black_box;
 
@@ -15,7 +15,7 @@ use hashbrown::HashTable;
 use super::item::{Item, ItemId};
 use super::memory::malloc_charge;
 use super::slab::Slab;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, SPLITMIX64_STEP};
 
 /// Tables with at most this many slots shrink only when empty.
 const SHRINK_PLACES_MIN: usize = 32;
@@ -30,6 +30,11 @@ pub(super) struct Table {
 }
 
 impl Table {
+    pub(super) fn with_capacity(items: usize) -> Self {
+        let ids = HashTable::with_capacity(items);
+        Self { ids }
+    }
+
     /// The item of `key`, if it is here.
     #[inline(always)]
     pub(super) fn find<'a>(
@@ -85,6 +90,12 @@ impl Table {
         black_box(self.ids.iter().map(last).fold(0, u8::wrapping_add));
     }
 
+    /// Every item with its key's hash.
+    pub(super) fn hashed(&self, slab: &Slab) -> Vec<(KeyHash, ItemId)> {
+        self.fetch_keys(slab);
+        self.ids().map(|id| (slab[id].hash(), id)).collect()
+    }
+
     /// Removes an item, and shrinks the table if few are left.
     pub(super) fn remove(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let hasher = |&id: &u32| spread(slab[ItemId(id)].hash());
@@ -125,15 +136,11 @@ impl Table {
     }
 }
 
-/// The hash given to hashbrown: of the 36 bits that vary within a partition and
-/// that replicas compare, the upper ones become the tag and the lower the position.
-///
-/// Bits 29..=35 of these become the tag, bits 0..=27 the position. `partition.rs` selects the table
-/// by bits 28 and below; these overlap the position only beyond half a million slots.
+/// The hash given to hashbrown, from the 48 bits that replicas compare. The top bits of a product
+/// depend on all of them.
 #[inline]
 fn spread(hash: KeyHash) -> u64 {
-    let kept = hash.0 >> 16;
-    kept << 28 | (kept & ((1 << 28) - 1))
+    (hash.0 >> 16).wrapping_mul(SPLITMIX64_STEP)
 }
 
 #[cfg(test)]
@@ -143,11 +150,11 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn tags_and_positions_vary_within_a_partition() {
+    fn tags_and_positions_vary_within_a_table() {
         let mut tags = HashSet::new();
         let mut positions = HashSet::new();
         for key in 0..100_000_u32 {
-            let hash = KeyHash(KeyHash::of(&key.to_le_bytes()).0 >> 12 | 7 << 52);
+            let hash = KeyHash(KeyHash::of(&key.to_le_bytes()).0 >> 31 | 7 << 52);
             let spread = spread(hash);
             tags.insert(spread >> 57);
             positions.insert(spread & 1023);

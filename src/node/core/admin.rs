@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use super::Core;
 use super::inspect::Inspection;
 use super::sampling::Samples;
-use crate::hash::PartitionId;
+use crate::hash::{PartitionId, Placement};
 use crate::runtime::{self, oneshot};
-use crate::store::{HotKey, Shard};
+use crate::store::{HotKey, Position, Shard, Span};
 use crate::telemetry::work::Work;
 
 pub const ADMIN_REQUESTS_MAX: usize = 4;
@@ -31,8 +31,8 @@ pub enum AdminRequest {
     HotKeys(oneshot::Sender<(u64, Vec<HotKey>)>),
     /// Tell who uses this core most.
     Samples(oneshot::Sender<Samples>),
-    /// List the keys of whole partitions, from this one on, until there are so many.
-    Keys(PartitionId, usize, oneshot::Sender<KeysFrom>),
+    /// List the keys from this position on, until there are about so many.
+    Keys(Position, usize, oneshot::Sender<KeysFrom>),
     /// Read the item of this key, in stored form.
     Inspect(Box<[u8]>, oneshot::Sender<Inspection>),
     /// List the digests of so many partitions, from this one on.
@@ -42,9 +42,9 @@ pub enum AdminRequest {
 #[derive(Debug, Default)]
 pub struct KeysFrom {
     /// In ascending order.
-    pub partitions: Vec<(PartitionId, Vec<Box<[u8]>>)>,
-    /// The first partition that was left out.
-    pub next: Option<PartitionId>,
+    pub spans: Vec<(Span, Vec<Box<[u8]>>)>,
+    /// The first position that was left out.
+    pub next: Option<Position>,
 }
 
 /// What replicas compare of a partition.
@@ -122,35 +122,39 @@ impl Core {
             .filter(move |partition| partition.core(cores) == core)
     }
 
-    async fn keys_from(&self, from: PartitionId, wanted: usize) -> KeysFrom {
+    async fn keys_from(&self, mut next: Position, wanted: usize) -> KeysFrom {
         let mut found = KeysFrom::default();
         let mut keys_len = 0;
-        for partition in self.own_partitions(from) {
-            if keys_len >= wanted {
-                found.next = Some(partition);
+        while let Some((span, items)) = self.step_from(next) {
+            let may_end = next.offset() == 0 || Placement::chosen() == Placement::Slots;
+            if keys_len >= wanted && may_end && span.partition().core(self.cores) == self.id {
+                found.next = Some(next);
                 break;
             }
+            next = span.end();
+            if items == 0 {
+                continue;
+            }
             let piece = self.meter.begin(Work::Scan);
-            let keys = self.keys_of(partition);
+            let keys = self.keys_of(span);
             self.meter.end(piece);
-            // A partition of flushed or expired items takes time, and yields no keys.
-            if self.cluster.borrow().local().shard().stored_len(partition) > 0 {
-                runtime::yield_to_io().await;
-            }
-            if !keys.is_empty() {
-                keys_len += keys.len();
-                found.partitions.push((partition, keys));
-            }
+            keys_len += keys.len();
+            found.spans.push((span, keys));
+            runtime::yield_to_io().await;
         }
         found
     }
 
-    fn keys_of(&self, partition: PartitionId) -> Vec<Box<[u8]>> {
+    fn step_from(&self, start: Position) -> Option<(Span, usize)> {
+        self.cluster.borrow().local().shard().step_from(start)
+    }
+
+    fn keys_of(&self, span: Span) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         let cluster = self.cluster.borrow();
         let shard = cluster.local().shard();
         let now = self.now();
-        shard.scan(partition, now, |item| keys.push(Box::from(item.key)));
+        shard.scan(span, now, |item| keys.push(Box::from(item.key)));
         keys
     }
 

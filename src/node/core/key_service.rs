@@ -107,12 +107,7 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
                 Step::Keys(request) => {
                     let (scans, silent) =
                         core.list_everywhere(state, &request, Awaited::Quorum).await;
-                    let (found, truncated) = request.merge(scans);
-                    answer = Some(Answer::Keys(Keys {
-                        keys: found,
-                        truncated,
-                        silent: silent.len(),
-                    }));
+                    answer = Some(Answer::Keys(Keys::of(&request, scans, silent.len())));
                 }
                 Step::Clear(namespace) => {
                     answer = Some(Answer::Cleared(core.clear(namespace).await));

@@ -366,6 +366,7 @@ impl Core {
         state: &ConnectionState,
         request: &scan::Request,
     ) -> Vec<KeyScan> {
+        let request = request.here(&self.view());
         for core in self.cores.cores().filter(|&core| core != self.id) {
             let scan = Box::new(request.scan());
             self.ask(state, core, Task::Scan(scan)).await;

@@ -18,7 +18,7 @@ use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::peers::address::PeerAddress;
 use crate::peers::client::{Client, Dialing};
-use crate::peers::{KEYS_PATH, KEYS_RECEIVER, OPERATIONS_PATH, RECEIVER, SENDER, keys};
+use crate::peers::{KEYS_PATH, KEYS_RECEIVER, OPERATIONS_PATH, RECEIVER, SENDER};
 use crate::runtime::{self, Steering};
 use crate::telemetry::work::Work;
 
@@ -188,7 +188,5 @@ pub async fn keys_of(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => client.exchange(head).await,
         answered => answered,
     };
-    let body = body.ok()?;
-    let (truncated, entries) = keys::decode(request.format, &body).ok()?;
-    Some(request.found_elsewhere(entries, truncated))
+    request.found_elsewhere(&body.ok()?).ok()
 }

@@ -28,7 +28,7 @@ use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
 use crate::peers::{
     CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH,
-    MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address, keys,
+    MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address,
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -286,7 +286,7 @@ impl PeerService {
             PeerRoute::Keys => {
                 parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
                 self.check_receiver(head.query, KEYS_RECEIVER)?;
-                PeerJob::Keys(scan::Request::parse(head.query)?)
+                PeerJob::Keys(scan::Request::of_peer(head.query)?)
             }
             PeerRoute::Unknown => return Err(ApiError::not_found("no such route")),
         };
@@ -399,16 +399,8 @@ impl PeerService {
             PeerJob::Keys(request) => {
                 core.peer_listings.acquire().await;
                 let scans = core.list_here(state, &request).await;
-                let (entries, truncated) = request.last_writes(scans);
+                let body = request.answer(scans, KEYS_BYTES_MAX);
                 core.peer_listings.release();
-                let mut body = Vec::new();
-                keys::encode(
-                    request.format,
-                    truncated,
-                    &entries,
-                    KEYS_BYTES_MAX,
-                    &mut body,
-                );
                 Ok(body)
             }
         }

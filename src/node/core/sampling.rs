@@ -11,7 +11,7 @@ use crate::clients::ClientProtocol;
 use crate::cluster::Coordinator;
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::runtime::{self, Aborter};
-use crate::store::{CurveCounts, HotKey, HotKeys};
+use crate::store::{CurveCounts, HotKey, HotKeys, Position};
 use crate::telemetry::latency::RECORDS;
 use crate::telemetry::work::Work;
 
@@ -221,22 +221,30 @@ impl Core {
         }
     }
 
-    /// Reads the first items of partitions. Keys are spread by their hash, so any are a fair sample.
+    /// Reads the same share of each table, because a hash tag puts similar keys together.
     async fn sample_items(&self) -> (Vec<(Box<[u8]>, usize)>, f64) {
         let wanted = (ITEMS_SAMPLED / self.cores.get()).max(ITEMS_SAMPLED_MIN);
-        let (mut items, mut stored, mut read) = (Vec::new(), 0, 0);
-        let mut partitions = self.own_partitions(PartitionId::FIRST).peekable();
-        while partitions.peek().is_some() {
+        let stored: usize = {
+            let cluster = self.cluster.borrow();
+            let partitions = self.own_partitions(PartitionId::FIRST);
+            partitions
+                .map(|one| cluster.local().shard().stored_len(one))
+                .sum()
+        };
+        let (mut items, mut passed, mut read) = (Vec::new(), 0, 0);
+        let mut next = Position::START;
+        while next < Position::END {
             let piece = self.meter.begin(Work::Scan);
             let turn_ends = read + ITEMS_PER_TURN;
-            while read < turn_ends
-                && let Some(partition) = partitions.next()
-            {
+            while read < turn_ends {
                 let cluster = self.cluster.borrow();
                 let shard = cluster.local().shard();
-                stored += shard.stored_len(partition);
-                let most = if read < wanted { ITEMS_PER_TURN } else { 0 };
-                for item in shard.sizes(partition).take(most) {
+                let Some((span, len)) = shard.step_from(next) else {
+                    break;
+                };
+                (next, passed) = (span.end(), passed + len);
+                let due = (passed * wanted / stored.max(wanted)).min(wanted);
+                for item in shard.sizes(span).take(due - read) {
                     read += 1;
                     let cut = |key: &[u8]| key[..key.len().min(KEY_BYTES_KEPT)].into();
                     items.extend(item.map(|(key, bytes)| (cut(key), bytes)));

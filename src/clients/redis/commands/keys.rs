@@ -2,8 +2,9 @@
 
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
+use crate::clients::keyspace::scan::position_of;
 use crate::clients::redis::execution::effect::read;
-use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Wanted, push_page};
+use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Pick, Wanted, push_page};
 use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -11,6 +12,7 @@ use crate::clients::redis::reply::{Error, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::commands::{Action, Change, Condition};
 use crate::hash::{PARTITION_COUNT, splitmix64};
+use crate::store::Position;
 
 /// The lower bound for SCAN's COUNT, because every call queries all nodes.
 const SCANNED_MIN: usize = 100;
@@ -63,19 +65,25 @@ pub fn memory<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 /// KEYS
 pub fn keys(call: Call<'_, '_>) -> Called {
     let all = Wanted::All(Vec::new(), 0);
-    listing::start(&call, all, call.args.get(1), 0, KEYS_AT_ONCE)
+    listing::start(&call, all, call.args.get(1), Position::START, KEYS_AT_ONCE)
 }
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    listing::start(&call, Wanted::Count(0), b"*", 0, KEYS_AT_ONCE)
+    listing::start(&call, Wanted::Count(0), b"*", Position::START, KEYS_AT_ONCE)
 }
 
 /// RANDOMKEY
 pub fn randomkey(call: Call<'_, '_>) -> Called {
     let random = splitmix64(call.context.now.0 ^ call.cluster.local().shard().len() as u64);
-    let start = random as usize % PARTITION_COUNT;
-    listing::start(&call, Wanted::Any(random), b"*", start, SCANNED_MIN)
+    let start = Position::of_partition(random as usize % PARTITION_COUNT);
+    listing::start(
+        &call,
+        Wanted::Any(Pick::new(random)),
+        b"*",
+        start,
+        SCANNED_MIN,
+    )
 }
 
 /// SCAN
@@ -105,10 +113,10 @@ pub fn scan(call: Call<'_, '_>) -> Called {
             _ => return Err(Error::syntax()),
         }
     }
-    let next = usize::try_from(cursor).unwrap_or(PARTITION_COUNT);
+    let next = position_of(usize::try_from(cursor).unwrap_or(usize::MAX));
     let only = type_name.and_then(known_type);
-    if next >= PARTITION_COUNT || type_name.is_some() && only.is_none() {
-        push_page(&mut call.pipeline.responses.bytes, PARTITION_COUNT, &[]);
+    if next == Position::END || type_name.is_some() && only.is_none() {
+        push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
         return Ok(None);
     }
     let count = count.clamp(SCANNED_MIN, KEYS_AT_ONCE);

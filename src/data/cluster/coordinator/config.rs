@@ -37,6 +37,9 @@ pub struct Config {
     /// Changed values from this size on are sent as deltas. Nodes use
     /// [`DELTA_BYTES_MIN`](super::DELTA_BYTES_MIN); the simulation 0.
     pub delta_bytes_min: usize,
+    /// Anti-entropy halves a partition or a span with more keys than this. Nodes use
+    /// [`span_keys_max`](crate::cluster::sync::span_keys_max); the simulation also tries 1.
+    pub span_keys_max: usize,
     /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,
     /// How long to retain a partition that has moved to other owners.

@@ -70,6 +70,7 @@ fn coordinator_with(
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: 0,
         turn_ms: TURN_MS,
+        span_keys_max: usize::MAX,
         transfer_rate: 0,
         drop_grace_ms: 1_000,
         bootstrap_timeout_ms: 30_000,

@@ -124,6 +124,15 @@ pub enum Answer<'a> {
     Same {
         /// Whether the receiver holds the whole partition.
         holding: bool,
+        /// The partition's floor. Zero for a whole partition, whose digest covers it.
+        floor: Version,
+    },
+    /// The span has too many keys to scan at once: ask for its halves.
+    Large {
+        /// Whether the receiver holds the whole partition.
+        holding: bool,
+        /// The partition's floor.
+        floor: Version,
     },
     /// The digests differ.
     Differs {
@@ -193,6 +202,7 @@ const COMPARED: u8 = 8;
 const FETCHED: u8 = 9;
 const PROMISE: u8 = 10;
 const DUE: u8 = 11;
+const LARGE: u8 = 12;
 
 /// Appends the digests of all leaves as an answer.
 pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {
@@ -204,6 +214,13 @@ pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[D
         leaves,
     }
     .encode(out);
+}
+
+/// Appends an answer that has a floor, and then `rest`.
+fn put_floor(out: &mut Vec<u8>, kind: u8, holding: bool, floor: Version, rest: &[u8]) {
+    let flags = flag(HOLDING, holding) | flag(WITH_FLOOR, floor > Version::ZERO);
+    let version = floor.get().to_le_bytes();
+    put_body(out, &[&[kind, flags], if_floor(floor, &version), rest]);
 }
 
 /// `bytes` if the floor is above zero. No cluster with an older release has such a floor.
@@ -225,9 +242,8 @@ impl<'a> Answer<'a> {
             Self::Stored { holding } => {
                 out.extend_from_slice(&[2, STORED, flag(HOLDING, *holding)]);
             }
-            Self::Same { holding } => {
-                out.extend_from_slice(&[2, SAME, flag(HOLDING, *holding)]);
-            }
+            Self::Same { holding, floor } => put_floor(out, SAME, *holding, *floor, &[]),
+            Self::Large { holding, floor } => put_floor(out, LARGE, *holding, *floor, &[]),
             Self::Stale {
                 holding,
                 version,
@@ -271,14 +287,7 @@ impl<'a> Answer<'a> {
                 holding,
                 floor,
                 leaves,
-            } => {
-                let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
-                let version = floor.get().to_le_bytes();
-                put_body(
-                    out,
-                    &[&[DIFFERS, flags], if_floor(*floor, &version), leaves.0],
-                );
-            }
+            } => put_floor(out, DIFFERS, *holding, *floor, leaves.0),
             Self::Exchanged {
                 holding,
                 floor,
@@ -353,9 +362,13 @@ impl<'a> Answer<'a> {
             STORED => Ok(Self::Stored {
                 holding: reader.holding()?,
             }),
-            SAME => Ok(Self::Same {
-                holding: reader.holding()?,
-            }),
+            SAME | LARGE => {
+                let (holding, floor) = reader.holding_and_floor()?;
+                Ok(match kind {
+                    SAME => Self::Same { holding, floor },
+                    _ => Self::Large { holding, floor },
+                })
+            }
             STALE => Ok(Self::Stale {
                 holding: reader.holding()?,
                 version: reader.version()?,

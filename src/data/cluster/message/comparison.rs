@@ -8,15 +8,44 @@ use super::{Frames, PeerOp, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 use crate::hash::{KeyHash, PartitionId};
-use crate::store::Digest;
+use crate::store::{Digest, Position, Span};
 
-/// Leaves a partition's digest is split into.
+/// Leaves a span's digest is split into.
 pub const LEAVES: usize = 64;
 
-/// Which leaf of its partition a key falls into.
+/// Which leaf a key of this span falls into.
 #[inline]
-pub fn leaf_of(hash: KeyHash) -> usize {
-    (hash.0 >> 46) as usize % LEAVES
+pub fn leaf_of(span: Span, hash: KeyHash) -> usize {
+    debug_assert!(span.contains(hash));
+    let offset = Position::of(hash).offset() - span.offsets().start;
+    (offset * LEAVES as u32 / span.width()) as usize
+}
+
+/// Set in a partition's number if the offsets of a span follow.
+const WITH_OFFSETS: u16 = 1 << 15;
+
+/// Encodes a span. A whole partition is only its number, which is all that release 0.3.0 reads.
+pub(super) fn span_bytes(span: Span) -> Vec<u8> {
+    let number = span.partition().index() as u16;
+    if span.is_whole() {
+        return number.to_le_bytes().into();
+    }
+    let offsets = [span.offsets().start, span.offsets().end].map(u32::to_le_bytes);
+    [
+        &(number | WITH_OFFSETS).to_le_bytes(),
+        offsets.as_flattened(),
+    ]
+    .concat()
+}
+
+/// The inverse of [`span_bytes`].
+pub(super) fn read_span(reader: &mut Reader<'_>) -> Result<Span, Malformed> {
+    let number = reader.u16()?;
+    let partition = PartitionId::new(usize::from(number & !WITH_OFFSETS)).ok_or(Malformed)?;
+    match number & WITH_OFFSETS {
+        0 => Ok(partition.into()),
+        _ => Span::new(partition, reader.u32()?..reader.u32()?).ok_or(Malformed),
+    }
 }
 
 /// One or more partitions with their digests, in ascending order. Each entry is the number of
@@ -150,7 +179,7 @@ pub fn pack_verdicts(verdicts: impl Iterator<Item = Verdict>) -> Vec<u8> {
     packed
 }
 
-/// A partition's encoded leaf digests.
+/// A span's encoded leaf digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leaves<'a>(pub(super) &'a [u8]);
 

@@ -4,13 +4,13 @@ use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
-use super::comparison::{Entries, Hashes, PartitionDigests};
+use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::view::Configuration;
 use crate::commands::lease::{LeaseAsk, Refresh};
 use crate::hash::{KeyHash, PartitionId};
-use crate::store::{Attributes, Content, Digest, Heat, Resident, ValueIn, Write};
+use crate::store::{Attributes, Content, Digest, Heat, Resident, Span, ValueIn, Write};
 
 /// A write on its way to an owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -186,10 +186,10 @@ impl Takes {
     }
 }
 
-/// A request to reconcile leaves of a partition.
+/// A request to reconcile leaves of a span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExchangeOp<'a> {
-    pub partition: PartitionId,
+    pub span: Span,
     /// The leaves, as bits.
     pub leaves: u64,
     /// Which items the sender accepts.
@@ -221,10 +221,10 @@ pub enum PeerOp<'a> {
         /// Each partition with the sender's digest of it; one at least.
         digests: PartitionDigests<'a>,
     },
-    /// Requests a partition's leaf digests, unless its digest matches.
+    /// Requests a span's leaf digests, unless its digest matches.
     Compare {
-        /// The partition.
-        partition: PartitionId,
+        /// A partition, or a part of a large one.
+        span: Span,
         /// The sender's digest of it.
         digest: Digest,
     },
@@ -305,9 +305,10 @@ impl<'a> PeerOp<'a> {
                 let first = hashes.iter().next();
                 first.map_or(PartitionId::FIRST, KeyHash::partition)
             }
-            Self::Compare { partition, .. }
-            | Self::Exchange(ExchangeOp { partition, .. })
-            | Self::Fetch { partition, .. } => *partition,
+            Self::Compare { span, .. } | Self::Exchange(ExchangeOp { span, .. }) => {
+                span.partition()
+            }
+            Self::Fetch { partition, .. } => *partition,
             _ => self
                 .key()
                 .map_or(PartitionId::FIRST, |key| KeyHash::of(key).partition()),
@@ -371,9 +372,9 @@ impl<'a> PeerOp<'a> {
             Self::Behind => put_body(out, &[&[BEHIND]]),
             Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
             Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
-            Self::Compare { partition, digest } => {
+            Self::Compare { span, digest } => {
                 let digest = digest.0.to_le_bytes();
-                put_body(out, &[&[COMPARE], &number(*partition), &digest]);
+                put_body(out, &[&[COMPARE], &span_bytes(*span), &digest]);
             }
             Self::Exchange(op) => {
                 let (head, leaves) = ([EXCHANGE, op.takes.code()], op.leaves.to_le_bytes());
@@ -381,8 +382,8 @@ impl<'a> PeerOp<'a> {
                     Takes::Above(floor) => &floor.get().to_le_bytes()[..],
                     _ => &[],
                 };
-                let partition = number(op.partition);
-                put_body(out, &[&head, floor, &partition, &leaves, op.entries.0]);
+                let span = span_bytes(op.span);
+                put_body(out, &[&head, floor, &span, &leaves, op.entries.0]);
             }
             Self::Touch { hashes } => put_body(out, &[&[TOUCH], hashes.0]),
             Self::Fetch { partition, hashes } => {
@@ -477,14 +478,14 @@ impl<'a> PeerOp<'a> {
                 Ok(Self::CompareMany { digests })
             }
             COMPARE => {
-                let partition = reader.partition()?;
+                let span = read_span(&mut reader)?;
                 let digest = Digest(reader.u64()?);
                 reader.end()?;
-                Ok(Self::Compare { partition, digest })
+                Ok(Self::Compare { span, digest })
             }
             EXCHANGE => Ok(Self::Exchange(ExchangeOp {
                 takes: Takes::read(&mut reader)?,
-                partition: reader.partition()?,
+                span: read_span(&mut reader)?,
                 leaves: reader.u64()?,
                 entries: Entries::parse(reader.0)?,
             })),

@@ -9,6 +9,7 @@ use crate::commands::lease::{LeaseAsk, LeaseToken, Refresh};
 use crate::hash::CoreCount;
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Attributes, Digest, Heat, Tiers};
+use crate::store::{POSITIONS_PER_PARTITION, Span};
 
 fn op<'a>(
     key: &'a [u8],
@@ -30,6 +31,8 @@ fn op<'a>(
         expires_at: (expires || value.is_none()).then_some(UnixMs(seed)),
         heat: Heat::from_bits(seed as u8),
     };
+    let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
+    let span = Span::new(partition, offsets).unwrap();
     match seed % 17 {
         16 => PeerOp::Behind,
         15 => PeerOp::Get { key },
@@ -77,12 +80,12 @@ fn op<'a>(
             value: expires,
         },
         1 => PeerOp::Compare {
-            partition,
+            span,
             digest: Digest(seed),
         },
         2 => PeerOp::CompareMany { digests },
         3 => PeerOp::Exchange(ExchangeOp {
-            partition,
+            span,
             leaves: seed,
             takes: [
                 Takes::All,
@@ -239,8 +242,18 @@ fn answers_come_back_as_they_were() {
     let answers = [
         Answer::Stored { holding: true },
         Answer::Stored { holding: false },
-        Answer::Same { holding: true },
-        Answer::Same { holding: false },
+        Answer::Same {
+            holding: true,
+            floor: Version::MAX,
+        },
+        Answer::Large {
+            holding: true,
+            floor: Version::MAX,
+        },
+        Answer::Same {
+            holding: false,
+            floor: Version::ZERO,
+        },
         Answer::Stale {
             holding: false,
             version,

@@ -1,7 +1,7 @@
 //! How two replicas find and transfer their differences.
 //!
 //! **Cost.** A matching partition costs [9 bytes and 2 bits](PeerOp::CompareMany) and no scan. Each
-//! node scans a differing partition twice, for leaves and for entries, whatever its size; items
+//! node scans a differing span twice, for leaves and for entries; items
 //! that do not fit in one answer are fetched by hash. Each item is sent once, as are the entries of
 //! differing leaves. Work in flight is limited ([`EXCHANGES_MAX`], [`OPEN_KEYS_MAX`]) so that
 //! neither core delays its clients for long. A replica with too much to scan answers
@@ -18,10 +18,11 @@ use super::super::replica::{HANDED_ITEMS_MAX, stored_write};
 use super::super::view::NodeIx;
 use super::Session;
 use super::floors::PeerFloor;
+use super::sweep::Outcome;
 use crate::clock::{UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Digest, StoredItem};
+use crate::store::{Digest, Span, StoredItem};
 
 /// Maximum partitions compared per request.
 const COMPARES_MAX: usize = 1024;
@@ -33,42 +34,42 @@ const OPEN_KEYS_MAX: usize = 2 << 10;
 const OFFERS_MAX: usize = 512;
 /// Maximum encoded bytes offered at once, give or take an item.
 const OFFERED_BYTES_MAX: usize = 256 << 10;
-/// A partition with at most this many local keys is exchanged whole: its entries are no larger than
+/// A span with at most this many local keys is exchanged whole: its entries are no larger than
 /// the leaf digests.
 const WHOLE_KEYS_MAX: usize = 25;
 
-/// The next step for a partition that differs.
+/// The next step for a span that differs: a partition, or a part of a large one.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     /// Compare its leaves, or exchange it whole if it has few local keys.
-    Compare(PartitionId),
+    Compare(Span),
     /// Exchange the leaves in this bitmask.
-    Exchange(PartitionId, u64),
+    Exchange(Span, u64),
     /// Fetch items that did not fit in the exchange.
-    Fetch(PartitionId),
+    Fetch(Span),
 }
 
 impl Step {
-    fn partition(self) -> PartitionId {
+    fn span(self) -> Span {
         match self {
-            Self::Compare(partition) | Self::Exchange(partition, _) | Self::Fetch(partition) => {
-                partition
-            }
+            Self::Compare(span) | Self::Exchange(span, _) | Self::Fetch(span) => span,
         }
     }
 }
 
-/// A partition whose differing items did not fit in one answer.
+/// A span whose differing items did not fit in one answer.
 #[derive(Debug)]
 pub(super) struct Fetching {
-    partition: PartitionId,
+    span: Span,
+    /// Whether the other node may lack an item.
+    wants: bool,
     /// Whether the other node holds it.
     holding: bool,
     /// Whether this node refused any item.
     refused: bool,
     /// Whether all items were requested, including those a full shard skips.
     takes_all: bool,
-    /// Whether the partition must be compared again: hashes were dropped because the shard filled
+    /// Whether the span must be compared again: hashes were dropped because the shard filled
     /// up, or the peer forgot an item that a missing partition needs.
     gave_up: bool,
     /// What is still to be fetched.
@@ -96,56 +97,48 @@ impl Coordinator {
                 session.compared = self.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
-                        self.compared(node, partition, verdict);
+                        self.compared(node, partition, verdict, now);
                     }
                 } else {
                     session.failed = true;
                 }
             }
-            PeerOp::Compare { partition, .. } => {
+            PeerOp::Compare { span, .. } => {
                 session.exchanges_open -= 1;
-                match *answer {
-                    _ if later => session.steps.push_front(Step::Compare(partition)),
-                    Answer::Same { holding } => self.same(partition, node, holding),
-                    Answer::Differs { holding: false, .. }
-                        if self.sync.leaves_copying_to(node, partition) =>
-                    {
-                        self.sync.session(node).skipped = true;
-                    }
-                    Answer::Differs {
-                        holding,
-                        floor,
-                        leaves,
-                    } => {
-                        let leaves = leaves.differing(&self.leaf_digests(partition, now));
-                        self.leaves_compared(node, partition, holding, floor, leaves, now);
-                    }
-                    _ => self.sync.session(node).failed = true,
+                if later {
+                    session.steps.push_front(Step::Compare(span));
+                } else {
+                    self.span_compared(node, span, answer, now);
                 }
             }
             PeerOp::Exchange(op) => {
                 session.exchanges_open -= 1;
-                if later {
-                    let step = Step::Exchange(op.partition, op.leaves);
-                    session.steps.push_front(step);
-                } else {
-                    self.exchanged(node, &op, answer, now);
+                match *answer {
+                    _ if later => session.steps.push_front(Step::Exchange(op.span, op.leaves)),
+                    Answer::Large { floor, .. } => self.halve(node, op.span, floor),
+                    _ => self.exchanged(node, &op, answer, now),
                 }
             }
-            PeerOp::Fetch { partition, .. } => {
+            PeerOp::Fetch { partition, hashes } => {
                 session.exchanges_open -= 1;
-                match *answer {
-                    _ if later => session.steps.push_front(Step::Fetch(partition)),
+                let first = hashes.iter().next();
+                let mut spans = session.fetching.iter().map(|one| one.span);
+                let span = spans.find(|span| first.is_some_and(|hash| span.contains(hash)));
+                match (span, *answer) {
+                    (Some(span), _) if later => session.steps.push_front(Step::Fetch(span)),
                     // Require progress, or this would retry forever.
-                    Answer::Fetched {
-                        holding,
-                        done,
-                        items,
-                    } if done > 0 => {
+                    (
+                        Some(span),
+                        Answer::Fetched {
+                            holding,
+                            done,
+                            items,
+                        },
+                    ) if done > 0 => {
                         let refused = self.pull(node, partition, items, now);
                         let is_missing = self.sync.is_missing(partition) && self.view.has_floors();
                         let mut fetching = self.sync.session(node).fetching.iter_mut();
-                        if let Some(one) = fetching.find(|one| one.partition == partition) {
+                        if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
                             one.holding &= holding;
                             one.refused |= refused;
@@ -153,7 +146,7 @@ impl Coordinator {
                             one.gave_up |= is_missing && items.iter().count() < done as usize;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
                         }
-                        self.fetch_more(node, partition, now);
+                        self.fetch_more(node, span, now);
                     }
                     _ => {
                         session.failed = true;
@@ -177,62 +170,150 @@ impl Coordinator {
         }
     }
 
-    fn compared(&mut self, node: NodeIx, partition: PartitionId, verdict: Verdict) {
+    fn compared(&mut self, node: NodeIx, partition: PartitionId, verdict: Verdict, now: UnixMs) {
         let session = self.sync.session(node);
         match verdict {
-            Verdict::Same { holding } => self.same(partition, node, holding),
-            Verdict::Differs => session.steps.push_back(Step::Compare(partition)),
+            Verdict::Same { holding } => {
+                self.same(partition.into(), node, holding, Version::ZERO, now)
+            }
+            Verdict::Differs => session.steps.push_back(Step::Compare(partition.into())),
             // The peer does not know yet that it is an owner, or no longer is one.
             Verdict::Refused => session.pending_horizon = None,
         }
     }
 
-    /// Records that both nodes have the same items in a partition.
-    fn same(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
-        self.sync.retired.in_step(partition, node, holding);
-        self.in_step(partition, node, holding);
+    fn span_compared(&mut self, node: NodeIx, span: Span, answer: &Answer<'_>, now: UnixMs) {
+        match *answer {
+            Answer::Same { holding, floor } => self.same(span, node, holding, floor, now),
+            Answer::Differs { holding: false, .. } | Answer::Large { holding: false, .. }
+                if span.is_whole() && self.sync.leaves_copying_to(node, span.partition()) =>
+            {
+                self.sync.session(node).skipped = true;
+            }
+            Answer::Large { floor, .. } => self.halve(node, span, floor),
+            Answer::Differs { floor, .. } if self.is_large(span) => self.halve(node, span, floor),
+            Answer::Differs {
+                holding,
+                floor,
+                leaves,
+            } => {
+                let leaves = leaves.differing(&self.leaf_digests(span, now));
+                self.leaves_compared(node, span, holding, floor, leaves, now);
+            }
+            _ => self.sync.session(node).failed = true,
+        }
+    }
+
+    /// Whether a span has too many keys to scan in one step, and can be halved.
+    pub(in crate::cluster) fn is_large(&self, span: Span) -> bool {
+        self.local.shard().stored_len(span) > self.config.span_keys_max && span.halves().is_some()
+    }
+
+    /// About how many keys a step for this span looks at.
+    pub(in crate::cluster) fn scan_cost(&self, span: Span) -> usize {
+        let shard = self.local.shard();
+        // Picking a span's keys from a table takes a look at all of them.
+        let table = shard.step_from(span.start()).map_or(0, |(_, len)| len);
+        let keys = shard.stored_len(span).min(self.config.span_keys_max);
+        keys.max(table)
+    }
+
+    /// Queues the halves of a large span. `floor` is the peer's.
+    fn halve(&mut self, node: NodeIx, span: Span, floor: Version) {
+        let partition = span.partition();
+        let own_floor = self.local.shard().floor(partition);
+        let last_write = self.sync.retired.last_write(partition);
+        let session = self.sync.session(node);
+        session.floors.retain(|(other, _)| *other != span);
+        if span.is_whole() {
+            session.sweeps.begin(partition, own_floor, last_write);
+        }
+        session.sweeps.note_floor(partition, floor);
+        match span.halves() {
+            Some(halves) => halves
+                .into_iter()
+                .rev()
+                .for_each(|half| session.steps.push_front(Step::Compare(half))),
+            None => session.failed = true,
+        }
+    }
+
+    /// Records that a span is done. After the last of its partition, adopts the peer's floor.
+    fn span_done(&mut self, node: NodeIx, span: Span, outcome: Outcome, now: UnixMs) {
+        let partition = span.partition();
+        let is_missing = self.sync.is_missing(partition);
+        let last_write = self.sync.retired.last_write(partition);
+        let sweeps = &mut self.sync.session(node).sweeps;
+        let Some((outcome, is_final)) = sweeps.finish(span, outcome, is_missing, last_write) else {
+            return;
+        };
+        if outcome.refused {
+            // A refused item leaves the partition incomplete, and the floor would deny it.
+            self.sync.session(node).pending_horizon = None;
+            return self.sync.copied(partition, node);
+        }
+        let peer = PeerFloor {
+            floor: outcome.floor,
+            ..PeerFloor::default()
+        };
+        self.adopt_floor(partition.into(), &peer, now);
+        if !is_final {
+            let steps = &mut self.sync.session(node).steps;
+            return steps.push_front(Step::Compare(partition.into()));
+        }
+        self.sync.copied(partition, node);
+        if !outcome.wants {
+            self.sync.retired.in_step(partition, node, outcome.holding);
+        }
+        self.in_step(partition, node, outcome.holding);
+    }
+
+    /// Records that both nodes have the same items in a span, and adopts the peer's floor.
+    fn same(&mut self, span: Span, node: NodeIx, holding: bool, floor: Version, now: UnixMs) {
+        let outcome = Outcome {
+            floor,
+            holding,
+            wants: false,
+            refused: false,
+        };
+        self.span_done(node, span, outcome, now);
     }
 
     /// Queues the exchange of the `leaves` that differ, or adopts the peer's floor if none does.
     fn leaves_compared(
         &mut self,
         node: NodeIx,
-        partition: PartitionId,
+        span: Span,
         holding: bool,
         floor: Version,
         leaves: u64,
         now: UnixMs,
     ) {
         if leaves == 0 {
-            let peer = PeerFloor {
-                floor,
-                ..PeerFloor::default()
-            };
-            self.adopt_floor(partition, &peer, now);
-            return self.same(partition, node, holding);
+            return self.same(span, node, holding, floor, now);
         }
-        let leaves = if self.needs_whole(partition, floor) {
+        let leaves = if self.needs_whole(span, floor) {
             u64::MAX
         } else {
             leaves
         };
         let session = self.sync.session(node);
-        session.floors.retain(|(other, _)| *other != partition);
-        session.floors.push((partition, floor));
-        session.steps.push_front(Step::Exchange(partition, leaves));
+        session.floors.retain(|(other, _)| *other != span);
+        session.floors.push((span, floor));
+        session.steps.push_front(Step::Exchange(span, leaves));
     }
 
-    /// Whether a partition must be exchanged whole. A new holder has to inherit the peer's items and
+    /// Whether all leaves must be exchanged. A new holder has to inherit the peer's items and
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
-    fn needs_whole(&self, partition: PartitionId, floor: Version) -> bool {
-        self.sync.is_missing(partition)
+    fn needs_whole(&self, span: Span, floor: Version) -> bool {
+        self.sync.is_missing(span.partition())
             && self.view.has_floors()
-            && floor > self.local.shard().floor(partition)
+            && floor > self.local.shard().floor(span.partition())
     }
 
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
     fn exchanged(&mut self, node: NodeIx, op: &ExchangeOp<'_>, answer: &Answer<'_>, now: UnixMs) {
-        let partition = op.partition;
+        let (span, partition) = (op.span, op.span.partition());
         let Answer::Exchanged {
             holding,
             floor,
@@ -251,23 +332,20 @@ impl Coordinator {
             self.local.raise_floor(partition, floor);
         }
         let is_whole = op.leaves == u64::MAX;
-        let gave_up = !is_whole && self.needs_whole(partition, floor);
+        let gave_up = !is_whole && self.needs_whole(span, floor);
         let refused = self.pull(node, partition, items, now);
         self.sync.leave_keys(u64::from(kept_back));
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
-            hashes
-                .filter(|hash| hash.partition() == partition)
-                .collect()
+            hashes.filter(|&hash| span.contains(hash)).collect()
         };
-        if wanted.iter().next().is_none() {
-            self.sync.retired.in_step(partition, node, holding);
-        }
+        let wants = wanted.iter().next().is_some();
+        let is_retired = self.sync.retired.contains(partition);
         let session = self.sync.session(node);
         // The other leaves are known to be equal only under the floor that came with their digests.
         let compared = session
             .floors
-            .extract_if(.., |(other, _)| *other == partition)
+            .extract_if(.., |(other, _)| *other == span)
             .last();
         let floor = match compared {
             _ if is_whole => floor,
@@ -280,7 +358,9 @@ impl Coordinator {
         };
         session.wanted.extend(here(wanted));
         session.fetching.push(Fetching {
-            partition,
+            span,
+            // A partition that retires during the fetch may take writes until then.
+            wants: wants || !is_retired,
             holding,
             refused,
             takes_all: op.takes == Takes::All,
@@ -292,15 +372,15 @@ impl Coordinator {
                 undenied,
             },
         });
-        self.fetch_more(node, partition, now);
+        self.fetch_more(node, span, now);
     }
 
-    /// Queues the next fetch for a partition, or finishes its exchange.
-    fn fetch_more(&mut self, node: NodeIx, partition: PartitionId, now: UnixMs) {
+    /// Queues the next fetch for a span, or finishes its exchange.
+    fn fetch_more(&mut self, node: NodeIx, span: Span, now: UnixMs) {
         let shard = self.local.shard();
         let session = self.sync.session(node);
         let mut fetching = session.fetching.iter();
-        let Some(at) = fetching.position(|one| one.partition == partition) else {
+        let Some(at) = fetching.position(|one| one.span == span) else {
             return;
         };
         let one = &mut session.fetching[at];
@@ -311,23 +391,28 @@ impl Coordinator {
             one.gave_up |= one.hashes.len() < before;
         }
         if !one.hashes.is_empty() {
-            session.steps.push_front(Step::Fetch(partition));
-        } else {
-            let done = session.fetching.swap_remove(at);
-            self.sync.copied(partition, node);
-            if done.refused {
-                // A refused item leaves the partition incomplete, and the floor would deny it.
-                self.sync.session(node).pending_horizon = None;
-                return;
-            }
-            self.adopt_floor(partition, &done.floor, now);
-            if done.gave_up {
-                let steps = &mut self.sync.session(node).steps;
-                steps.push_front(Step::Compare(partition));
-            } else {
-                self.in_step(partition, node, done.holding);
-            }
+            return session.steps.push_front(Step::Fetch(span));
         }
+        let done = session.fetching.swap_remove(at);
+        if span.is_whole() {
+            self.sync.copied(span.partition(), node);
+        }
+        // Finding what the peer denies takes a scan, for which the span may have grown too large.
+        let is_too_large = done.floor.floor > Version::ZERO && self.is_large(span);
+        if !done.refused && !is_too_large {
+            self.adopt_floor(span, &done.floor, now);
+        }
+        if !done.refused && (done.gave_up || is_too_large) {
+            let steps = &mut self.sync.session(node).steps;
+            return steps.push_front(Step::Compare(span));
+        }
+        let outcome = Outcome {
+            floor: done.floor.floor,
+            holding: done.holding,
+            wants: done.wants,
+            refused: done.refused,
+        };
+        self.span_done(node, span, outcome, now);
     }
 
     /// Stores the peer's newer items. Returns whether any was refused.
@@ -407,7 +492,7 @@ impl Coordinator {
         }
         let open = session.exchanges_open;
         if let Some((at, step)) = self.next_step(node) {
-            let keys = self.local.shard().stored_len(step.partition());
+            let keys = self.scan_cost(step.span());
             if open == 0 || open < EXCHANGES_MAX && (open + 1) * keys <= OPEN_KEYS_MAX {
                 let session = self.sync.session(node);
                 session.steps.remove(at);
@@ -431,14 +516,14 @@ impl Coordinator {
             steps, fetching, ..
         } = self.sync.sessions.get_mut(node.index())?;
         let at = steps.iter_mut().position(|step| {
-            let partition = step.partition();
-            let missing = self.sync.missing[partition.index()].as_ref();
+            let span = step.span();
+            let missing = self.sync.missing[span.partition().index()].as_ref();
             let waits = missing.is_some_and(|missing| missing.is_copied_from_another(node));
             if waits {
                 if matches!(step, Step::Fetch(_)) {
-                    fetching.retain(|one| one.partition != partition);
+                    fetching.retain(|one| one.span != span);
                 }
-                *step = Step::Compare(partition);
+                *step = Step::Compare(span);
             }
             !waits
         })?;
@@ -450,7 +535,7 @@ impl Coordinator {
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
         let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
         for (partition, digest) in &mut digests {
-            *digest = self.compared_digest(*partition);
+            *digest = self.compared_digest((*partition).into());
         }
         digests.sort_unstable_by_key(|(partition, _)| *partition);
         let mut bytes = Vec::new();
@@ -462,25 +547,29 @@ impl Coordinator {
     }
 
     fn take_step(&mut self, node: NodeIx, call: Call, step: Step, now: UnixMs) -> bool {
-        let few_keys = |partition| self.local.shard().stored_len(partition) <= WHOLE_KEYS_MAX;
+        let few_keys = |span| self.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
         let step = match step {
-            Step::Compare(partition) if few_keys(partition) => Step::Exchange(partition, u64::MAX),
+            Step::Compare(span) | Step::Exchange(span, _) if self.is_large(span) => {
+                Step::Compare(span)
+            }
+            Step::Compare(span) if few_keys(span) => Step::Exchange(span, u64::MAX),
             step => step,
         };
         match step {
-            Step::Compare(partition) => {
-                let digest = self.compared_digest(partition);
-                let op = PeerOp::Compare { partition, digest };
+            Step::Compare(span) => {
+                let digest = self.compared_digest(span);
+                let op = PeerOp::Compare { span, digest };
                 self.push(node, Lane::Bulk, call, &op)
             }
-            Step::Exchange(partition, leaves) => {
+            Step::Exchange(span, leaves) => {
+                let partition = span.partition();
                 self.sync.copy_from(partition, node);
                 let mut bytes = Vec::new();
-                self.for_each_entry(partition, leaves, now, |entry, _| {
+                self.for_each_entry(span, leaves, now, |entry, _| {
                     put_entry(&mut bytes, entry);
                 });
                 let op = PeerOp::Exchange(ExchangeOp {
-                    partition,
+                    span,
                     leaves,
                     takes: match self.sync.retired.contains(partition) {
                         true => Takes::Nothing,
@@ -494,19 +583,19 @@ impl Coordinator {
                 });
                 self.push(node, Lane::Bulk, call, &op)
             }
-            Step::Fetch(partition) => self.fetch_next(node, call, partition),
+            Step::Fetch(span) => self.fetch_next(node, call, span),
         }
     }
 
-    fn fetch_next(&mut self, node: NodeIx, call: Call, partition: PartitionId) -> bool {
+    fn fetch_next(&mut self, node: NodeIx, call: Call, span: Span) -> bool {
         let mut bytes = Vec::new();
         let fetching = self.sync.session(node).fetching.iter();
-        for one in fetching.filter(|one| one.partition == partition) {
+        for one in fetching.filter(|one| one.span == span) {
             for &hash in one.hashes.iter().take(HANDED_ITEMS_MAX) {
                 put_hash(&mut bytes, hash);
             }
         }
-        let hashes = Hashes(&bytes);
+        let (partition, hashes) = (span.partition(), Hashes(&bytes));
         let op = PeerOp::Fetch { partition, hashes };
         self.push(node, Lane::Bulk, call, &op)
     }
@@ -542,31 +631,27 @@ impl Coordinator {
         true
     }
 
-    /// The digests of a partition's leaves.
-    pub(in crate::cluster) fn leaf_digests(
-        &mut self,
-        partition: PartitionId,
-        now: UnixMs,
-    ) -> [Digest; LEAVES] {
+    /// The digests of a span's leaves.
+    pub(in crate::cluster) fn leaf_digests(&mut self, span: Span, now: UnixMs) -> [Digest; LEAVES] {
         let mut leaves = [Digest::default(); LEAVES];
-        self.scan(partition, now, |item| {
-            let leaf = &mut leaves[leaf_of(KeyHash::of(item.key()))];
+        self.scan(span, now, |item| {
+            let leaf = &mut leaves[leaf_of(span, KeyHash::of(item.key()))];
             *leaf = leaf.with(item.digest());
         });
         leaves
     }
 
-    /// Visits the entries in the given leaves of a partition.
+    /// Visits the entries in the given leaves of a span.
     pub(in crate::cluster) fn for_each_entry(
         &mut self,
-        partition: PartitionId,
+        span: Span,
         leaves: u64,
         now: UnixMs,
         mut visit: impl FnMut(Entry, StoredItem<'_>),
     ) {
-        self.scan(partition, now, |item| {
+        self.scan(span, now, |item| {
             let hash = KeyHash::of(item.key());
-            if leaves & 1 << leaf_of(hash) != 0 {
+            if leaves & 1 << leaf_of(span, hash) != 0 {
                 let known = item.resident();
                 let entry = Entry {
                     hash,
@@ -578,11 +663,11 @@ impl Coordinator {
         });
     }
 
-    fn scan(&mut self, partition: PartitionId, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
+    fn scan(&mut self, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = self.local.shard();
-        self.sync.counters.keys_scanned += shard.stored_len(partition) as u64;
+        self.sync.counters.keys_scanned += shard.stored_len(span) as u64;
         let has_floors = self.view.has_floors();
-        shard.scan_stored(partition, |item| {
+        shard.scan_stored(span, |item| {
             if let Some(item) = as_compared(item, has_floors, now) {
                 visit(item);
             }

@@ -17,7 +17,7 @@ use super::super::view::NodeIx;
 use crate::clock::{UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Digest, Resident};
+use crate::store::{Digest, Resident, Span};
 
 /// How far the horizon trails a session, in ack windows: one, and two as the margin.
 const HORIZON_WINDOWS: u64 = 3;
@@ -33,14 +33,12 @@ pub(super) struct PeerFloor {
 }
 
 impl Coordinator {
-    /// The digest by which replicas compare a partition. It covers the floor.
-    pub(in crate::cluster) fn compared_digest(&self, partition: PartitionId) -> Digest {
+    /// The digest by which replicas compare a span. That of a whole partition covers the floor.
+    pub(in crate::cluster) fn compared_digest(&self, span: Span) -> Digest {
         let shard = self.local.shard();
-        match shard.floor(partition) {
-            Version::ZERO => shard.digest(partition),
-            floor => shard
-                .digest(partition)
-                .with(Digest(splitmix64(floor.get()))),
+        match shard.floor(span.partition()) {
+            floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
+            floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
         }
     }
 
@@ -97,8 +95,10 @@ impl Coordinator {
         }
     }
 
-    /// Drops what a peer denies, and raises the floor to the peer's.
-    pub(super) fn adopt_floor(&mut self, partition: PartitionId, peer: &PeerFloor, now: UnixMs) {
+    /// Drops what a peer denies in a span. If that is a whole partition, raises the floor to the
+    /// peer's.
+    pub(super) fn adopt_floor(&mut self, span: Span, peer: &PeerFloor, now: UnixMs) {
+        let partition = span.partition();
         let is_ignored = planted(Mutation::FloorNotInherited) && !self.sync.holds(partition);
         if peer.floor == Version::ZERO
             || !peer.floor.is_credible(now)
@@ -108,22 +108,29 @@ impl Coordinator {
         {
             return;
         }
-        let mut claims = Vec::new();
+        // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
+        let floor = match span.is_whole() {
+            true => peer.floor,
+            false => self.local.shard().floor(partition),
+        };
+        let mut to_deny = Vec::new();
         if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
             let shard = self.local.shard_mut();
-            shard.adopt_floor(partition, peer.floor, |item| {
+            shard.drop_denied(span, peer.floor, |item| {
                 let hash = KeyHash::of(item.key());
-                let is_denied = peer.leaves & 1 << leaf_of(hash) != 0
+                let is_denied = peer.leaves & 1 << leaf_of(span, hash) != 0
                     && peer.undenied.binary_search(&hash).is_err();
-                if is_denied && is_claim(item, now) {
-                    claims.push(item.key().to_vec());
+                let is_above =
+                    item.resident().version > floor && !planted(Mutation::DropAboveFloor);
+                if is_denied && (is_above || is_claim(item, now)) {
+                    to_deny.push(item.key().to_vec());
                     return false;
                 }
                 is_denied
             });
         }
-        self.local.raise_floor(partition, peer.floor);
-        self.deny(&claims, peer.floor, now);
+        self.local.raise_floor(partition, floor);
+        self.deny(&to_deny, peer.floor, now);
     }
 
     /// Applies a peer's denial to each of these keys.

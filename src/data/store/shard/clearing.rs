@@ -6,11 +6,12 @@ use super::super::attributes::Attributes;
 use super::super::block::Block;
 use super::super::item::{Body, ItemId, NewItem, Resident, ValueView};
 use super::super::marks::{Fate, Mark, Marks, Name};
+use super::super::span::Position;
 use super::super::tag_marks::TagMarks;
 use super::super::write::{Content, Write};
 use super::{Replaces, Shard};
 use crate::clock::{UnixMs, Version};
-use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
+use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
 /// The pause after a round, as a multiple of its duration. Bounds the cost of frequent marks.
@@ -36,9 +37,8 @@ enum Scope {
 /// Background passes over all partitions that apply clears and marks.
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
-    pub(super) next: PartitionId,
-    /// Partitions remaining in the current round.
-    pub(super) left: usize,
+    /// Where the current round goes on; `None` between rounds.
+    pub(super) next: Option<Position>,
     /// When the current or last round began.
     pub(super) began: UnixMs,
     /// The earliest start of the next round.
@@ -55,7 +55,7 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub(super) fn is_due(&self, now: UnixMs) -> bool {
-        self.left == 0
+        self.next.is_none()
             && self.waits.is_some()
             && now >= self.rests_until
             && (self.is_urgent || now >= self.tags_wait_until)
@@ -63,16 +63,15 @@ impl Rounds {
 
     pub(super) fn begin_if_due(&mut self, now: UnixMs) {
         if self.is_due(now) {
-            (self.left, self.began) = (PARTITION_COUNT, now);
+            (self.next, self.began) = (Some(Position::START), now);
             (self.covers, self.is_urgent) = (self.waits.take(), false);
         }
     }
 
-    /// Moves to the next partition. After the last, tag marks wait for a multiple of `period_ms`.
-    fn go_on(&mut self, now: UnixMs, period_ms: u64) {
-        self.next = PartitionId::new(self.next.index() + 1).unwrap_or(PartitionId::FIRST);
-        self.left -= 1;
-        if self.left == 0 {
+    /// Moves on to `next`. At the end, tag marks wait for a multiple of `period_ms`.
+    fn go_on(&mut self, next: Position, now: UnixMs, period_ms: u64) {
+        self.next = Some(next).filter(|next| *next < Position::END);
+        if self.next.is_none() {
             self.covers = None;
             let took_ms = now.0.saturating_sub(self.began.0);
             self.rests_until = UnixMs(now.0 + REST_MS_MAX.min(REST_PER_ROUND * took_ms));
@@ -203,7 +202,7 @@ impl Shard {
 
     /// Whether [`Shard::clear_step`] has work at `now`.
     pub fn is_clearing(&self, now: UnixMs) -> bool {
-        self.rounds.left > 0 || self.rounds.is_due(now)
+        self.rounds.next.is_some() || self.rounds.is_due(now)
     }
 
     /// Arrival time of the oldest clear or mark that is not yet applied to every item.
@@ -305,15 +304,16 @@ impl Shard {
     }
 
     /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
-    /// as many, give or take a partition.
+    /// as many, give or take a table.
     ///
     /// Returns whether there is more to do.
     pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
         self.rounds.begin_if_due(now);
         let mut left = steps_max;
-        while self.rounds.left > 0 && left > 0 {
-            let partition = self.rounds.next;
-            let ids = self.partitions.ids(partition);
+        while left > 0
+            && let Some((span, looked_at)) = self.rounds.next.and_then(|next| self.step_from(next))
+        {
+            let ids = self.ids(span);
             let fates = ids.map(|id| (id, self.fate_of(&self.slab[id])));
             let marked = fates.filter(|(_, fate)| *fate != Fate::Kept && !is_left_out(*fate));
             let marked: Vec<_> = marked.take(left).collect();
@@ -347,14 +347,13 @@ impl Shard {
                 self.heed_soft_marks(KeyHash::of(&key), &key, now);
             }
             self.tidy(marked.len());
-            // The partition may have more marked items, so the next step revisits it.
+            // The span may have more marked items, so the next step revisits it.
             if marked.len() == left {
                 return true;
             }
-            let looked_at = marked.len() + self.partitions.len(partition);
-            self.rounds.go_on(now, self.round_period_ms());
+            self.rounds.go_on(span.end(), now, self.round_period_ms());
             left = left.saturating_sub(looked_at);
         }
-        self.rounds.left > 0
+        self.rounds.next.is_some()
     }
 }

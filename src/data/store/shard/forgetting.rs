@@ -16,6 +16,7 @@ use super::super::eviction::Policy;
 use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
 use super::super::list::List;
 use super::super::slab::Slab;
+use super::super::span::Span;
 use super::super::timing_wheel::Step;
 use super::Shard;
 use crate::clock::{Origin, UnixMs, Version};
@@ -110,14 +111,15 @@ impl Shard {
         self.floors.reset(partition);
     }
 
-    /// Adopts a peer's floor: raises the local one, and frees the items up to it that `is_denied`.
-    pub fn adopt_floor(
+    /// Frees the items of a span, up to a peer's floor, that `is_denied`. The caller must leave the
+    /// local floor at or above each of them.
+    pub fn drop_denied(
         &mut self,
-        partition: PartitionId,
+        span: Span,
         floor: Version,
         mut is_denied: impl FnMut(StoredItem<'_>) -> bool,
     ) {
-        let ids = self.partitions.ids(partition);
+        let ids = self.ids(span);
         let covered = ids.filter(|&id| self.slab[id].version() <= floor);
         let denied = covered.filter(|&id| self.stored(id).is_some_and(&mut is_denied));
         let denied: Vec<_> = denied.collect();
@@ -125,7 +127,6 @@ impl Shard {
             self.note_denied(id);
             self.remove(id);
         }
-        self.floors.raise(partition, floor);
         self.tidy(denied.len());
     }
 
@@ -235,8 +236,7 @@ impl Shard {
             body: Body::Tombstone,
         };
         let digest = Digest::of(hash, version, origin, true);
-        self.partitions
-            .replaced(hash.partition(), old.digest(hash), digest);
+        self.partitions.replaced(hash, old.digest(hash), digest);
         self.permits.revoke(old_id);
         self.log_change(hash);
         let (id, value) = self.slab.replace(old_id, &tombstone);

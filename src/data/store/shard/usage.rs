@@ -5,9 +5,10 @@ use super::super::accounts::NamespaceUsage;
 use super::super::curve::{Curve, CurveCounts, Room, Value};
 use super::super::eviction::Policy;
 use super::super::item::{ItemId, ItemView};
+use super::super::span::Span;
 use super::Shard;
 use crate::clock::UnixMs;
-use crate::hash::{KeyHash, PartitionId};
+use crate::hash::KeyHash;
 use crate::namespace;
 
 /// A slot has 5 bytes, and a table is about two thirds full.
@@ -140,10 +141,10 @@ impl Shard {
         self.curve.keys()
     }
 
-    /// The key and the memory of each value in a partition, in an order unrelated to both. Yields
+    /// The key and the memory of each value in a span, in an order unrelated to both. Yields
     /// `None` for a tombstone or a cleared value, so that each step is short.
-    pub fn sizes(&self, partition: PartitionId) -> impl Iterator<Item = Option<(&[u8], usize)>> {
-        self.partitions.ids(partition).map(|id| {
+    pub fn sizes(&self, span: impl Into<Span>) -> impl Iterator<Item = Option<(&[u8], usize)>> {
+        self.ids(span).map(|id| {
             let item = self.slab.item(id);
             let is_shown = !item.is_tombstone() && self.fate_of(&item).is_shown();
             is_shown.then(|| (item.block.key(), item.charge()))

@@ -203,7 +203,8 @@ fn one_frame_has_few_keys_looked_through_however_much_it_asks() {
     let mut frame = vec![FORMAT];
     for partition in PartitionId::all().take(PARTITIONS) {
         let digest = Digest::default();
-        PeerOp::Compare { partition, digest }.encode(&mut frame);
+        let span = partition.into();
+        PeerOp::Compare { span, digest }.encode(&mut frame);
     }
     let mut reply = Vec::new();
     pair.nodes[1]
