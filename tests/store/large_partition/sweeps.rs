@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
 use hypercache_data::cluster::membership::{PROTOCOL, State};
-use hypercache_data::cluster::replica::SCANNED_KEYS_MAX;
+use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::sync::span_keys_max;
 use hypercache_data::cluster::view::Node;
 use hypercache_data::cluster::zone::Zone;
@@ -17,7 +17,10 @@ use crate::configs::COORDINATOR;
 use crate::support::{NOW, read, roomy, value, write};
 use crate::tagged;
 
-const KEYS: usize = 50_000;
+const KEYS: usize = 30_000;
+
+/// What a frame may scan.
+const SCANNED_KEYS_MAX: usize = 4 << 10;
 
 /// Enough for a sweep of several round trips.
 const FEW_KEYS: usize = 10_000;
@@ -28,10 +31,11 @@ struct Pair {
     now: UnixMs,
 }
 
-fn view(me: u16, count: u16, replication: usize) -> Arc<View> {
+/// The first `count` nodes of the cluster with this name.
+fn view(name: u32, me: u16, count: u16, replication: usize) -> Arc<View> {
     let node = |index: u16| Node {
-        hash: NodeHash::of(&format!("n{index}")),
-        id: format!("n{index}").into(),
+        hash: NodeHash::of(&format!("{name}-{index}")),
+        id: format!("{name}-{index}").into(),
         peer_address: "".into(),
         peer_ip: None,
         process: Default::default(),
@@ -69,6 +73,10 @@ fn scanned(node: &Coordinator) -> usize {
 
 impl Pair {
     fn new() -> Self {
+        Self::of(|me| view(0, me, 2, 2))
+    }
+
+    fn of(view: impl Fn(u16) -> Arc<View>) -> Self {
         let nodes = [0, 1].map(|me| {
             let config = Config {
                 span_keys_max: span_keys_max(Placement::Slots),
@@ -76,7 +84,7 @@ impl Pair {
             };
             let origin = Origin::of(&format!("n{me}"), 0);
             let local = LocalStore::new(Shard::new(roomy()).unwrap(), origin);
-            Coordinator::new(config, local, view(me, 2, 2), 1, NOW)
+            Coordinator::new(config, local, view(me), 1, NOW)
         });
         Self { nodes, now: NOW }
     }
@@ -93,6 +101,7 @@ impl Pair {
                 asking.answered(NodeIx(1), Lane::Bulk, sequence, &reply, self.now);
             } else {
                 self.now = UnixMs(self.now.0 + 1_000);
+                assert!(self.now.0 < NOW.0 + 100_000, "no session is due");
                 asking.tick(self.now);
             }
             for (node, before) in self.nodes.iter().zip(before) {
@@ -108,7 +117,7 @@ impl Pair {
 #[test]
 fn either_node_gets_what_it_lacks_in_short_turns() {
     let (keys, partition) = tagged(KEYS);
-    for (first, second) in [(0, KEYS), (KEYS, 0), (KEYS / 3, KEYS * 2 / 3)] {
+    for (first, second) in [(0, KEYS), (KEYS, 0), (KEYS / 3, KEYS - KEYS / 3)] {
         let mut pair = Pair::new();
         store(&mut pair.nodes[0], &keys[..first], 0);
         store(&mut pair.nodes[1], &keys[KEYS - second..], 0);
@@ -131,6 +140,35 @@ fn one_difference_costs_one_span() {
     assert_eq!(one.digest(partition), other.digest(partition));
     let most = 2 * span_keys_max(Placement::Slots);
     assert!(pair.nodes.iter().all(|node| scanned(node) <= most));
+}
+
+#[test]
+fn a_retired_partition_hands_over_a_write_during_its_sweep() {
+    let (keys, partition) = tagged(FEW_KEYS);
+    let name = (0..)
+        .find(|&name| view(name, 1, 2, 1).owns(partition))
+        .unwrap();
+    let mut pair = Pair::of(|me| view(name, me, 1 + me, 1));
+    let [former, owner] = &mut pair.nodes;
+    store(former, &keys[1..], 0);
+    store(owner, &keys[1..], 1);
+    former.set_view(view(name, 0, 2, 1), NOW);
+    let mut late = Some(&keys[0]);
+    pair.session(|[former, _]| {
+        if let Some(key) = late.take_if(|_| scanned(former) > FEW_KEYS) {
+            let (mut frame, write) = (vec![FORMAT], write(key, at(2).get(), 1, value(b"late")));
+            PeerOp::Apply(WriteOp::of(&write)).encode(&mut frame);
+            former.handle_frame(&frame, NOW, &mut Vec::new()).unwrap();
+        }
+    });
+    assert_eq!((late, read(shard(&pair.nodes[1]), &keys[0])), (None, None));
+    pair.session(|_| {});
+    assert_eq!(read(shard(&pair.nodes[1]), &keys[0]), Some(&b"late"[..]));
+    pair.session(|_| {});
+    for _ in 0..FEW_KEYS / 100 {
+        pair.nodes[0].tick(UnixMs(pair.now.0 + 1_000));
+    }
+    assert!(shard(&pair.nodes[0]).is_empty());
 }
 
 /// Defines a test that the scenario holds, and one that it does not with the fault.

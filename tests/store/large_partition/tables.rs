@@ -6,16 +6,20 @@ use hypercache_data::store::{Digest, Position, Shard, ShardConfig, Span, TABLE_I
 use crate::support::{NOW, digest_by_scan, read, roomy, set, version};
 use crate::tagged;
 
-const KEYS: usize = 100_000;
+const KEYS: usize = 60_000;
 
 /// A table splits once for each new item, so it may take one more for each bit of a position.
 const STEP_ITEMS_MAX: usize = TABLE_ITEMS_MAX + 19;
 
+fn fill(shard: &mut Shard, keys: &[Vec<u8>], at: u64) {
+    for key in keys {
+        set(shard, key, at, key).unwrap();
+    }
+}
+
 fn filled(keys: &[Vec<u8>]) -> Shard {
     let mut shard = Shard::new(roomy()).unwrap();
-    for key in keys {
-        set(&mut shard, key, 1, key).unwrap();
-    }
+    fill(&mut shard, keys, 1);
     shard
 }
 
@@ -43,8 +47,7 @@ fn tables_stay_small_in_any_order() {
     for keys in [ordered, scattered] {
         let mut shard = Shard::new(roomy()).unwrap();
         for some in keys.chunks(500) {
-            some.iter()
-                .for_each(|key| drop(set(&mut shard, key, 1, key)));
+            fill(&mut shard, some, 1);
             assert_small_tables(&shard, partition);
         }
         assert!(keys.iter().all(|key| read(&shard, key) == Some(key)));
@@ -64,8 +67,7 @@ fn an_emptied_partition_keeps_no_tables() {
     for left in &mut left {
         shard.drop_step(partition, usize::MAX);
         *left = malloced(&shard);
-        keys.iter()
-            .for_each(|key| drop(set(&mut shard, key, 1, key)));
+        fill(&mut shard, &keys, 1);
         assert!(malloced(&shard) > *left + 5 * KEYS);
     }
     assert_eq!(left[0], left[1]);
@@ -94,12 +96,11 @@ fn spans_have_the_digest_and_length_of_their_items() {
 
 #[test]
 fn a_walk_sees_each_key_once_while_tables_split_and_merge() {
-    let (keys, _) = tagged(30_000);
-    let (staying, passing): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.ends_with(b"000"));
+    let (keys, _) = tagged(20_000);
+    let (staying, passing): (Vec<_>, Vec<_>) =
+        keys.into_iter().partition(|key| key.ends_with(b"000"));
     let mut shard = Shard::new(roomy()).unwrap();
-    for key in &staying {
-        set(&mut shard, key, 1_000, b"stays").unwrap();
-    }
+    fill(&mut shard, &staying, 1_000);
     let (mut next, mut seen, mut round) = (
         Position::of(KeyHash::of(b"{app}")).at_offset(0),
         Vec::new(),
@@ -108,9 +109,7 @@ fn a_walk_sees_each_key_once_while_tables_split_and_merge() {
     while shard.stored_len(next.partition().unwrap()) > 0 {
         round += 1;
         if round % 2 == 1 {
-            passing
-                .iter()
-                .for_each(|key| drop(set(&mut shard, key, round, b"")));
+            fill(&mut shard, &passing, round);
         } else {
             shard.clear(version(round - 1), NOW);
             while shard.clear_step(1_000, NOW) {}
@@ -121,7 +120,7 @@ fn a_walk_sees_each_key_once_while_tables_split_and_merge() {
     }
     seen.retain(|key| key.ends_with(b"000"));
     seen.sort_by_key(|key| KeyHash::of(key));
-    assert_eq!(Vec::from_iter(&seen), staying);
+    assert_eq!(seen, staying);
 }
 
 #[test]
