@@ -184,6 +184,29 @@ fn a_draining_node_redirects_before_it_leaves() {
 }
 
 #[test]
+fn the_shards_list_each_key_once() {
+    for (shards_max, count) in [("40", 6), ("3", 3)] {
+        let cluster = start(3, &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", shards_max)]);
+        let map = Map::with_shards(cluster.node(0), count);
+        map.expect(100, |key| format!("SET {key} v"), "OK");
+        let keys = Vec::from_iter((0..100).map(|number| format!("key{number}")));
+        for shard in map.shards() {
+            let own = keys.iter().filter(|key| map.shard_of(key) == shard);
+            let own = BTreeSet::from_iter(own.map(|key| &**key));
+            let mut client = Client::at(shard);
+            // While another node is behind, this one lists some of its keys too.
+            until("the shard lists its own keys", || {
+                let listed = client.ask("KEYS *").replace(['[', ']'], "");
+                BTreeSet::from_iter(listed.split(' ')) == own
+                    && client.ask("DBSIZE") == own.len().to_string()
+                    && own.contains(&*client.ask("RANDOMKEY"))
+            });
+        }
+        assert_eq!(Client::of(cluster.node(1)).ask("DBSIZE"), "100");
+    }
+}
+
+#[test]
 fn a_large_cluster_has_one_shard_per_node() {
     let cluster = start(3, &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "5")]);
     let map = Map::with_shards(cluster.node(1), 3);

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::SlotMap;
 use super::map::Shard;
+use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::reply::Error;
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::slot::slot_of;
@@ -104,7 +105,7 @@ impl Routing {
 
     /// The partitions that listings cover on this connection; `None` for all. Clients list every
     /// shard, and would otherwise find each key once per shard.
-    pub fn listed<C: FromIterator<PartitionId>>(&self) -> Option<C> {
+    pub fn listed(&self) -> Option<PartitionSet> {
         let CurrentMap { core, cores, .. } = *self.current;
         self.with_map(|map, own| {
             let is_shard = self.is_of_core || own.is_some_and(|shard| shard.core.is_none());

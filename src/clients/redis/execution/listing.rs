@@ -152,7 +152,7 @@ pub fn start(
 impl Call<'_, '_> {
     /// The partitions that this connection's listings cover; `None` for all.
     pub fn listed_partitions(&self) -> Option<Arc<PartitionSet>> {
-        None
+        self.session.routing.as_ref()?.listed().map(Arc::new)
     }
 }
 
