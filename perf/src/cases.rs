@@ -80,7 +80,20 @@ impl FromStr for Load {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let mut load = Load::default();
+        let mut load = Load::default().scenario(name)?;
+        let item_bytes = match load.command {
+            None => load.value_bytes,
+            Some(_) => load.members.saturating_mul(2 * FIELD_BYTES),
+        };
+        load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / item_bytes).max(1);
+        Ok(load)
+    }
+}
+
+impl Load {
+    /// This load, changed as the name of a scenario says.
+    pub fn scenario(&self, name: &str) -> Result<Self, String> {
+        let mut load = self.clone();
         for (index, part) in name.split('-').enumerate() {
             let (count, unit): (String, String) = part.chars().partition(char::is_ascii_digit);
             let is_plain = load.command.is_none();
@@ -110,11 +123,6 @@ impl FromStr for Load {
                 _ => return Err(format!("{part:?} is no part of a scenario: see --help")),
             }
         }
-        let item_bytes = match load.command {
-            None => load.value_bytes,
-            Some(_) => load.members.saturating_mul(2 * FIELD_BYTES),
-        };
-        load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / item_bytes).max(1);
         load.name = name.to_owned();
         Ok(load)
     }

@@ -31,7 +31,13 @@ pub struct Zipf(Vec<f64>);
 
 impl Zipf {
     pub fn new(exponent: f64, keys: usize) -> Self {
-        let weights = (1..=keys).map(|rank| (rank as f64).powf(-exponent));
+        Self::among(exponent, 0..keys)
+    }
+
+    /// Chooses among some of the keys, each with the weight that it has among all. A draw is a
+    /// position in `keys`.
+    pub fn among(exponent: f64, keys: impl Iterator<Item = usize>) -> Self {
+        let weights = keys.map(|key| ((key + 1) as f64).powf(-exponent));
         let cumulated = weights.scan(0.0, |sum, weight| {
             *sum += weight;
             Some(*sum)

@@ -6,15 +6,16 @@ use crate::report::{Table, figure};
 const COLUMNS: usize = 3;
 /// Sizes in pixels.
 const LINE: usize = 16;
-const NAME_WIDTH: usize = 150;
+const NAME_WIDTH: usize = 180;
 const BAR_WIDTH: usize = 180;
 const PANEL_WIDTH: usize = BAR_WIDTH + 60;
 
 /// A panel of bars for each column, each on a scale of its own that begins at zero.
-pub fn svg(table: &Table) -> String {
+pub fn svg(table: &Table, caption: &str) -> String {
     let panel_height = (table.rows.len() + 2) * LINE;
     let width = NAME_WIDTH + COLUMNS * PANEL_WIDTH;
-    let height = 2 * LINE + table.columns.len().div_ceil(COLUMNS) * panel_height;
+    let bottom = 2 * LINE + table.columns.len().div_ceil(COLUMNS) * panel_height;
+    let height = bottom + caption.lines().count() * LINE;
     let text = |x: usize, y: usize, style: &str, text: &str| {
         format!("<text x='{x}' y='{y}' {style}>{text}</text>\n")
     };
@@ -45,6 +46,14 @@ pub fn svg(table: &Table) -> String {
             );
             svg += &text(x + length + 4, y, "", &figure(us));
         }
+    }
+    for (number, line) in caption.lines().enumerate() {
+        svg += &text(
+            NAME_WIDTH,
+            bottom + LINE / 2 + number * LINE,
+            "fill='#57606a'",
+            line,
+        );
     }
     svg + "</svg>\n"
 }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use hypercache_perf::fail;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, number_after, this_build};
+use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 use rustix::process::Signal;
 
 use crate::files::Folder;
-use crate::peer::like_redis;
 use crate::resp::{Connection, Value, request};
-use crate::slots::{SLOTS, Slots, slot};
+use crate::slots::{Slots, slot};
+use crate::valkey_cluster;
 
 /// The keys that fill a cluster, about twice as many as it has room for.
 pub const KEYS: usize = 100_000;
@@ -41,7 +41,9 @@ pub fn key(number: usize) -> String {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum System {
-    /// Five nodes
+    /// Five nodes under slot placement, with a cluster client
+    HypercacheCluster,
+    /// Five nodes, with plain clients spread over them
     Hypercache,
     /// Valkey Cluster: three primaries with a replica each
     Valkey,
@@ -62,33 +64,37 @@ pub enum Fault {
 
 /// A cluster that evicts for each new key.
 pub struct FullCluster {
-    system: System,
+    pub system: System,
     pub cluster: Cluster,
-    /// Where each node speaks RESP.
+    /// Where each node speaks RESP: to cluster clients, if the system has those.
     pub addresses: Vec<String>,
-    /// Valkey's primaries when it was filled.
-    pub slots: Option<Slots>,
     files: Folder,
 }
 
 impl FullCluster {
     pub fn start(system: System) -> io::Result<Self> {
         let full = match system {
-            System::Hypercache => Self::hypercache()?,
+            System::Hypercache | System::HypercacheCluster => Self::hypercache(system)?,
             System::Valkey => Self::valkey()?,
         };
         full.fill().map(|()| full)
     }
 
-    fn hypercache() -> io::Result<Self> {
+    fn hypercache(system: System) -> io::Result<Self> {
         let limit = format!("{MEMORY_MIB}MiB");
         let mut cluster = Cluster::new(HYPERCACHE_NODES, EVERY_CPU, &[("MEMORY_LIMIT", &limit)])?;
         cluster.all_protocols = true;
+        cluster.cluster_mode = system == System::HypercacheCluster;
+        let cluster = cluster.launch_all(&this_build()?)?;
+        cluster.await_rebalance(0.0)?;
+        let addresses = cluster.addresses.iter().map(|node| match system {
+            System::HypercacheCluster => node.redis_cluster.clone(),
+            _ => node.redis.clone(),
+        });
         Ok(Self {
-            system: System::Hypercache,
-            addresses: Vec::from_iter(cluster.addresses.iter().map(|node| node.redis.clone())),
-            cluster: cluster.launch_all(&this_build()?)?,
-            slots: None,
+            system,
+            addresses: addresses.collect(),
+            cluster,
             files: Folder::new(),
         })
     }
@@ -99,47 +105,42 @@ impl FullCluster {
             system: System::Valkey,
             addresses: cluster.targets(),
             cluster,
-            slots: None,
             files: Folder::new(),
         };
         (0..full.addresses.len()).try_for_each(|node| full.launch(node))?;
-        let mut nodes = full.connect()?;
-        form_valkey_cluster(&mut nodes, &full.addresses)?;
-        let slots = nodes[0].ask(&["CLUSTER", "SLOTS"])?;
-        full.slots = Some(Slots::new(&slots, &full.addresses)?);
-        Ok(full)
+        valkey_cluster::form(&full.addresses, VALKEY_PRIMARIES).map(|()| full)
     }
 
     /// Starts a node that does not run.
     fn launch(&mut self, node: usize) -> io::Result<()> {
-        if self.system == System::Hypercache {
+        if self.system != System::Valkey {
             return self.cluster.launch(node);
         }
-        let (host, _) = self.addresses[node].split_once(':').unwrap_or_default();
-        let folder = self.files.path(host);
-        std::fs::create_dir_all(&folder)?;
-        let mut command = like_redis("valkey-server", &self.addresses[node]);
-        command.args(["--dir", &folder, "--cluster-enabled", "yes"]);
-        command.args(["--cluster-announce-ip", host]);
+        let mut command = valkey_cluster::server(&self.addresses[node], &self.files)?;
         command.args(["--maxmemory", &format!("{MEMORY_MIB}mb")]);
-        command.args(["--maxmemory-policy", "allkeys-lru"]);
         self.cluster.spawn(node, &mut command)
     }
 
-    /// Opens a connection to each node.
-    pub fn connect(&self) -> io::Result<Vec<Connection>> {
-        let addresses = self.addresses.iter();
-        addresses.map(|address| Connection::open(address)).collect()
+    /// The servers that a client knows, and the slots if it is a cluster client.
+    pub fn servers(&self) -> io::Result<(Vec<String>, Option<Slots>)> {
+        let mut servers = self.addresses.clone();
+        let slots = match self.system {
+            System::Hypercache => None,
+            _ => Some(Slots::ask(&self.addresses[0], &mut servers)?),
+        };
+        Ok((servers, slots))
     }
 
     /// Stores all keys, the lowest numbers last, and checks that each node has evicted.
     fn fill(&self) -> io::Result<()> {
-        let (mut nodes, value) = (self.connect()?, "v".repeat(VALUE_BYTES));
+        let ((servers, slots), value) = (self.servers()?, "v".repeat(VALUE_BYTES));
+        let nodes = servers.iter().map(|server| Connection::open(server));
+        let mut nodes = nodes.collect::<io::Result<Vec<_>>>()?;
         for batch in Vec::from_iter((0..KEYS).rev()).chunks(FILL_BATCH) {
             let mut requests = vec![Vec::new(); nodes.len()];
             for &number in batch {
                 let (key, any) = (key(number), number % nodes.len());
-                let primary = self.slots.as_ref().map(|slots| slots.server(slot(&key)));
+                let primary = slots.as_ref().map(|slots| slots.server(slot(&key)));
                 requests[primary.unwrap_or(any)].push(request(&["SET", &key, &value]));
             }
             for (node, requests) in nodes.iter_mut().zip(requests) {
@@ -150,20 +151,10 @@ impl FullCluster {
                 }
             }
         }
-        let evicting = match self.system {
-            System::Hypercache => HYPERCACHE_NODES,
-            System::Valkey => VALKEY_PRIMARIES,
-        };
-        for (number, node) in nodes[..evicting].iter_mut().enumerate() {
-            let evicted = match self.system {
-                System::Hypercache => self.cluster.metric(number, "evicted_items_total")?,
-                System::Valkey => number_after(&text(node, &["INFO"])?, "evicted_keys:", 0)?,
-            };
-            if evicted == 0.0 {
-                return fail(format!("{} is not full", self.addresses[number]));
-            }
+        match self.system {
+            System::Valkey => valkey_cluster::check_full(&self.addresses[..VALKEY_PRIMARIES]),
+            _ => check_full(&self.cluster),
         }
-        Ok(())
     }
 
     /// Gives the [`FAULTY`] node a fault, and returns at `end` or when it is over. Call it on the
@@ -187,10 +178,13 @@ impl FullCluster {
     /// Fails over as an operator does before a restart. Otherwise the primary would return empty,
     /// and its replica would drop its keys too.
     fn promote_replica(&self) -> io::Result<()> {
-        let mut nodes = self.connect()?;
-        nodes[FAULTY + VALKEY_PRIMARIES].ask(&["CLUSTER", "FAILOVER"])?;
+        let mut primary = Connection::open(&self.addresses[FAULTY])?;
+        let mut replica = Connection::open(&self.addresses[FAULTY + VALKEY_PRIMARIES])?;
+        replica.ask(&["CLUSTER", "FAILOVER"])?;
         await_that("the primary has become a replica", || {
-            Ok(text(&mut nodes[FAULTY], &["INFO", "replication"])?.contains("role:slave"))
+            Ok(primary
+                .ask_text(&["INFO", "replication"])?
+                .contains("role:slave"))
         })
     }
 
@@ -206,47 +200,14 @@ impl FullCluster {
     }
 }
 
-/// Makes the first half of the nodes primaries, and the others their replicas.
-fn form_valkey_cluster(nodes: &mut [Connection], addresses: &[String]) -> io::Result<()> {
-    for (number, node) in nodes.iter_mut().enumerate() {
-        // With equal epochs the nodes would take seconds to settle on different ones.
-        node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()])?;
-        if number < VALKEY_PRIMARIES {
-            let [first, end] = [number, number + 1].map(|part| part * SLOTS / VALKEY_PRIMARIES);
-            let [first, last] = [first, end - 1].map(|slot| slot.to_string());
-            node.ask(&["CLUSTER", "ADDSLOTSRANGE", &first, &last])?;
+/// Fails unless each node of hypercache has evicted.
+pub fn check_full(cluster: &Cluster) -> io::Result<()> {
+    for (node, addresses) in cluster.addresses.iter().enumerate() {
+        if cluster.metric(node, "evicted_items_total")? == 0.0 {
+            return fail(format!("{} is not full", addresses.api));
         }
-    }
-    for (number, node) in nodes.iter_mut().enumerate() {
-        for address in &addresses[..number] {
-            let (host, port) = address.split_once(':').unwrap_or_default();
-            node.ask(&["CLUSTER", "MEET", host, port])?;
-        }
-    }
-    let (primaries, replicas) = nodes.split_at_mut(VALKEY_PRIMARIES);
-    for (primary, replica) in primaries.iter_mut().zip(replicas) {
-        let id = text(primary, &["CLUSTER", "MYID"])?;
-        await_that("a replica knows its primary", || {
-            Ok(text(replica, &["CLUSTER", "NODES"])?.contains(&id))
-        })?;
-        replica.ask(&["CLUSTER", "REPLICATE", &id])?;
-    }
-    for (number, node) in nodes.iter_mut().enumerate() {
-        await_that("Valkey Cluster is complete", || {
-            let replicas = text(node, &["CLUSTER", "NODES"])?.matches("slave").count();
-            Ok(replicas == VALKEY_PRIMARIES
-                && text(node, &["CLUSTER", "INFO"])?.contains("cluster_state:ok")
-                && (number >= VALKEY_PRIMARIES || text(node, &["INFO"])?.contains("state=online")))
-        })?;
     }
     Ok(())
-}
-
-fn text(node: &mut Connection, words: &[&str]) -> io::Result<String> {
-    match node.ask(words)? {
-        Value::Text(text) => Ok(text),
-        other => fail(format!("{words:?}: {other:?}")),
-    }
 }
 
 /// Makes a node slow until `is_over`.

@@ -13,7 +13,7 @@ use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
 use hypercache_perf::chance::{Random, Zipf};
 use hypercache_perf::fail;
 use hypercache_perf::http::PATIENCE;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
+use hypercache_perf::servers::{Cluster, EVERY_CPU, this_build};
 
 use crate::faults::slow_down;
 use crate::report::{Table, Targets};
@@ -145,7 +145,7 @@ pub fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
         )?;
     }
     cluster.await_ready()?;
-    await_rebalance(&cluster, 0.0)?;
+    cluster.await_rebalance(0.0)?;
     Ok(cluster)
 }
 
@@ -167,15 +167,7 @@ fn lose_last_node(cluster: &mut Cluster) -> io::Result<()> {
     let epoch = cluster.metric(0, "dist_roster_epoch")?;
     cluster.nodes.pop();
     cluster.addresses.pop();
-    await_rebalance(cluster, epoch + 1.0)
-}
-
-/// Waits until all nodes have reached this epoch, and no rebalance is running.
-fn await_rebalance(cluster: &Cluster, epoch: f64) -> io::Result<()> {
-    await_that("the owners are settled", || {
-        let has_begun = cluster.total("dist_roster_epoch")? >= epoch * cluster.nodes.len() as f64;
-        Ok(has_begun && cluster.total("dist_roster_changing")? == 0.0)
-    })
+    cluster.await_rebalance(epoch + 1.0)
 }
 
 fn connect(cluster: &Cluster, node: usize) -> io::Result<CacheClient> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hypercache_perf::servers::{Cluster, pin};
 
 use crate::cases::Timing;
-use crate::load::Load;
+use crate::load::{Awareness, Load};
 use crate::report::Targets;
 
 /// How keys are chosen, with Zipf's exponent; what copies are compared with, and may cost to it.
@@ -31,7 +31,10 @@ pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
             let settings = [("CORES", "2"), ("HOT_COPIES", copies), pinned];
             let node = Cluster::start(1, &[0, 1], &settings)?;
             let mut load = Load::default().on(&node);
-            (load.keys, load.zipf, load.local) = (0..100_000, zipf, kind == "no hop");
+            (load.keys, load.zipf) = (0..100_000, zipf);
+            if kind == "no hop" {
+                load.awareness = Awareness::Cores;
+            }
             for depth in [1, 16] {
                 cases.push(load.variant(row(keys, kind, depth), |load| load.pipeline = depth));
             }

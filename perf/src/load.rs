@@ -24,8 +24,9 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{Timespec, epoll::Event};
 use rustls::ClientConfig;
 
-use crate::protocol::{Answers, Protocol};
+use crate::protocol::{Answer, Answers, Protocol};
 use crate::redis_commands::RedisCommand;
+use crate::slots::{Slots, slot};
 use crate::socket::Socket;
 
 /// How long the load runs before the measurement begins.
@@ -57,6 +58,18 @@ const UNDO_DISTANCE: usize = 16;
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 
+/// What clients know of where keys are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awareness {
+    /// Each connection asks for any key.
+    None,
+    /// Each asks only for keys of the core that serves it, on a node of two.
+    Cores,
+    /// The first target is asked for `CLUSTER SLOTS`. The connections are dealt out to the shards, and
+    /// each asks only for its shard's keys, as those of `valkey-benchmark --cluster` do.
+    Slots,
+}
+
 /// One way to load servers.
 #[derive(Clone, Debug)]
 pub struct Load {
@@ -76,8 +89,9 @@ pub struct Load {
     pub keys: Range<usize>,
     /// The exponent of Zipf's law, by which keys are asked for; 0 for all alike.
     pub zipf: f64,
-    /// Whether connections ask only for keys of the core that serves them, on a node of two.
-    pub local: bool,
+    pub awareness: Awareness,
+    /// Whether the servers evict, so that a miss is no error.
+    pub may_miss: bool,
     pub value_bytes: usize,
     pub connections: usize,
     /// Requests outstanding on each connection, at most.
@@ -107,7 +121,8 @@ impl Default for Load {
             put_percent: 0,
             keys: 0..10_000,
             zipf: 0.0,
-            local: false,
+            awareness: Awareness::None,
+            may_miss: false,
             value_bytes: 100,
             connections: 64,
             pipeline: 1,
@@ -182,6 +197,9 @@ struct Connection<'a> {
     outstanding: usize,
     /// When those that are not answered were due: what is outstanding, then what waits.
     due: VecDeque<u64>,
+    /// Answers so far, and the misses among them.
+    answered: u64,
+    misses: u64,
 }
 
 impl Load {
@@ -219,27 +237,62 @@ impl Load {
     }
 
     /// Stores these keys, one after the other; so many a second, if told.
-    pub fn store(&self, mut keys: Range<usize>, per_s: Option<u32>) -> io::Result<()> {
-        let (mut pipeline, first, started) = (self.open()?, keys.start, Instant::now());
+    pub fn store(&self, keys: Range<usize>, per_s: Option<u32>) -> io::Result<()> {
+        let mut writer = self.clone();
+        if let Protocol::RespWait(_) = self.protocol {
+            writer.protocol = Protocol::Resp;
+        }
+        if self.awareness != Awareness::Slots {
+            return writer.store_on_first(keys, per_s);
+        }
+        self.shards(keys)?
+            .into_iter()
+            .try_for_each(|(shard, keys)| {
+                writer.targets = vec![shard];
+                writer.store_on_first(keys.into_iter(), per_s)
+            })
+    }
+
+    fn store_on_first(
+        &self,
+        mut keys: impl ExactSizeIterator<Item = usize>,
+        per_s: Option<u32>,
+    ) -> io::Result<()> {
+        let (mut pipeline, count, started) = (self.open()?, keys.len(), Instant::now());
         let batch = (STORE_BYTES / self.value_bytes.max(1)).clamp(1, STORE_REQUESTS);
-        while !keys.is_empty() {
+        while keys.len() > 0 {
             if let Some(per_s) = per_s {
-                let stored = (keys.start - first) as f64;
+                let stored = (count - keys.len()) as f64;
                 let due = Duration::from_secs_f64(stored / f64::from(per_s));
                 std::thread::sleep(due.saturating_sub(started.elapsed()));
             }
             let (mut bytes, left) = (Vec::new(), keys.len());
             let batch = keys.by_ref().take(batch);
             batch.for_each(|key| self.write(key, true, &mut bytes));
-            self.end_pipeline(&mut bytes);
             pipeline.ask(&bytes, left - keys.len())?;
         }
         Ok(())
     }
 
+    /// The address of each shard, and which of these keys it has.
+    fn shards(&self, keys: Range<usize>) -> io::Result<Vec<(String, Vec<usize>)>> {
+        let mut servers = Vec::new();
+        let slots = Slots::ask(&self.targets[0], &mut servers)?;
+        let mut shards = Vec::from_iter(servers.into_iter().map(|server| (server, Vec::new())));
+        keys.for_each(|key| shards[slots.server(slot(&format!("key{key}")))].1.push(key));
+        shards.retain(|(_, keys)| !keys.is_empty());
+        Ok(shards)
+    }
+
     /// Measures servers that have all keys.
     pub fn measure(&self, duration: Duration) -> io::Result<Outcome> {
-        let mut run = Run {
+        self.begin()?.measure(WARM_UP_MAX.min(duration), duration)
+    }
+
+    /// Connects, for any number of measurements.
+    pub fn begin(&self) -> io::Result<Run<'_>> {
+        let run = Run {
+            load: self,
             connections: self.connect()?,
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             chunk: vec![0; READ_BYTES],
@@ -250,31 +303,7 @@ impl Load {
             let index = EventData::new_u64(index as u64);
             epoll::add(&run.poll, &connection.stream.tcp, index, events)?;
         }
-        let warm_up = WARM_UP_MAX.min(duration);
-        if self.rate.is_none() {
-            run.closed_loop(warm_up)?;
-        }
-        let (before, started) = (usage(&self.pids)?[ALL_THREADS], Instant::now());
-        let mut outcome = Outcome {
-            per_s: 0.0,
-            cpu_us: 0.0,
-            waited: 0.0,
-            latency_ns: histogram()?,
-            late_ns: histogram()?,
-            unanswered: 0,
-        };
-        let answered = match self.rate {
-            None => {
-                let answered = run.closed_loop(duration)?;
-                outcome.per_s = answered as f64 / started.elapsed().as_secs_f64();
-                answered
-            }
-            Some(rate) => run.fixed_rate(rate, warm_up..warm_up + duration, &mut outcome)?,
-        };
-        let used = usage(&self.pids)?[ALL_THREADS].since(before);
-        outcome.cpu_us = 1e6 * used.ran_s / answered.max(1) as f64;
-        outcome.waited = used.waited_s / started.elapsed().as_secs_f64();
-        Ok(outcome)
+        Ok(run)
     }
 
     /// Sends about so many requests, after a warm-up and a call of `warmed_up`. Returns their number.
@@ -312,10 +341,15 @@ impl Load {
 
     /// Opens all connections and draws their requests.
     fn connect(&self) -> io::Result<Vec<Connection<'_>>> {
+        if self.awareness == Awareness::Slots {
+            return self.connect_to_shards();
+        }
         // By the core that has them, where that matters.
-        let cores = if self.local { 2 } else { 1 };
+        let is_local = self.awareness == Awareness::Cores;
+        let by_slots = std::env::var("HYPERCACHE_PLACEMENT").is_ok_and(|name| name == "slots");
+        let cores = if is_local { 2 } else { 1 };
         let keys_of = |core| {
-            let is_there = |key: &usize| !self.local || core_of(*key) == core;
+            let is_there = |key: &usize| !is_local || core_of(*key, by_slots) == core;
             let keys: Vec<usize> = self.keys.clone().filter(is_there).collect();
             (Zipf::new(self.zipf, keys.len()), keys)
         };
@@ -323,7 +357,7 @@ impl Load {
         let connections = (0..self.connections).map(|index| {
             let target = &self.targets[index % self.targets.len()];
             let mut stream = Socket::connect(target, self.tls.as_ref())?;
-            let core = match self.local {
+            let core = match is_local {
                 true => serving_core(&mut stream)?,
                 false => 0,
             };
@@ -334,14 +368,30 @@ impl Load {
         connections.collect()
     }
 
+    fn connect_to_shards(&self) -> io::Result<Vec<Connection<'_>>> {
+        let shards = self.shards(self.keys.clone())?;
+        if shards.len() > self.connections {
+            return fail(format!("{} shards need more connections", shards.len()));
+        }
+        let weights = |(_, keys): &(_, Vec<usize>)| Zipf::among(self.zipf, keys.iter().copied());
+        let zipfs = Vec::from_iter(shards.iter().map(weights));
+        let dealt = (0..self.connections).zip(shards.iter().zip(&zipfs).cycle());
+        let connections = dealt.map(|(index, ((shard, keys), zipf))| {
+            let stream = Socket::connect(shard, self.tls.as_ref())?;
+            stream.tcp.set_nonblocking(true)?;
+            Ok(self.draw(stream, index, keys, zipf))
+        });
+        connections.collect()
+    }
+
     fn draw(&self, stream: Socket, index: usize, keys: &[usize], zipf: &Zipf) -> Connection<'_> {
         let request_bytes = 100 + self.value_bytes * self.put_percent / 100;
-        let all = DRAWN_MIN.max(DRAWN_PER_KEY * keys.len());
+        let all = DRAWN_MIN.max(DRAWN_PER_KEY * self.keys.len());
         let all = all.min(DRAWN_BYTES_MAX / request_bytes);
         let count = all.div_ceil(self.connections * self.pipeline) * self.pipeline;
         let mut connection = Connection {
             stream,
-            answers: Answers::new(self.protocol),
+            answers: self.answers(),
             load: self,
             bytes: Vec::new(),
             places: vec![0],
@@ -351,6 +401,8 @@ impl Load {
             unwritten: 0..0,
             outstanding: 0,
             due: VecDeque::new(),
+            answered: 0,
+            misses: 0,
         };
         let mut random = Random::new(index as u64);
         let mut to_undo = [(0, 0); UNDO_DISTANCE];
@@ -369,7 +421,7 @@ impl Load {
                         to_undo[place] = (key, member);
                     }
                     let (key, member) = to_undo[place];
-                    let request = command.request(&format!("key{key}"), member, undoes);
+                    let request = self.request(command, &format!("key{key}"), member, undoes);
                     connection.bytes.extend(request);
                 }
             }
@@ -389,13 +441,58 @@ fn histogram() -> io::Result<Histogram<u64>> {
 }
 
 /// Connections at work.
-struct Run<'a> {
+pub struct Run<'a> {
+    pub load: &'a Load,
     connections: Vec<Connection<'a>>,
     poll: rustix::fd::OwnedFd,
     chunk: Vec<u8>,
 }
 
 impl Run<'_> {
+    /// Goes on with the requests that follow those of the last measurement. After an error or an
+    /// unanswered request, the connections are of no further use.
+    pub fn measure(&mut self, warm_up: Duration, duration: Duration) -> io::Result<Outcome> {
+        let Load { rate, pids, .. } = self.load;
+        if rate.is_none() {
+            self.closed_loop(warm_up)?;
+        }
+        let (before, started) = (usage(pids)?[ALL_THREADS], Instant::now());
+        let mut outcome = Outcome {
+            per_s: 0.0,
+            cpu_us: 0.0,
+            waited: 0.0,
+            latency_ns: histogram()?,
+            late_ns: histogram()?,
+            unanswered: 0,
+        };
+        let answered = match *rate {
+            None => {
+                let answered = self.closed_loop(duration)?;
+                outcome.per_s = answered as f64 / started.elapsed().as_secs_f64();
+                answered
+            }
+            Some(rate) => self.fixed_rate(rate, warm_up..warm_up + duration, &mut outcome)?,
+        };
+        let used = usage(pids)?[ALL_THREADS].since(before);
+        outcome.cpu_us = 1e6 * used.ran_s / answered.max(1) as f64;
+        outcome.waited = used.waited_s / started.elapsed().as_secs_f64();
+        Ok(outcome)
+    }
+
+    pub fn has_unanswered(&self) -> bool {
+        self.connections.iter().any(|one| !one.due.is_empty())
+    }
+
+    /// All answers so far, also those of warm-ups.
+    pub fn answered(&self) -> u64 {
+        self.connections.iter().map(|one| one.answered).sum()
+    }
+
+    /// The misses among them.
+    pub fn misses(&self) -> u64 {
+        self.connections.iter().map(|one| one.misses).sum()
+    }
+
     /// Sends and receives for so long, then lets what is outstanding arrive; how much did.
     fn closed_loop(&mut self, duration: Duration) -> io::Result<u64> {
         for connection in &mut self.connections {
@@ -578,6 +675,8 @@ impl Connection<'_> {
                     return fail(format!("{answer:?} to a {asked}"));
                 }
                 self.outstanding -= 1;
+                self.answered += 1;
+                self.misses += u64::from(answer == Answer::Miss);
                 self.awaited = (self.awaited + 1) % self.puts.len();
                 Ok(())
             })?;
@@ -599,9 +698,13 @@ fn serving_core(stream: &mut Socket) -> io::Result<usize> {
 }
 
 /// The core of a key on a node of two.
-fn core_of(key: usize) -> usize {
-    let hash = xxhash_rust::xxh3::xxh3_64(format!("key{key}").as_bytes());
-    (hash >> 52 & 1) as usize
+fn core_of(key: usize, by_slots: bool) -> usize {
+    let key = format!("key{key}");
+    match by_slots {
+        // Each run of 128 slots is cut in half.
+        true => slot(&key) / 64 % 2,
+        false => (xxhash_rust::xxh3::xxh3_64(key.as_bytes()) >> 52 & 1) as usize,
+    }
 }
 
 #[cfg(test)]
@@ -677,6 +780,40 @@ mod tests {
             for rate in [None, Some(1_000)] {
                 assert!(measure(server(answer, 0), rate).is_err());
             }
+        }
+    }
+
+    #[test]
+    fn cluster_clients_ask_each_shard_for_its_keys() {
+        let shards = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let ports = shards
+            .each_ref()
+            .map(|one| one.local_addr().unwrap().port());
+        let range = |first, last, port| {
+            format!("*3\r\n:{first}\r\n:{last}\r\n*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n")
+        };
+        let map = [
+            "*2\r\n",
+            &range(0, 999, ports[0]),
+            &range(1000, 16_383, ports[1]),
+        ]
+        .concat();
+        let load = Load {
+            targets: vec![server(map.leak().as_bytes(), 0)],
+            protocol: Protocol::Resp,
+            awareness: Awareness::Slots,
+            connections: 3,
+            ..Load::default()
+        };
+        for (connection, shard) in load.connect().unwrap().iter().zip([0, 1, 0]) {
+            assert_eq!(
+                connection.stream.tcp.peer_addr().unwrap().port(),
+                ports[shard]
+            );
+            let requests = String::from_utf8_lossy(&connection.bytes);
+            let keys = requests.lines().filter(|line| line.starts_with("key"));
+            let right = keys.filter(|key| usize::from(slot(key) >= 1000) == shard);
+            assert_eq!(right.count(), connection.puts.len());
         }
     }
 

@@ -32,6 +32,7 @@ mod report;
 mod resp;
 mod rolling_restart;
 mod round_trip;
+mod shapes;
 mod slots;
 mod snapshot;
 mod soak;
@@ -43,6 +44,7 @@ mod tags;
 mod tail;
 mod tls;
 mod tracking;
+mod valkey_cluster;
 
 use std::io;
 use std::process::{self, ExitCode, Stdio};
@@ -70,6 +72,7 @@ enum Command {
     Compare(compare::Options),
     Peers(peers::Options),
     RoundTrip(round_trip::Options),
+    Shapes(shapes::Options),
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
@@ -137,6 +140,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Compare(options) => compare::run(&options),
         Command::Peers(options) => peers::run(&options, targets),
         Command::RoundTrip(options) => round_trip::run(&options, targets),
+        Command::Shapes(options) => shapes::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
         Command::Curve(options) => curve::run(&options, targets),

@@ -103,7 +103,7 @@ impl Peer {
         match self {
             Self::Redis | Self::Valkey | Self::HypercacheRedis => Protocol::Resp,
             Self::HypercacheThree | Self::ValkeyThree => Protocol::Resp,
-            Self::RedisWait => Protocol::RespWait,
+            Self::RedisWait => Protocol::RespWait(1),
             Self::Memcached | Self::HypercacheMemcached => Protocol::Memcached,
             _ => Protocol::Http,
         }

@@ -1,11 +1,13 @@
 //! What the load speaks: requests written, answers taken from the stream and checked.
 //!
 //! Answers may arrive cut at any byte. Whatever is not the success that was asked for is an
-//! error: a miss, a refusal, a value of another length.
+//! error: a refusal, a redirect, a value of another length, and a miss unless the servers are full.
 
 use std::io;
 
 use crate::load::Load;
+use crate::redis_commands::RedisCommand;
+use crate::resp::request;
 
 /// Bytes of an answer's head or line. A server that sends more speaks something else.
 const HEAD_BYTES_MAX: usize = 8192;
@@ -17,8 +19,9 @@ pub enum Protocol {
     Http,
     /// RESP GET or SET, as redis speaks it.
     Resp,
-    /// The same, and each pipeline of SETs ends with `WAIT 1`: they are answered when a replica has them.
-    RespWait,
+    /// The same, and each pipeline of writes ends with `WAIT`: they are answered when so many
+    /// replicas have them.
+    RespWait(usize),
     /// The meta commands of memcached: `mg` or `ms`. It answers each `get` by a system call of
     /// its own, but those `mg` together that came together.
     Memcached,
@@ -29,11 +32,13 @@ pub enum Protocol {
 pub enum Answer {
     /// With a value, or any other body, of so many bytes.
     Value(usize),
+    /// That says there is no value.
+    Miss,
     /// That says a value was stored or changed.
     Stored,
     /// The same of a primary alone. [`Answers`] holds it back.
     Unreplicated,
-    /// A replica has all that was stored before.
+    /// The replicas have all that was stored before.
     Replicated,
 }
 
@@ -42,6 +47,9 @@ impl Load {
     pub fn write(&self, key: usize, put: bool, out: &mut Vec<u8>) {
         if let Some(command) = self.command {
             let key = format!("key{key}");
+            if self.protocol == Protocol::Http {
+                return out.extend(self.request(command, &key, 0, false));
+            }
             return out.extend(command.setup(&key, self.members, self.value_bytes));
         }
         let (bytes, query, headers) = (self.value_bytes, self.query, self.headers);
@@ -68,6 +76,32 @@ impl Load {
         }
     }
 
+    /// The request for a Redis command. Of these, HTTP has only the increment.
+    pub fn request(
+        &self,
+        command: RedisCommand,
+        key: &str,
+        member: usize,
+        undoes: bool,
+    ) -> Vec<u8> {
+        match (self.protocol, command) {
+            (Protocol::Http, RedisCommand::Incr) => format!(
+                "POST /v1/cache/{key}/add?by=1 HTTP/1.1\r\nHost: perf\r\nContent-Length: 0\r\n\r\n"
+            )
+            .into_bytes(),
+            _ => command.request(key, member, undoes),
+        }
+    }
+
+    /// What takes the answers to its requests.
+    pub fn answers(&self) -> Answers {
+        Answers {
+            pipeline: self.pipeline,
+            may_miss: self.may_miss,
+            ..Answers::new(self.protocol)
+        }
+    }
+
     /// Writes what comes before the first request of a pipeline.
     pub fn begin_pipeline(&self, out: &mut Vec<u8>) {
         if self.is_mget && self.protocol == Protocol::Resp {
@@ -77,8 +111,8 @@ impl Load {
 
     /// Writes what follows the last request of a pipeline.
     pub fn end_pipeline(&self, out: &mut Vec<u8>) {
-        if self.protocol == Protocol::RespWait {
-            out.extend(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
+        if let Protocol::RespWait(replicas) = self.protocol {
+            out.extend(request(&["WAIT", &replicas.to_string(), "0"]));
         }
     }
 }
@@ -88,25 +122,40 @@ fn resp_key(key: usize) -> String {
     format!("${}\r\n{key}\r\n", key.len())
 }
 
-impl Protocol {
+impl Answers {
     /// The answer whose head these bytes begin with, and how long the head is and what follows
     /// it; `None` if the head goes on.
     #[inline]
-    fn head(self, bytes: &[u8]) -> io::Result<Option<(Answer, usize, usize)>> {
-        if self == Self::Http {
-            let head = http_head(bytes)?;
-            return Ok(head.map(|(length, end)| (Answer::Value(length), end, length)));
+    fn head(&self, bytes: &[u8]) -> io::Result<Option<(Answer, usize, usize)>> {
+        if self.protocol == Protocol::Http {
+            let is_miss = self.may_miss && bytes.starts_with(b"HTTP/1.1 404");
+            return Ok(
+                http_head(bytes, is_miss)?.map(|(length, end)| match is_miss {
+                    true => (Answer::Miss, end, length),
+                    false => (Answer::Value(length), end, length),
+                }),
+            );
         }
         let Some(end) = memchr::memchr(b'\n', bytes) else {
             return Ok(None);
         };
-        let value = match (self, bytes[..end].strip_suffix(b"\r")) {
-            (Self::Resp, Some(b"+OK" | [b':', ..])) | (Self::Memcached, Some(b"HD")) => {
-                return Ok(Some((Answer::Stored, end + 1, 0)));
+        let line = |answer| Ok(Some((answer, end + 1, 0)));
+        // Only its position tells the reply to WAIT from that to an INCR.
+        let is_wait = self.unreplicated == self.pipeline;
+        let value = match (self.protocol, bytes[..end].strip_suffix(b"\r")) {
+            (Protocol::Resp, Some(b"+OK" | [b':', ..])) | (Protocol::Memcached, Some(b"HD")) => {
+                return line(Answer::Stored);
             }
-            (Self::RespWait, Some(b"+OK")) => return Ok(Some((Answer::Unreplicated, end + 1, 0))),
-            (Self::RespWait, Some(b":1")) => return Ok(Some((Answer::Replicated, end + 1, 0))),
-            (Self::Resp, Some([b'$', length @ ..])) => number(length),
+            (Protocol::RespWait(_), Some(b"+OK" | [b':', ..])) if !is_wait => {
+                return line(Answer::Unreplicated);
+            }
+            (Protocol::RespWait(replicas), Some([b':', count @ ..]))
+                if number(count) == Some(replicas) =>
+            {
+                return line(Answer::Replicated);
+            }
+            (Protocol::Resp, Some(b"$-1")) if self.may_miss => return line(Answer::Miss),
+            (Protocol::Resp, Some([b'$', length @ ..])) => number(length),
             // The length, then flags.
             (_, Some([b'V', b'A', b' ', fields @ ..])) => {
                 fields.split(|&byte| byte == b' ').next().and_then(number)
@@ -116,13 +165,16 @@ impl Protocol {
         let length = value.ok_or_else(|| refused(bytes))?;
         Ok(Some((Answer::Value(length), end + 1, length + 2)))
     }
+}
 
+impl Protocol {
     /// Whether this answers such a request well. That of an HTTP PUT may say anything.
     #[inline]
     pub fn is_right(self, answer: Answer, put: bool, value_bytes: usize) -> bool {
         match answer {
             Answer::Value(bytes) if !put => bytes == value_bytes,
             Answer::Value(_) => self == Self::Http,
+            Answer::Miss => !put,
             Answer::Stored => put,
             Answer::Unreplicated | Answer::Replicated => false,
         }
@@ -133,6 +185,9 @@ impl Protocol {
 #[derive(Default)]
 pub struct Answers {
     protocol: Protocol,
+    /// How many writes come before each `WAIT`.
+    pipeline: usize,
+    may_miss: bool,
     /// A head that is not complete.
     cut: Vec<u8>,
     /// The answer whose head was taken, and how much of it is to come.
@@ -185,7 +240,7 @@ impl Answers {
             ) {
                 bytes = &bytes[end + 1..];
             }
-            let Some((answer, head, rest)) = self.protocol.head(bytes)? else {
+            let Some((answer, head, rest)) = self.head(bytes)? else {
                 if bytes.len() > HEAD_BYTES_MAX {
                     return Err(io::Error::other("an answer without end of its head"));
                 }
@@ -210,14 +265,19 @@ fn number(digits: &[u8]) -> Option<usize> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// The head of an answer 200: its Content-Length, and how long it is itself. Walking along its
+/// Whether a load has ended because a server answered `MOVED`.
+pub fn is_redirect(error: &io::Error) -> bool {
+    error.to_string().starts_with("not a success: -MOVED ")
+}
+
+/// The head of an answer 200, or of a miss: its Content-Length, and how long it is itself. Walking along its
 /// lines takes half the time of searching for its end and for the name.
 #[inline]
-fn http_head(bytes: &[u8]) -> io::Result<Option<(usize, usize)>> {
+fn http_head(bytes: &[u8], is_miss: bool) -> io::Result<Option<(usize, usize)>> {
     let (mut at, mut length) = (0, None);
     while let Some(end) = memchr::memchr(b'\n', &bytes[at..]) {
         let line = &bytes[at..at + end];
-        if at == 0 && !line.starts_with(b"HTTP/1.1 200") {
+        if at == 0 && !is_miss && !line.starts_with(b"HTTP/1.1 200") {
             return Err(refused(bytes));
         }
         at += end + 1;
@@ -239,9 +299,9 @@ mod tests {
 
     const STREAMS: [(Protocol, &[u8], &[Answer]); 4] = [
         (
-            Protocol::RespWait,
-            b"+OK\r\n+OK\r\n:1\r\n+OK\r\n:1\r\n",
-            &[Stored; 3],
+            Protocol::RespWait(2),
+            b"+OK\r\n+OK\r\n:2\r\n:2\r\n:7\r\n:2\r\n",
+            &[Stored; 4],
         ),
         (
             Protocol::Http,
@@ -263,7 +323,16 @@ mod tests {
     ];
 
     fn answers(protocol: Protocol, pieces: &[&[u8]]) -> io::Result<Vec<Answer>> {
-        let (mut answers, mut found) = (Answers::new(protocol), Vec::new());
+        let load = Load {
+            protocol,
+            pipeline: 2,
+            ..Load::default()
+        };
+        answers_to(&load, pieces)
+    }
+
+    fn answers_to(load: &Load, pieces: &[&[u8]]) -> io::Result<Vec<Answer>> {
+        let (mut answers, mut found) = (load.answers(), Vec::new());
         for piece in pieces {
             answers.take(piece, |answer| {
                 found.push(answer);
@@ -283,11 +352,11 @@ mod tests {
                 }
             }
             let but_one = answers(protocol, &[&stream[..stream.len() - 1]]).unwrap();
-            assert_eq!(
-                but_one,
-                expected[..expected.len() - 1],
-                "one is not complete"
-            );
+            let open = match protocol {
+                Protocol::RespWait(_) => 2,
+                _ => 1,
+            };
+            assert_eq!(but_one, expected[..expected.len() - open], "not complete");
         }
     }
 
@@ -305,7 +374,8 @@ mod tests {
             (Protocol::Resp, b"$-1\r\n"),
             (Protocol::Resp, b"$3\r\nabcd\r\n"),
             (Protocol::Memcached, b"EN\r\n"),
-            (Protocol::RespWait, b"+OK\r\n:0\r\n"),
+            (Protocol::RespWait(2), b"+OK\r\n+OK\r\n:1\r\n"),
+            (Protocol::RespWait(2), b"+OK\r\n+OK\r\n+OK\r\n"),
             (Protocol::Memcached, b"NS\r\n"),
             (Protocol::Memcached, b"SERVER_ERROR out of memory\r\n"),
         ] {
@@ -314,6 +384,28 @@ mod tests {
                 assert!(answers(protocol, &pieces).is_err(), "{stream:?}");
             }
         }
+    }
+
+    #[test]
+    fn full_servers_may_miss() {
+        let http = b"HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\n{}";
+        for (protocol, stream) in [(Protocol::Http, &http[..]), (Protocol::Resp, b"$-1\r\n")] {
+            let load = Load {
+                protocol,
+                may_miss: true,
+                ..Load::default()
+            };
+            let pieces = Vec::from_iter(stream.chunks(1));
+            assert_eq!(answers_to(&load, &pieces).unwrap(), [Answer::Miss]);
+            assert!(!protocol.is_right(Answer::Miss, true, 100));
+        }
+    }
+
+    #[test]
+    fn only_moved_is_a_redirect() {
+        let redirects = |reply| is_redirect(&answers(Protocol::Resp, &[reply]).unwrap_err());
+        assert!(redirects(b"-MOVED 7 b:1\r\n"));
+        assert!(!redirects(b"-CLUSTERDOWN down\r\n"));
     }
 
     #[test]

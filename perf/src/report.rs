@@ -82,6 +82,15 @@ impl Table {
         self.figures.entry([row.into(), column.into()]).or_default()
     }
 
+    /// Adds the figures of another table.
+    pub fn extend(&mut self, other: &Self) {
+        for column in &other.columns {
+            for row in &other.rows {
+                self.figure(row, column).0.extend(other.get(row, column).0);
+            }
+        }
+    }
+
     /// Adds a round of a load.
     pub fn push_outcome(&mut self, row: &str, outcome: &Outcome) {
         self.push(row, CPU_US, outcome.cpu_us);

@@ -110,6 +110,14 @@ impl Connection {
         }
     }
 
+    /// Sends one request whose reply is a string.
+    pub fn ask_text(&mut self, words: &[&str]) -> io::Result<String> {
+        match self.ask(words)? {
+            Value::Text(text) => Ok(text),
+            other => fail(format!("{words:?}: {other:?}")),
+        }
+    }
+
     /// Sends encoded requests as one pipeline, and returns their replies.
     pub fn ask_all(&mut self, requests: &[Vec<u8>]) -> io::Result<Vec<Value>> {
         self.stream.write_all(&requests.concat())?;

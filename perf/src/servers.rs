@@ -13,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::io::Errno;
 use rustix::process::{
     Pid, Signal, WaitId, WaitIdOptions, kill_process, set_parent_process_death_signal, waitid,
 };
@@ -32,6 +33,9 @@ const PORTS: [u16; 3] = [18080, 18081, 17946];
 /// Where nodes serve Redis and memcached, if [`Cluster::all_protocols`] is set.
 const REDIS_PORT: u16 = 16379;
 const MEMCACHED_PORT: u16 = 11311;
+
+/// The seed port for clients of Redis Cluster. The cores take the next ones.
+const REDIS_CLUSTER_PORT: u16 = 17000;
 
 /// Every CPU there is.
 pub const EVERY_CPU: &[usize] = &[];
@@ -65,12 +69,16 @@ fn confine(command: &mut Command, cpus: &'static [usize]) {
 
 /// Binds the calling thread to these CPUs.
 pub fn pin(cpus: &[usize]) -> io::Result<()> {
+    Ok(sched_setaffinity(None, &cpu_set(cpus))?)
+}
+
+fn cpu_set(cpus: &[usize]) -> CpuSet {
     let mut set = CpuSet::new();
     match cpus {
         EVERY_CPU => (0..CpuSet::MAX_CPU).for_each(|cpu| set.set(cpu)),
         cpus => cpus.iter().for_each(|&cpu| set.set(cpu)),
     }
-    Ok(sched_setaffinity(None, &set)?)
+    set
 }
 
 /// The node that was built beside this program.
@@ -84,6 +92,7 @@ pub struct Addresses {
     pub management: String,
     pub peers: String,
     pub redis: String,
+    pub redis_cluster: String,
     pub memcached: String,
 }
 
@@ -95,6 +104,7 @@ impl Addresses {
             management,
             peers,
             redis: format!("{host}:{REDIS_PORT}"),
+            redis_cluster: format!("{host}:{REDIS_CLUSTER_PORT}"),
             memcached: format!("{host}:{MEMCACHED_PORT}"),
         }
     }
@@ -114,6 +124,8 @@ pub struct Cluster {
     pub env: Vec<(String, String)>,
     /// Whether nodes that start from now on serve Redis and memcached too.
     pub all_protocols: bool,
+    /// Whether they place keys by slots, and serve clients of Redis Cluster.
+    pub cluster_mode: bool,
     cpus: &'static [usize],
     /// Keeps others off the addresses.
     _claim: TcpListener,
@@ -138,6 +150,7 @@ impl Cluster {
             nodes: (0..count).map(|_| None).collect(),
             env: defaults.chain(settings.iter().map(variable)).collect(),
             all_protocols: false,
+            cluster_mode: false,
             cpus,
             _claim,
         })
@@ -167,6 +180,11 @@ impl Cluster {
             command
                 .env("HYPERCACHE_REDIS_ADDR", &own.redis)
                 .env("HYPERCACHE_MEMCACHED_ADDR", &own.memcached);
+        }
+        if self.cluster_mode {
+            command
+                .env("HYPERCACHE_PLACEMENT", "slots")
+                .env("HYPERCACHE_REDIS_CLUSTER_ADDR", &own.redis_cluster);
         }
         if self.addresses.len() > 1 {
             let all = self.addresses.iter().enumerate();
@@ -228,6 +246,30 @@ impl Cluster {
         })
     }
 
+    /// Waits until all nodes have reached this epoch, and no rebalance is running.
+    pub fn await_rebalance(&self, epoch: f64) -> io::Result<()> {
+        await_that("the owners are settled", || {
+            let has_begun = self.total("dist_roster_epoch")? >= epoch * self.nodes.len() as f64;
+            Ok(has_begun && self.total("dist_roster_changing")? == 0.0)
+        })
+    }
+
+    /// Binds all threads of the running servers to these CPUs.
+    pub fn move_to(&self, cpus: &[usize]) -> io::Result<()> {
+        for pid in self.pids() {
+            for task in read_dir(format!("/proc/{pid}/task"))? {
+                let name = task?.file_name();
+                let thread = name.to_string_lossy().parse().map_err(io::Error::other)?;
+                match sched_setaffinity(Pid::from_raw(thread), &cpu_set(cpus)) {
+                    // The thread may have ended after it was listed.
+                    Ok(()) | Err(Errno::SRCH) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The process ids of the nodes that run.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().flatten().map(|one| one.0.id()).collect()
@@ -238,16 +280,14 @@ impl Cluster {
         self.addresses.iter().map(|node| node.api.clone()).collect()
     }
 
+    /// All metrics of a node.
+    pub fn metrics(&self, node: usize) -> io::Result<String> {
+        ask(&self.addresses[node].management, "GET", "/metrics")
+    }
+
     /// The samples of a node's metric, by its name without prefix: their labels and values.
     pub fn samples(&self, node: usize, name: &str) -> io::Result<Vec<(String, f64)>> {
-        let metrics = ask(&self.addresses[node].management, "GET", "/metrics")?;
-        let samples = metrics.lines().filter_map(|line| {
-            let sample = line.strip_prefix("hypercache_")?.strip_prefix(name)?;
-            let (labels, value) = sample.rsplit_once(' ')?;
-            let is_its_own = labels.is_empty() || labels.starts_with('{');
-            is_its_own.then_some((labels.to_owned(), value.parse().ok()?))
-        });
-        Ok(samples.collect())
+        Ok(samples_of(&self.metrics(node)?, name))
     }
 
     /// A node's metric, summed over cores.
@@ -261,6 +301,17 @@ impl Cluster {
             .map(|node| self.metric(node, name))
             .sum()
     }
+}
+
+/// The samples of one of these metrics, by its name without prefix: their labels and values.
+pub fn samples_of(metrics: &str, name: &str) -> Vec<(String, f64)> {
+    let samples = metrics.lines().filter_map(|line| {
+        let sample = line.strip_prefix("hypercache_")?.strip_prefix(name)?;
+        let (labels, value) = sample.rsplit_once(' ')?;
+        let is_its_own = labels.is_empty() || labels.starts_with('{');
+        is_its_own.then_some((labels.to_owned(), value.parse().ok()?))
+    });
+    samples.collect()
 }
 
 /// The id of a cluster's node numbered from 0.

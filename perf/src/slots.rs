@@ -1,10 +1,10 @@
-//! Which server of a Valkey Cluster has a key.
+//! Which server has a key, as clients of Redis Cluster learn it.
 
 use std::io;
 
 use hypercache_perf::fail;
 
-use crate::resp::Value;
+use crate::resp::{Connection, Value};
 
 pub const SLOTS: usize = 16_384;
 
@@ -17,25 +17,30 @@ pub fn slot(key: &str) -> usize {
     usize::from(crc) % SLOTS
 }
 
-/// The primary of each slot, as an index into a list of servers.
-#[derive(Clone)]
+/// The server of each slot, as an index into a list to which unknown servers are added.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Slots(Vec<usize>);
 
 impl Slots {
-    /// Reads the reply to `CLUSTER SLOTS`.
-    pub fn new(reply: &Value, servers: &[String]) -> io::Result<Self> {
-        let mut slots = Self(vec![0; SLOTS]);
-        slots.update(reply, servers).map(|()| slots)
+    /// Asks a server for `CLUSTER SLOTS`.
+    pub fn ask(seed: &str, servers: &mut Vec<String>) -> io::Result<Self> {
+        let reply = Connection::open(seed)?.ask(&["CLUSTER", "SLOTS"])?;
+        let mut slots = Self(vec![usize::MAX; SLOTS]);
+        slots.update(&reply, servers)?;
+        match slots.0.iter().position(|&server| server == usize::MAX) {
+            Some(slot) => fail(format!("{seed} names no server for slot {slot}")),
+            None => Ok(slots),
+        }
     }
 
     /// Reads a later reply. Slots that it does not list keep their server.
-    pub fn update(&mut self, reply: &Value, servers: &[String]) -> io::Result<()> {
+    pub fn update(&mut self, reply: &Value, servers: &mut Vec<String>) -> io::Result<()> {
         for range in reply.elements() {
             if let [Value::Integer(first), Value::Integer(last), primary, ..] = range.elements()
                 && let [Value::Text(host), Value::Integer(port), ..] = primary.elements()
                 && let Some(slots) = self.0.get_mut(*first as usize..=*last as usize)
             {
-                slots.fill(position(&format!("{host}:{port}"), servers)?);
+                slots.fill(position(&format!("{host}:{port}"), servers));
             } else {
                 return fail(format!("not a range of slots: {range:?}"));
             }
@@ -44,13 +49,13 @@ impl Slots {
     }
 
     /// Follows an error reply if it is `MOVED`, and returns whether it was.
-    pub fn follow(&mut self, error: &str, servers: &[String]) -> io::Result<bool> {
+    pub fn follow(&mut self, error: &str, servers: &mut Vec<String>) -> io::Result<bool> {
         let moved = error.strip_prefix("MOVED ");
         let Some((slot, address)) = moved.and_then(|moved| moved.split_once(' ')) else {
             return Ok(false);
         };
         let slot: usize = slot.parse().map_err(io::Error::other)?;
-        self.0[slot % SLOTS] = position(address, servers)?;
+        self.0[slot % SLOTS] = position(address, servers);
         Ok(true)
     }
 
@@ -59,9 +64,12 @@ impl Slots {
     }
 }
 
-fn position(address: &str, servers: &[String]) -> io::Result<usize> {
-    let position = servers.iter().position(|server| server == address);
-    position.map_or_else(|| fail(format!("{address} is not in the cluster")), Ok)
+fn position(address: &str, servers: &mut Vec<String>) -> usize {
+    let known = servers.iter().position(|server| server == address);
+    known.unwrap_or_else(|| {
+        servers.push(address.to_owned());
+        servers.len() - 1
+    })
 }
 
 #[cfg(test)]
@@ -76,10 +84,10 @@ mod tests {
 
     #[test]
     fn a_redirect_moves_one_slot() {
-        let servers = ["a:1".to_owned(), "b:1".to_owned()];
-        let mut slots = Slots::new(&Value::Array(Vec::new()), &servers).unwrap();
-        assert!(!slots.follow("CLUSTERDOWN down", &servers).unwrap());
-        assert!(slots.follow("MOVED 7 b:1", &servers).unwrap());
+        let (mut slots, mut servers) = (Slots(vec![0; SLOTS]), vec!["a:1".to_owned()]);
+        assert!(!slots.follow("CLUSTERDOWN down", &mut servers).unwrap());
+        assert!(slots.follow("MOVED 7 b:1", &mut servers).unwrap());
+        assert_eq!(servers, ["a:1", "b:1"]);
         assert_eq!([6, 7, 8].map(|slot| slots.server(slot)), [0, 1, 0]);
     }
 }

@@ -1,7 +1,7 @@
 //! An open-loop client of a cluster.
 //!
 //! Requests are due at a fixed rate, whatever the servers do, and each latency counts from then.
-//! Like a cluster client of Valkey it follows `MOVED`, reloads the slots, and sends a request
+//! As a cluster client it follows `MOVED`, reloads the slots, and sends a request
 //! again when its connection breaks.
 
 use std::collections::VecDeque;
@@ -12,7 +12,7 @@ use hypercache_perf::chance::{Random, Zipf};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::latencies::{Latencies, TIMEOUT};
-use crate::faults::{KEYS, VALUE_BYTES, key};
+use crate::faults::{FAULTY, KEYS, VALUE_BYTES, key};
 use crate::resp::{Connection, Value, request};
 use crate::slots::{Slots, slot};
 
@@ -22,7 +22,7 @@ const POOL: usize = 16;
 /// How long to wait before asking again after a connection broke.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// How often to reload Valkey's slots.
+/// How often to reload the slots.
 const RELOAD: Duration = Duration::from_millis(100);
 
 const COUNTERS: usize = 1_000;
@@ -106,14 +106,29 @@ pub struct Schedule {
 pub struct Report {
     /// For each of [`Command::ALL`].
     pub latencies: [Latencies; 4],
+    /// The same in two parts: of requests that first went to the [`FAULTY`] server, and of the others.
+    pub through_faulty: [Latencies; 4],
+    pub through_others: [Latencies; 4],
     /// How late the client itself was with each request.
     pub sent_late: Latencies,
     pub hits: usize,
     pub first_error: Option<String>,
 }
 
+impl Report {
+    /// Where a request counts: among all, and in its part.
+    fn places(&mut self, request: &Request) -> [&mut Latencies; 2] {
+        let part = match request.first_server {
+            Some(FAULTY) => &mut self.through_faulty,
+            _ => &mut self.through_others,
+        };
+        [&mut self.latencies, part].map(|all| &mut all[request.command as usize])
+    }
+}
+
 struct Request {
     command: Command,
+    first_server: Option<usize>,
     due: Instant,
     /// How many of its parts have no reply yet.
     open_parts: usize,
@@ -139,7 +154,9 @@ pub struct Client {
     servers: Vec<String>,
     routing: Routing,
     schedule: Schedule,
-    /// [`POOL`] for each server.
+    /// Chooses the requests.
+    pub seed: u64,
+    /// [`POOL`] for each server that was asked, and for those before it.
     links: Vec<Link>,
     requests: Vec<Request>,
     open_requests: usize,
@@ -151,7 +168,8 @@ pub struct Client {
 impl Client {
     pub fn new(servers: Vec<String>, routing: Routing, schedule: Schedule) -> Self {
         Self {
-            links: Vec::from_iter((0..servers.len() * POOL).map(|_| Link::default())),
+            links: Vec::new(),
+            seed: 0,
             servers,
             routing,
             schedule,
@@ -169,7 +187,7 @@ impl Client {
         let interval = Duration::from_secs(1) / self.schedule.per_second;
         // The kernel would otherwise wake this thread up to 50 us late.
         rustix::thread::set_current_timer_slack(1.try_into().ok())?;
-        let (mut mix, mut due, mut reload) = (Mix::new(0), start, start);
+        let (mut mix, mut due, mut reload) = (Mix::new(self.seed), start, start);
         loop {
             let now = Instant::now();
             while due <= now && due < end {
@@ -196,7 +214,7 @@ impl Client {
 
     fn begin(&mut self, (command, words): (Command, Vec<String>), due: Instant) {
         let parts = match (&self.routing, command) {
-            // Valkey Cluster refuses an MGET across slots, so its clients ask for each key.
+            // Valkey Cluster refuses an MGET across slots, so cluster clients ask for each key.
             (Routing::BySlot(_), Command::Mget) => {
                 let keys = words[1..].iter();
                 Vec::from_iter(keys.map(|key| (slot(key), request(&["GET", key]))))
@@ -206,6 +224,7 @@ impl Client {
         let request = Some(self.requests.len());
         self.requests.push(Request {
             command,
+            first_server: None,
             due,
             open_parts: parts.len(),
             has_error: false,
@@ -225,16 +244,21 @@ impl Client {
 
     /// Queues a part on a connection to its server, unless its request has timed out.
     fn send(&mut self, part: Part) {
-        let has_timed_out = |request: usize| self.requests[request].due.elapsed() > TIMEOUT;
-        if part.request.is_some_and(has_timed_out) {
-            return;
-        }
         self.turn += 1;
         let server = match (&self.routing, part.request) {
             (_, None) => 0,
             (Routing::RoundRobin(servers), _) => servers[self.turn % servers.len()],
             (Routing::BySlot(slots), _) => slots.server(part.slot),
         };
+        if let Some(request) = part.request {
+            let request = &mut self.requests[request];
+            request.first_server.get_or_insert(server);
+            if request.due.elapsed() > TIMEOUT {
+                return;
+            }
+        }
+        let links = self.links.len().max((server + 1) * POOL);
+        self.links.resize_with(links, Link::default);
         // The parts of one request share a connection, as a pipeline.
         let waits_behind = |index: &usize| match self.links[*index].awaited.back() {
             Some(last) if last.request == part.request => 0,
@@ -287,8 +311,8 @@ impl Client {
     fn take(&mut self, (part, reply): (Part, Value)) -> io::Result<()> {
         if let Routing::BySlot(slots) = &mut self.routing {
             match &reply {
-                _ if part.request.is_none() => return slots.update(&reply, &self.servers),
-                Value::Error(error) if slots.follow(error, &self.servers)? => {
+                _ if part.request.is_none() => return slots.update(&reply, &mut self.servers),
+                Value::Error(error) if slots.follow(error, &mut self.servers)? => {
                     self.send(part);
                     return Ok(());
                 }
@@ -304,10 +328,12 @@ impl Client {
         request.open_parts -= 1;
         self.open_requests -= usize::from(request.open_parts == 0);
         if request.open_parts == 0 && is_measured {
-            let latencies = &mut self.report.latencies[request.command as usize];
-            match request.has_error {
-                true => latencies.errors += 1,
-                false => latencies.record(request.due.elapsed()),
+            let latency = request.due.elapsed();
+            for latencies in self.report.places(request) {
+                match request.has_error {
+                    true => latencies.errors += 1,
+                    false => latencies.record(latency),
+                }
             }
             let is_hit = request.command == Command::Get && matches!(reply, Value::Text(_));
             self.report.hits += usize::from(is_hit);
@@ -318,7 +344,9 @@ impl Client {
     fn finish(mut self) -> Report {
         for request in &self.requests {
             if request.open_parts > 0 && request.due >= self.schedule.measured_from {
-                self.report.latencies[request.command as usize].timeouts += 1;
+                for latencies in self.report.places(request) {
+                    latencies.timeouts += 1;
+                }
             }
         }
         self.report
@@ -447,6 +475,24 @@ mod tests {
         let ago = TIMEOUT - Duration::from_millis(100);
         let report = run(vec![silent], Routing::RoundRobin(vec![0]), ago);
         assert_eq!(total(&report, |one| one.timeouts), 200);
+    }
+
+    #[test]
+    fn clients_of_the_faulty_node_count_apart() {
+        let mut servers = vec![server(succeed); FAULTY];
+        servers.push(server(|_| Some("-ERR no\r\n".to_owned())));
+        let report = run(
+            servers,
+            Routing::RoundRobin(vec![0, FAULTY]),
+            Duration::ZERO,
+        );
+        let failed = |part: &[Latencies]| part.iter().map(Latencies::failed).sum::<usize>();
+        let parts = [
+            &report.latencies,
+            &report.through_faulty,
+            &report.through_others,
+        ];
+        assert_eq!(parts.map(|part| failed(part)), [100, 100, 0]);
     }
 
     #[test]

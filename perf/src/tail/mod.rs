@@ -10,13 +10,15 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use hypercache_perf::{fail, in_parallel, joined};
+use hypercache_perf::{in_parallel, joined};
 
 use crate::cases::{name_of, seconds};
 use crate::faults::{Fault, FullCluster, System};
-use crate::report::{Table, Targets, figure};
+use crate::report::{Rounds, Table, Targets, figure};
 use crate::resp::{Connection, Value, request};
+use crate::valkey_cluster;
 use client::{Client, Command, Mix, Report, Routing, Schedule};
+use latencies::Latencies;
 
 /// How long the load runs before the fault and the measurement begin.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -46,12 +48,60 @@ pub struct Options {
     /// Requests per second, in equal parts GET, SET, INCR and MGET
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
     rate: u32,
-    /// Also send requests to hypercache's faulty node, as if its clients knew nothing of the fault
+    /// How often to measure. Tables have the medians, and the picture a median run
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    runs: u32,
+    /// Give the faulty node no plain clients
     #[arg(long)]
-    through_all: bool,
+    avoid_faulty: bool,
+    /// Also send as much as the nodes answer, and count hedges
+    #[arg(long)]
+    overload: bool,
     /// Also draw the results into this SVG file
     #[arg(long)]
     picture: Option<PathBuf>,
+}
+
+/// The clients whose requests make a row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Clients {
+    Plain,
+    PlainOfOthers,
+    PlainOfFaulty,
+    Cluster,
+    Valkey,
+}
+
+impl Clients {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "hypercache, all plain clients",
+            Self::PlainOfOthers => "hypercache, plain clients of the other four nodes",
+            Self::PlainOfFaulty => "hypercache, plain clients of the faulty node",
+            Self::Cluster => "hypercache, all cluster clients",
+            Self::Valkey => "Valkey Cluster, all clients",
+        }
+    }
+
+    fn system(self) -> System {
+        match self {
+            Self::Plain | Self::PlainOfOthers | Self::PlainOfFaulty => System::Hypercache,
+            Self::Cluster => System::HypercacheCluster,
+            Self::Valkey => System::Valkey,
+        }
+    }
+}
+
+impl Options {
+    fn clients(&self) -> Vec<Clients> {
+        let mut all = vec![Clients::PlainOfOthers];
+        if !self.avoid_faulty {
+            all.extend([Clients::PlainOfFaulty, Clients::Plain]);
+        }
+        all.extend([Clients::Cluster, Clients::Valkey]);
+        all.retain(|clients| self.systems.contains(&clients.system()));
+        all
+    }
 }
 
 /// One system under one fault.
@@ -61,56 +111,69 @@ struct Run {
     report: Report,
 }
 
+/// All runs, in the order in which they were measured.
+struct Runs(Vec<Run>);
+
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
-    if options.systems.contains(&System::Valkey) && !crate::peer::is_installed("valkey-server") {
-        return fail(
-            "valkey-server is not installed: use ./perf/with-peers or --systems hypercache",
-        );
+    if options.systems.contains(&System::Valkey) {
+        valkey_cluster::check_installed()?;
     }
-    let (mut runs, mut notes) = (Vec::new(), Table::default());
-    println!(
-        "\n| fault | system | command | p50 ms | p90 | p99 | p99.9 | max | requests | errors | timeouts |"
-    );
-    println!("|{}", "---|".repeat(11));
-    for &fault in &options.faults {
+    let (mut runs, mut notes) = (Runs(Vec::new()), Table::default());
+    for _ in 0..options.runs {
         for &system in &options.systems {
-            let run = measure(system, fault, options, &mut notes)?;
-            run.print();
-            runs.push(run);
+            runs.0.extend(measure_faults(system, options, &mut notes)?);
         }
     }
+    if options.overload {
+        overload(&FullCluster::start(System::Hypercache)?, &mut notes)?;
+    }
+    runs.print(options);
     print!("{notes}");
-    for run in &runs {
+    for run in &runs.0 {
         if let Some(error) = &run.report.first_error {
             println!("\nThe first error of {}: {error}", run.name());
         }
     }
     if let Some(path) = &options.picture {
-        let nodes = match options.through_all {
-            true => "all its nodes",
-            false => "its healthy nodes",
-        };
-        let caption = format!(
-            "{} requests/s for {:?} from the onset. hypercache is asked through {nodes}, Valkey at each key's primary.",
-            options.rate, options.seconds
-        );
-        std::fs::write(path, plot::svg(&runs, &caption))?;
+        std::fs::write(path, runs.picture(options))?;
     }
-    if !options.through_all {
-        judge(&runs, &notes, targets);
+    if options.systems.contains(&System::Hypercache) {
+        judge(&runs, &notes, &options.faults, targets);
     }
     Ok(())
 }
 
-/// Runs the load on a new cluster, and adds a row to `notes`.
-fn measure(system: System, fault: Fault, options: &Options, notes: &mut Table) -> io::Result<Run> {
-    let mut full = FullCluster::start(system)?;
-    let routing = match &full.slots {
-        Some(slots) => Routing::BySlot(slots.clone()),
-        None if options.through_all => Routing::RoundRobin((0..full.addresses.len()).collect()),
-        None => Routing::RoundRobin(full.healthy_nodes()),
+/// Measures each fault once, on a cluster that has had none.
+fn measure_faults(system: System, options: &Options, notes: &mut Table) -> io::Result<Vec<Run>> {
+    let (mut runs, mut unharmed) = (Vec::new(), None);
+    for &fault in &options.faults {
+        let mut full = match unharmed.take() {
+            Some(full) => full,
+            None => FullCluster::start(system)?,
+        };
+        let run = measure(&mut full, fault, options, notes)?;
+        let p99 = run.report.latencies[Command::Get as usize].ms(99.0);
+        eprintln!("{}: p99 of all GETs, ms: {}", run.name(), cell(p99));
+        runs.push(run);
+        unharmed = (fault == Fault::Healthy).then_some(full);
+    }
+    Ok(runs)
+}
+
+/// Runs the load, and adds a row to `notes`.
+fn measure(
+    full: &mut FullCluster,
+    fault: Fault,
+    options: &Options,
+    notes: &mut Table,
+) -> io::Result<Run> {
+    let (system, (servers, slots)) = (full.system, full.servers()?);
+    let routing = match slots {
+        Some(slots) => Routing::BySlot(slots),
+        None if options.avoid_faulty => Routing::RoundRobin(full.healthy_nodes()),
+        None => Routing::RoundRobin((0..servers.len()).collect()),
     };
-    let hedges = (system == System::Hypercache).then(|| Hedges::read(&full));
+    let hedges = (system != System::Valkey).then(|| Hedges::read(full));
     let hedges = hedges.transpose()?;
     let start = Instant::now();
     let schedule = Schedule {
@@ -119,7 +182,9 @@ fn measure(system: System, fault: Fault, options: &Options, notes: &mut Table) -
         measured_from: start + WARM_UP,
         end: start + WARM_UP + options.seconds,
     };
-    let client = Client::new(full.addresses.clone(), routing, schedule);
+    let mut client = Client::new(servers, routing, schedule);
+    // A cluster that got the same requests before would have all their keys, and evict nothing.
+    client.seed = fault as u64;
     let report = thread::scope(|scope| {
         let client = scope.spawn(|| client.run());
         sleep(WARM_UP);
@@ -137,10 +202,7 @@ fn measure(system: System, fault: Fault, options: &Options, notes: &mut Table) -
     let late = run.report.sent_late.ms(99.0);
     notes.push(&run.name(), "sent late, p99 ms", late);
     if let Some(before) = hedges {
-        notes.push(&run.name(), HEDGED, before.percent_since(&full)?);
-        if fault == Fault::Healthy {
-            overload(&full, notes)?;
-        }
+        notes.push(&run.name(), HEDGED, before.percent_since(full)?);
     }
     Ok(run)
 }
@@ -194,51 +256,202 @@ impl Run {
         format!("{}, {}", name_of(&self.fault), name_of(&self.system))
     }
 
-    fn print(&self) {
-        let (fault, system) = (name_of(&self.fault), name_of(&self.system));
-        for (command, latencies) in Command::ALL.iter().zip(&self.report.latencies) {
-            let cells =
-                [50.0, 90.0, 99.0, 99.9, 100.0].map(|percent| match latencies.ms(percent) {
-                    f64::INFINITY => "failed".to_owned(),
-                    ms => figure(ms),
-                });
-            let (command, cells) = (command.name(), cells.join(" | "));
-            let (count, errors, timeouts) =
-                (latencies.count(), latencies.errors, latencies.timeouts);
-            println!(
-                "| {fault} | {system} | {command} | {cells} | {count} | {errors} | {timeouts} |"
+    fn of(&self, clients: Clients, command: Command) -> &Latencies {
+        let part = match clients {
+            Clients::PlainOfOthers => &self.report.through_others,
+            Clients::PlainOfFaulty => &self.report.through_faulty,
+            Clients::Plain | Clients::Cluster | Clients::Valkey => &self.report.latencies,
+        };
+        &part[command as usize]
+    }
+}
+
+impl Runs {
+    fn under(&self, fault: Fault, system: System) -> impl Iterator<Item = &Run> {
+        let runs = self.0.iter();
+        runs.filter(move |run| (run.fault, run.system) == (fault, system))
+    }
+
+    /// A percentile of each run.
+    fn ms(&self, fault: Fault, clients: Clients, command: Command, percent: f64) -> Rounds {
+        let runs = self.under(fault, clients.system());
+        Rounds(
+            runs.map(|run| run.of(clients, command).ms(percent))
+                .collect(),
+        )
+    }
+
+    /// The p99 of each run, to that of the healthy run before it. Empty if either was left out.
+    fn growth(&self, fault: Fault, clients: Clients, command: Command) -> Rounds {
+        let [faulty, healthy] =
+            [fault, Fault::Healthy].map(|one| self.ms(one, clients, command, 99.0));
+        Rounds(
+            std::iter::zip(faulty.0, healthy.0)
+                .map(|(p99, healthy)| p99 / healthy)
+                .collect(),
+        )
+    }
+
+    /// The run to draw. `healthy` and `slow` are the pair whose ratio is the median. Any other is the
+    /// run with the median p99. Both go by GET.
+    fn median(&self, fault: Fault, system: System) -> Option<&Run> {
+        let clients = match system {
+            System::Hypercache => Clients::PlainOfOthers,
+            System::HypercacheCluster => Clients::Cluster,
+            System::Valkey => Clients::Valkey,
+        };
+        let growth = self.growth(Fault::Slow, clients, Command::Get);
+        let figures = match fault {
+            Fault::Healthy | Fault::Slow if !growth.0.is_empty() => growth,
+            _ => self.ms(fault, clients, Command::Get, 99.0),
+        };
+        let median = figures.median();
+        let place = figures
+            .0
+            .iter()
+            .position(|one| one.total_cmp(&median).is_eq());
+        self.under(fault, system).nth(place?)
+    }
+
+    fn picture(&self, options: &Options) -> String {
+        let mut drawn = Vec::new();
+        for &fault in &options.faults {
+            drawn.extend(
+                options
+                    .systems
+                    .iter()
+                    .filter_map(|&system| self.median(fault, system)),
             );
+        }
+        let mut clients = options.clients();
+        // Its two parts are drawn.
+        clients.retain(|&clients| clients != Clients::Plain);
+        let Options {
+            rate,
+            seconds,
+            runs,
+            ..
+        } = options;
+        let which = match runs {
+            1 => "One run".to_owned(),
+            _ => format!("The median of {runs} runs"),
+        };
+        let caption = format!(
+            "Lines run from p50 to p99.9. The dot and the number are p99. A request fails after 2 s.\n\
+             {which}: {rate} requests/s for {seconds:?} from the onset. hypercache has five nodes, Valkey three primaries."
+        );
+        plot::svg(&drawn, &clients, &caption)
+    }
+
+    /// Prints medians, and the sums of the counts.
+    fn print(&self, options: &Options) {
+        println!(
+            "\n| fault | clients | command | p50 ms | p90 | p99 | p99.9 | max | p99 to healthy | requests | errors | timeouts |"
+        );
+        println!("|{}", "---|".repeat(12));
+        for &fault in &options.faults {
+            for clients in options.clients() {
+                for command in Command::ALL {
+                    println!("| {} |", self.row(fault, clients, command).join(" | "));
+                }
+            }
+        }
+    }
+
+    fn row(&self, fault: Fault, clients: Clients, command: Command) -> Vec<String> {
+        let mut cells = vec![
+            name_of(&fault),
+            clients.name().into(),
+            command.name().into(),
+        ];
+        let percentiles = [50.0, 90.0, 99.0, 99.9, 100.0];
+        cells.extend(
+            percentiles.map(|percent| cell(self.ms(fault, clients, command, percent).median())),
+        );
+        let growth = self.growth(fault, clients, command);
+        cells.push(
+            match fault != Fault::Healthy && growth.median().is_finite() {
+                true => growth.to_string(),
+                false => String::new(),
+            },
+        );
+        let counts: [fn(&Latencies) -> usize; 3] =
+            [Latencies::count, |one| one.errors, |one| one.timeouts];
+        cells.extend(counts.map(|count| {
+            let runs = self.under(fault, clients.system());
+            runs.map(|run| count(run.of(clients, command)))
+                .sum::<usize>()
+                .to_string()
+        }));
+        cells
+    }
+}
+
+fn cell(ms: f64) -> String {
+    match ms {
+        f64::INFINITY => "failed".to_owned(),
+        ms => figure(ms),
+    }
+}
+
+/// The targets are for plain clients of the healthy nodes: the others wait for the faulty one.
+fn judge(runs: &Runs, notes: &Table, faults: &[Fault], targets: &mut Targets) {
+    let clients = Clients::PlainOfOthers;
+    let healthy = runs.under(Fault::Healthy, System::Hypercache).next();
+    if let Some(healthy) = healthy {
+        targets.figure_at_most(notes, &healthy.name(), HEDGED, HEDGED_PERCENT_MAX);
+    }
+    for &fault in faults {
+        let name = format!("{}, plain clients of the other nodes", name_of(&fault));
+        let all = runs.under(fault, System::Hypercache);
+        let all = Vec::from_iter(all.flat_map(|run| &run.report.through_others));
+        let failed: usize = all.iter().map(|one| one.failed()).sum();
+        targets.at_most(&format!("{name}: failed requests"), failed as f64, 0.0);
+        if !matches!(fault, Fault::Slow | Fault::Frozen) {
+            continue;
+        }
+        let slowest = all.iter().map(|one| one.ms(100.0)).fold(0.0, f64::max);
+        targets.at_most(
+            &format!("{name}: slowest request, ms"),
+            slowest,
+            LATENCY_MAX_MS,
+        );
+        if healthy.is_none() {
+            continue;
+        }
+        for command in Command::ALL {
+            let what = format!("{name}: p99 of {}, to healthy", command.name());
+            let growth = runs.growth(fault, clients, command).median();
+            targets.at_most(&what, growth, P99_GROWTH_MAX);
         }
     }
 }
 
-fn judge(runs: &[Run], notes: &Table, targets: &mut Targets) {
-    let ours = || runs.iter().filter(|run| run.system == System::Hypercache);
-    let healthy = ours().find(|run| run.fault == Fault::Healthy);
-    if let Some(healthy) = healthy {
-        targets.figure_at_most(notes, &healthy.name(), HEDGED, HEDGED_PERCENT_MAX);
-    }
-    for run in ours() {
-        let (fault, latencies) = (name_of(&run.fault), &run.report.latencies);
-        let failed: usize = latencies.iter().map(|one| one.failed()).sum();
-        targets.at_most(&format!("{fault}: failed requests"), failed as f64, 0.0);
-        if !matches!(run.fault, Fault::Slow | Fault::Frozen) {
-            continue;
-        }
-        let slowest = latencies
-            .iter()
-            .map(|one| one.ms(100.0))
-            .fold(0.0, f64::max);
-        targets.at_most(
-            &format!("{fault}: slowest request, ms"),
-            slowest,
-            LATENCY_MAX_MS,
-        );
-        let Some(healthy) = healthy else { continue };
-        for command in Command::ALL {
-            let p99 = |run: &Run| run.report.latencies[command as usize].ms(99.0);
-            let what = format!("{fault}: p99 of {}, to healthy", command.name());
-            targets.at_most(&what, p99(run) / p99(healthy), P99_GROWTH_MAX);
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_drawn_pair_has_the_median_ratio() {
+        let run = |fault, ms| {
+            let mut report = Report::default();
+            report.latencies[Command::Get as usize].record(Duration::from_millis(ms));
+            let system = System::Valkey;
+            Run {
+                system,
+                fault,
+                report,
+            }
+        };
+        // The ratios are 0.5, 10 and 2. Neither figure of the last run is a median itself.
+        let pairs = [(2, 1), (1, 10), (6, 12)].into_iter();
+        let runs = pairs
+            .flat_map(|(healthy, slow)| [run(Fault::Healthy, healthy), run(Fault::Slow, slow)]);
+        let runs = Runs(runs.collect());
+        let drawn = [Fault::Healthy, Fault::Slow].map(|fault| {
+            let run = runs.median(fault, System::Valkey).unwrap();
+            run.of(Clients::Valkey, Command::Get).ms(99.0)
+        });
+        assert_eq!(drawn, [6.0, 12.0]);
     }
 }

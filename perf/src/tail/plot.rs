@@ -1,9 +1,9 @@
-//! The latencies of all runs as an SVG picture: a panel for each command, a row for each fault.
+//! The latencies of some runs as an SVG picture: a panel for each command, a row for each fault.
 
-use super::Run;
 use super::client::Command;
 use super::latencies::{Latencies, TIMEOUT};
-use crate::faults::{Fault, System};
+use super::{Clients, Run};
+use crate::faults::Fault;
 
 const COMMANDS: [Command; 3] = [Command::Get, Command::Set, Command::Incr];
 
@@ -12,32 +12,45 @@ const AXIS_MIN_MS: f64 = 0.03;
 
 /// Sizes in pixels.
 const LEFT: f64 = 120.0;
-const TOP: f64 = 84.0;
+const TOP: f64 = 100.0;
 const AXIS: f64 = 170.0;
 const PANEL: f64 = AXIS + 90.0;
-const ROW: f64 = 44.0;
 const LINE: f64 = 15.0;
 
-pub fn svg(runs: &[Run], caption: &str) -> String {
+/// Draws one run of each system and fault.
+pub fn svg(runs: &[&Run], clients: &[Clients], caption: &str) -> String {
     let mut faults = Vec::from_iter(runs.iter().map(|run| run.fault));
     faults.dedup();
-    let bottom = TOP + ROW * faults.len() as f64;
-    let (width, height) = (LEFT + PANEL * COMMANDS.len() as f64, bottom + 50.0);
+    let row_height = LINE * (clients.len() + 1) as f64;
+    let bottom = TOP + row_height * faults.len() as f64;
+    let width = LEFT + PANEL * COMMANDS.len() as f64;
+    let height = bottom + 35.0 + LINE * caption.lines().count() as f64;
     let mut svg = format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' \
          font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
     let title = "Latency when one node has a fault: further left is better";
     svg += &text(LEFT, 22.0, "font-size='15' font-weight='bold'", title);
-    let key = "Lines run from p50 to p99.9. The dot and the number are p99.";
-    svg += &text(LEFT + 220.0, 44.0, "fill='#57606a'", key);
-    svg += &text(LEFT, height - 10.0, "fill='#57606a'", caption);
-    for (x, system) in [(LEFT, System::Hypercache), (LEFT + 100.0, System::Valkey)] {
-        let (name, color) = style(system);
-        svg += &text(x, 44.0, &format!("fill='{color}' font-weight='bold'"), name);
+    for (number, line) in caption.lines().enumerate() {
+        svg += &text(
+            LEFT,
+            bottom + 40.0 + LINE * number as f64,
+            "fill='#57606a'",
+            line,
+        );
+    }
+    for (number, &clients) in clients.iter().enumerate() {
+        let (x, y) = (
+            LEFT + 370.0 * (number / 2) as f64,
+            44.0 + 16.0 * (number % 2) as f64,
+        );
+        let style = format!("fill='{}' font-weight='bold'", color(clients));
+        svg += &text(x, y, &style, clients.name());
     }
     for (row, &fault) in faults.iter().enumerate() {
-        let y = TOP + ROW * (row as f64 + 0.5) + 4.0;
+        let top = TOP + row_height * row as f64;
+        svg += &format!("<path d='M12 {top}H{}' stroke='#eaeef2'/>\n", width - 12.0);
+        let y = top + row_height / 2.0 + 4.0;
         svg += &text(LEFT - 12.0, y, "text-anchor='end'", label(fault));
     }
     for (column, command) in COMMANDS.into_iter().enumerate() {
@@ -46,19 +59,24 @@ pub fn svg(runs: &[Run], caption: &str) -> String {
         svg += &grid(left, bottom);
         for run in runs {
             let row = faults.iter().position(|&fault| fault == run.fault);
-            let middle = TOP + ROW * (row.unwrap_or_default() as f64 + 0.5);
-            let y = middle + LINE * (run.system as usize as f64 - 0.5);
-            let latencies = &run.report.latencies[command as usize];
-            svg += &range(left, y, latencies, style(run.system).1);
+            let top = TOP + row_height * row.unwrap_or_default() as f64;
+            for (line, &clients) in (1..).zip(clients) {
+                if clients.system() == run.system {
+                    let (y, latencies) = (top + LINE * f64::from(line), run.of(clients, command));
+                    svg += &range(left, y, latencies, color(clients));
+                }
+            }
         }
     }
     svg + "</svg>\n"
 }
 
-fn style(system: System) -> (&'static str, &'static str) {
-    match system {
-        System::Hypercache => ("hypercache", "#1f6feb"),
-        System::Valkey => ("Valkey Cluster", "#bc4c00"),
+fn color(clients: Clients) -> &'static str {
+    match clients {
+        Clients::Plain | Clients::PlainOfOthers => "#1f6feb",
+        Clients::PlainOfFaulty => "#8250df",
+        Clients::Cluster => "#1a7f37",
+        Clients::Valkey => "#bc4c00",
     }
 }
 

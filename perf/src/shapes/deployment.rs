@@ -1,0 +1,148 @@
+//! The clusters that are compared, started and filled.
+
+use std::io;
+
+use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
+
+use crate::faults::{System, check_full};
+use crate::files::Folder;
+use crate::load::{Awareness, Load};
+use crate::protocol::Protocol;
+use crate::redis_commands::RedisCommand;
+use crate::slots::Slots;
+use crate::valkey_cluster;
+
+/// Copies of each key: hypercache's default, and in Valkey a primary with two replicas.
+pub const COPIES: usize = 3;
+
+/// The memory for items of a full node. Valkey has a process for each copy, with a third of it.
+const FULL_BYTES: usize = 16 << 20;
+
+/// About what an item takes beyond its value.
+const ITEM_BYTES: usize = 50;
+
+const COUNTERS: usize = 10_000;
+
+/// Keys are stored in so many parts.
+const PARTS: usize = 8;
+
+/// Twice as many keys as so many full nodes have room for.
+pub fn keys_to_fill(nodes: usize, value_bytes: usize) -> usize {
+    2 * nodes * FULL_BYTES / COPIES / (value_bytes + ITEM_BYTES)
+}
+
+/// The keys of `INCR`, which follow those of the values.
+pub fn counters(values: &Load) -> std::ops::Range<usize> {
+    values.keys.end..values.keys.end + COUNTERS
+}
+
+/// A cluster that has the keys.
+pub struct Deployment {
+    pub system: System,
+    pub cluster: Cluster,
+    /// Where its Redis clients connect.
+    addresses: Vec<String>,
+    _files: Folder,
+}
+
+impl Deployment {
+    /// Starts on all CPUs, which is quicker. If `values` may miss, the nodes are full.
+    pub fn start(system: System, nodes: usize, cores: usize, values: &Load) -> io::Result<Self> {
+        let started = match system {
+            System::Valkey => Self::valkey(nodes, values.may_miss)?,
+            _ => Self::hypercache(system, nodes, cores, values.may_miss)?,
+        };
+        started.fill(values).map(|()| started)
+    }
+
+    fn hypercache(system: System, nodes: usize, cores: usize, is_full: bool) -> io::Result<Self> {
+        let (cores, memory) = (cores.to_string(), FULL_BYTES.to_string());
+        // No node has a CPU to itself.
+        let mut settings = vec![("CORES", &*cores), ("PIN_CORES", "false")];
+        settings.extend(is_full.then_some(("MEMORY_LIMIT", &*memory)));
+        let mut cluster = Cluster::new(nodes, EVERY_CPU, &settings)?;
+        cluster.all_protocols = true;
+        cluster.cluster_mode = system == System::HypercacheCluster;
+        let cluster = cluster.launch_all(&this_build()?)?;
+        cluster.await_rebalance(0.0)?;
+        let addresses = Vec::from_iter(cluster.addresses.iter().map(|node| match system {
+            System::HypercacheCluster => node.redis_cluster.clone(),
+            _ => node.redis.clone(),
+        }));
+        if cluster.cluster_mode {
+            await_map(&addresses)?;
+        }
+        Ok(Self {
+            system,
+            cluster,
+            addresses,
+            _files: Folder::new(),
+        })
+    }
+
+    fn valkey(primaries: usize, is_full: bool) -> io::Result<Self> {
+        let (mut cluster, files) = (
+            Cluster::new(COPIES * primaries, EVERY_CPU, &[])?,
+            Folder::new(),
+        );
+        let mut addresses = cluster.targets();
+        for (node, address) in addresses.iter().enumerate() {
+            cluster.spawn(node, &mut valkey_cluster::server(address, &files)?)?;
+        }
+        valkey_cluster::form(&addresses, primaries)?;
+        addresses.truncate(primaries);
+        if is_full {
+            let limit = |primary: &String| valkey_cluster::limit(primary, FULL_BYTES / COPIES);
+            addresses.iter().try_for_each(limit)?;
+        }
+        Ok(Self {
+            system: System::Valkey,
+            cluster,
+            addresses,
+            _files: files,
+        })
+    }
+
+    /// Stores the most popular keys last, so that a full cluster has those, and then the counters.
+    fn fill(&self, values: &Load) -> io::Result<()> {
+        let mut load = self.aim(values);
+        for part in (0..PARTS).rev() {
+            let [first, end] = [part, part + 1].map(|part| part * values.keys.end / PARTS);
+            load.store(first..end, None)?;
+        }
+        load.command = Some(RedisCommand::Incr);
+        load.store(counters(values), None)?;
+        match self.system {
+            _ if !values.may_miss => Ok(()),
+            System::Valkey => valkey_cluster::check_full(&self.addresses),
+            _ => check_full(&self.cluster),
+        }
+    }
+
+    /// The same load from this cluster's Redis clients.
+    pub fn aim(&self, load: &Load) -> Load {
+        Load {
+            pids: self.cluster.pids(),
+            targets: self.addresses.clone(),
+            protocol: Protocol::Resp,
+            awareness: match self.system {
+                System::Hypercache => Awareness::None,
+                System::HypercacheCluster | System::Valkey => Awareness::Slots,
+            },
+            ..load.clone()
+        }
+    }
+}
+
+/// Waits until all nodes announce the same map, and all are in it.
+fn await_map(seeds: &[String]) -> io::Result<()> {
+    let host = |address: &String| address.split(':').next().map(str::to_owned);
+    await_that("all nodes are in the slot map", || {
+        let mut shards = Vec::new();
+        let maps = seeds.iter().map(|seed| Slots::ask(seed, &mut shards));
+        let mut maps = maps.collect::<io::Result<Vec<_>>>()?;
+        maps.dedup();
+        let is_named = |seed| shards.iter().any(|shard| host(shard) == host(seed));
+        Ok(maps.len() == 1 && seeds.iter().all(is_named))
+    })
+}
