@@ -7,12 +7,13 @@ import socket
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 from browser import FAILED, FLAGS, REFUSED, SHOTS, UNREACHED, is_legible, tab_through, until, visit
 from nodes import GUARD_S, MANAGEMENT, PEERS, REDIS, Cluster
 from playwright.sync_api import expect, sync_playwright
-from surroundings import HOT_KEY, Shop, port_forward, put, tls_settings
+from surroundings import HOT_KEY, Shop, SteadyShop, port_forward, put, tls_settings
 
 BINARY, CHROMIUM, EARLIER_RELEASE = sys.argv[1], sys.argv[2], sys.argv[4]
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -140,12 +141,6 @@ def inspects_a_hot_key(page):
     page.get_by_role("button", name=HOT_KEY, exact=True).click()
     expect(region(page, "Value")).to_have_text("p" * 6000)
     expect(page.locator("#item")).to_contain_text(re.compile(r"Owners\s*n\d, n\d, n\d.*Expires\s*in \d+\u202fmin"))
-
-
-def poses_for_the_docs(page):
-    """Takes the picture that docs/dashboard.png is a copy of."""
-    bottom = region(page, "Hot keys").evaluate("node => node.getBoundingClientRect().bottom + scrollY")
-    page.screenshot(path=SHOTS / "dashboard.png", full_page=True, clip={"x": 0, "y": 0, "width": 1440, "height": bottom + 8})
 
 
 def keeps_keys_and_values_as_text(page, cluster):
@@ -351,7 +346,6 @@ def in_use(work, browser):
                 step(shows_the_load_of_other_members, page)
                 step(shows_who_uses_the_cache, page)
                 step(shows_the_use_of_quotas, page)
-                step(poses_for_the_docs, page)
                 step(inspects_a_hot_key, page)
                 step(is_legible, page, "healthy")
                 step(folds_the_internals_away, page)
@@ -578,6 +572,23 @@ def with_tokens_and_tls(work, browser):
                 step(shows_an_operator_everything, page)
 
 
+# The picture in the docs.
+
+
+def poses_for_the_docs(work, browser):
+    """Five nodes under a steady load, for the minute that the charts show."""
+    settings = {"HYPERCACHE_MEMORY_LIMIT": "32MiB", "HYPERCACHE_NAMESPACE_QUOTA": "search=4MiB", "HYPERCACHE_PIN_CORES": "false"}
+    with Cluster(BINARY, work, cores=[1] * 5, **settings) as cluster, ExitStack() as shops:
+        for node in cluster.processes:
+            shops.enter_context(SteadyShop(cluster, redis_node=node, http_node=node))
+        with visit(browser, cluster.page()) as (page, _):
+            page.wait_for_timeout(62_000)
+            expect(headline(page)).to_have_text("Healthy")
+            assert number(tile(page, "Errors").locator(".big").inner_text()) == 0, "the nodes answer with errors"
+            bottom = region(page, "Hot keys").evaluate("node => node.getBoundingClientRect().bottom + scrollY")
+            page.screenshot(path=SHOTS / "dashboard.png", full_page=True, clip={"x": 0, "y": 0, "width": 1440, "height": bottom + 8})
+
+
 def step(check, *args):
     began = time.monotonic()
     try:
@@ -598,6 +609,6 @@ with tempfile.TemporaryDirectory() as scratch, sync_playwright() as playwright:
     try:
         expect.set_options(timeout=GUARD_S * 1000)
         for scenario in sys.argv[5:] or SCENARIOS:
-            SCENARIOS[scenario](scratch, chromium)
+            (SCENARIOS | {"picture": poses_for_the_docs})[scenario](scratch, chromium)
     finally:
         chromium.close()

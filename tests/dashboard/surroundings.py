@@ -30,6 +30,12 @@ class Shop:
     """Until it is stopped, reads products over Redis from one node and keeps sessions over HTTP on another.
     It stores what it misses, and now and then sends a command that the nodes lack."""
 
+    PRODUCTS, PRODUCT_BYTES = 3000, 6000
+    # Products that are read together, and the seconds until the next ones.
+    BATCH, PAUSE = 200, 0.1
+    # The shares of batches that are followed by an increment, and by a command that the nodes lack.
+    COUNTED, REFUSED = 1, 0.5
+
     def __init__(self, cluster, redis_node, http_node):
         self.redis, self.http = cluster.address(redis_node, REDIS), cluster.address(http_node, API)
         self.ends = threading.Event()
@@ -46,7 +52,7 @@ class Shop:
             thread.join()
 
     def browse(self):
-        chance = random.Random(1)
+        chance = random.Random(self.redis.rsplit(".", 1)[1])
         host, port = self.redis.split(":")
         with socket.create_connection((host, port), GUARD_S) as connection, connection.makefile("rb") as replies:
             def send(requests):
@@ -58,15 +64,16 @@ class Shop:
                         replies.readline()
                 return lines
 
-            while not self.ends.wait(0.1):
-                keys = [f"product:{int(3000 ** chance.random())}" for _ in range(200)]
+            while not self.ends.wait(self.PAUSE):
+                keys = [f"product:{int(self.PRODUCTS ** chance.random())}" for _ in range(self.BATCH)]
                 missed = [key for key, reply in zip(keys, send([f"GET {key}" for key in keys]), strict=True)
                           if reply == b"$-1\r\n"]
-                refused = ["XADD orders * id 1"] if chance.random() < 0.5 else []
-                send([f"SET {key} {'p' * 6000} EX 600" for key in missed] + ["INCR views:today", *refused])
+                counted = ["INCR views:today"] if chance.random() < self.COUNTED else []
+                refused = ["XADD orders * id 1"] if chance.random() < self.REFUSED else []
+                send([f"SET {key} {'p' * self.PRODUCT_BYTES} EX 600" for key in missed] + counted + refused)
 
     def log_in(self):
-        chance = random.Random(2)
+        chance = random.Random(self.http.rsplit(".", 1)[1])
         with contextlib.closing(http.client.HTTPConnection(self.http, timeout=GUARD_S)) as connection:
             def status(method, path, body=None):
                 connection.request(method, path, body=body)
@@ -79,6 +86,14 @@ class Shop:
                 path = f"/v1/ns/{namespace}/cache/{prefix}:{int(400 ** chance.random())}"
                 if status("GET", path) == 404:
                     status("PUT", path + "?ttl=10m", b"s" * size)
+
+
+class SteadyShop(Shop):
+    """Reads one product at a time, of more than the nodes have room for, and sends nothing that they refuse."""
+
+    PRODUCTS, PRODUCT_BYTES = 30_000, 4000
+    BATCH, PAUSE = 1, 0.001
+    COUNTED, REFUSED = 0.02, 0
 
 
 def tls_settings(work):
