@@ -13,6 +13,9 @@ use crate::slots::SLOTS;
 
 const PROGRAM: &str = "valkey-server";
 
+/// Milliseconds between pings, which carry the nodes' roles. By default, 0, news can take 7.5 s.
+const PING_INTERVAL: &str = "cluster-ping-interval";
+
 /// The replication backlog of a primary whose room is limited. It counts as used memory, and by
 /// default grows to 10 MiB.
 const BACKLOG_BYTES: usize = 1 << 20;
@@ -41,6 +44,7 @@ pub fn form(addresses: &[String], primary_count: usize) -> io::Result<()> {
     let nodes = addresses.iter().map(|address| Connection::open(address));
     let mut nodes = nodes.collect::<io::Result<Vec<_>>>()?;
     for (number, node) in nodes.iter_mut().enumerate() {
+        node.ask(&["CONFIG", "SET", PING_INTERVAL, "500"])?;
         // With equal epochs the nodes would take seconds to settle on different ones.
         node.ask(&["CLUSTER", "SET-CONFIG-EPOCH", &(number + 1).to_string()])?;
         if number < primary_count {
@@ -78,7 +82,8 @@ pub fn form(addresses: &[String], primary_count: usize) -> io::Result<()> {
                 && replication.matches("state=online").count() == own_replicas)
         })?;
     }
-    Ok(())
+    let mut nodes = nodes.iter_mut();
+    nodes.try_for_each(|node| node.ask(&["CONFIG", "SET", PING_INTERVAL, "0"]).map(drop))
 }
 
 /// Gives an empty primary so many bytes for items.
