@@ -238,24 +238,34 @@ impl Load {
 
     /// Stores these keys, one after the other; so many a second, if told.
     pub fn store(&self, keys: Range<usize>, per_s: Option<u32>) -> io::Result<()> {
-        let mut writer = self.clone();
+        self.visit(keys, true, per_s)
+    }
+
+    /// Reads each of its keys once.
+    pub fn read_all(&self) -> io::Result<()> {
+        self.visit(self.keys.clone(), false, None)
+    }
+
+    fn visit(&self, keys: Range<usize>, put: bool, per_s: Option<u32>) -> io::Result<()> {
+        let mut plain = self.clone();
         if let Protocol::RespWait(_) = self.protocol {
-            writer.protocol = Protocol::Resp;
+            plain.protocol = Protocol::Resp;
         }
         if self.awareness != Awareness::Slots {
-            return writer.store_on_first(keys, per_s);
+            return plain.visit_on_first(keys, put, per_s);
         }
         self.shards(keys)?
             .into_iter()
             .try_for_each(|(shard, keys)| {
-                writer.targets = vec![shard];
-                writer.store_on_first(keys.into_iter(), per_s)
+                plain.targets = vec![shard];
+                plain.visit_on_first(keys.into_iter(), put, per_s)
             })
     }
 
-    fn store_on_first(
+    fn visit_on_first(
         &self,
         mut keys: impl ExactSizeIterator<Item = usize>,
+        put: bool,
         per_s: Option<u32>,
     ) -> io::Result<()> {
         let (mut pipeline, count, started) = (self.open()?, keys.len(), Instant::now());
@@ -268,7 +278,7 @@ impl Load {
             }
             let (mut bytes, left) = (Vec::new(), keys.len());
             let batch = keys.by_ref().take(batch);
-            batch.for_each(|key| self.write(key, true, &mut bytes));
+            batch.for_each(|key| self.write(key, put, &mut bytes));
             pipeline.ask(&bytes, left - keys.len())?;
         }
         Ok(())

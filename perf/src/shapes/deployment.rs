@@ -26,6 +26,10 @@ const COUNTERS: usize = 10_000;
 /// Keys are stored in so many parts.
 const PARTS: usize = 8;
 
+/// Owners tell each other of an item's first hits. With memory to spare that happens once, and only the
+/// first scenario would pay for it.
+const FIRST_READS: usize = 3;
+
 /// Twice as many keys as so many full nodes have room for.
 pub fn keys_to_fill(nodes: usize, value_bytes: usize) -> usize {
     2 * nodes * FULL_BYTES / COPIES / (value_bytes + ITEM_BYTES)
@@ -109,6 +113,9 @@ impl Deployment {
         for part in (0..PARTS).rev() {
             let [first, end] = [part, part + 1].map(|part| part * values.keys.end / PARTS);
             load.store(first..end, None)?;
+        }
+        if !values.may_miss {
+            (0..FIRST_READS).try_for_each(|_| load.read_all())?;
         }
         load.command = Some(RedisCommand::Incr);
         load.store(counters(values), None)?;

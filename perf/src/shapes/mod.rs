@@ -271,15 +271,8 @@ fn measure(scenario: &Load, running: &[Deployment], options: &Options) -> io::Re
         .rate
         .map(|rate| Duration::from_secs(LATENCIES_MIN.into()) / rate);
     let duration = options.seconds.max(least.unwrap_or_default());
-    let (mut runs, mut table, mut counted) = (Vec::new(), Table::default(), Table::default());
-    for (load, deployment) in &cases {
-        // Rows stand in the order in which they first come.
-        table.figure(&load.name, CPU_US);
-        let mut run = load.begin()?;
-        let turn = |run: &mut Run| first_turn(run, deployment, options.seconds);
-        counted.extend(&following_redirects(&mut run, turn)?);
-        runs.push(run);
-    }
+    let runs = cases.iter().map(|(load, _)| load.begin());
+    let (mut runs, mut table) = (runs.collect::<io::Result<Vec<_>>>()?, Table::default());
     for round in 0..usize::from(options.rounds) {
         for place in (0..runs.len()).cycle().skip(round).take(runs.len()) {
             let outcome =
@@ -290,19 +283,21 @@ fn measure(scenario: &Load, running: &[Deployment], options: &Options) -> io::Re
     for run in &runs {
         derive(run, &mut table);
     }
-    table.extend(&counted);
+    for (run, (_, deployment)) in runs.iter_mut().zip(&cases) {
+        if deployment.system != System::Valkey {
+            let turn = |run: &mut Run| count_hops(run, deployment, options.seconds);
+            table.extend(&following_redirects(run, turn)?);
+        }
+    }
     Ok(table)
 }
 
-/// A turn that is not timed. It warms up, and counts hops: a scrape would disturb the other turns.
-fn first_turn(run: &mut Run, deployment: &Deployment, duration: Duration) -> io::Result<Table> {
-    let mut table = Table::default();
-    if deployment.system == System::Valkey {
-        return run.measure(WARM_UP, duration).map(|_| table);
-    }
-    let before = Hops::read(&deployment.cluster)?;
+/// Counts hops in a turn that is not timed: a scrape would disturb the others.
+fn count_hops(run: &mut Run, deployment: &Deployment, duration: Duration) -> io::Result<Table> {
+    let (before, answered) = (Hops::read(&deployment.cluster)?, run.answered());
     run.measure(WARM_UP, duration)?;
-    Hops::read(&deployment.cluster)?.report(&before, run.load, run.answered(), &mut table);
+    let (after, mut table) = (Hops::read(&deployment.cluster)?, Table::default());
+    after.report(&before, run.load, run.answered() - answered, &mut table);
     Ok(table)
 }
 
