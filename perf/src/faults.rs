@@ -5,8 +5,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use hypercache_perf::fail;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
+use hypercache_perf::{fail, in_parallel};
 use rustix::process::Signal;
 
 use crate::files::Folder;
@@ -134,23 +134,24 @@ impl FullCluster {
     /// Stores all keys, the lowest numbers last, and checks that each node has evicted.
     fn fill(&self) -> io::Result<()> {
         let ((servers, slots), value) = (self.servers()?, "v".repeat(VALUE_BYTES));
-        let nodes = servers.iter().map(|server| Connection::open(server));
-        let mut nodes = nodes.collect::<io::Result<Vec<_>>>()?;
-        for batch in Vec::from_iter((0..KEYS).rev()).chunks(FILL_BATCH) {
-            let mut requests = vec![Vec::new(); nodes.len()];
-            for &number in batch {
-                let (key, any) = (key(number), number % nodes.len());
-                let primary = slots.as_ref().map(|slots| slots.server(slot(&key)));
-                requests[primary.unwrap_or(any)].push(request(&["SET", &key, &value]));
-            }
-            for (node, requests) in nodes.iter_mut().zip(requests) {
-                for reply in node.ask_all(&requests)? {
+        let mut shares = vec![Vec::new(); servers.len()];
+        for number in (0..KEYS).rev() {
+            let (key, any) = (key(number), number % servers.len());
+            let server = slots.as_ref().map(|slots| slots.server(slot(&key)));
+            shares[server.unwrap_or(any)].push(key);
+        }
+        in_parallel(servers.iter().zip(shares), |(server, keys)| {
+            let mut connection = Connection::open(server)?;
+            for batch in keys.chunks(FILL_BATCH) {
+                let requests = batch.iter().map(|key| request(&["SET", key, &value]));
+                for reply in connection.ask_all(&Vec::from_iter(requests))? {
                     if let Value::Error(error) = reply {
                         return fail(format!("filling the cluster: {error}"));
                     }
                 }
             }
-        }
+            Ok(())
+        })?;
         match self.system {
             System::Valkey => valkey_cluster::check_full(&self.addresses[..VALKEY_PRIMARIES]),
             _ => check_full(&self.cluster),

@@ -297,7 +297,10 @@ fn count_hops(run: &mut Run, deployment: &Deployment, duration: Duration) -> io:
     let (before, answered) = (Hops::read(&deployment.cluster)?, run.answered());
     run.measure(WARM_UP, duration)?;
     let (after, mut table) = (Hops::read(&deployment.cluster)?, Table::default());
-    after.report(&before, run.load, run.answered() - answered, &mut table);
+    // The nodes would have counted requests that the client has not.
+    if !run.has_unanswered() {
+        after.report(&before, run.load, run.answered() - answered, &mut table);
+    }
     Ok(table)
 }
 
