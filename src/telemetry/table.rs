@@ -191,6 +191,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.peer.frames_sent", "Frames of operations sent to other nodes", Sum(|c| c.cluster.frames_sent)).field("PeerFramesSent"),
     counter("dist.peer.sent_bytes", "Bytes sent to other nodes in frames of operations", Sum(|c| c.cluster.coordinator.peer_bytes_sent)).unit(Unit::BYTES).field("PeerBytesSent"),
     counter("dist.peer.received_bytes", "Bytes received from other nodes in response", Sum(|c| c.cluster.coordinator.peer_bytes_received)).unit(Unit::BYTES).field("PeerBytesReceived"),
+    counter("peer.cross_zone_bytes", "Bytes of frames sent to nodes in other zones, and of their responses", Sum(|c| c.cluster.coordinator.peer_bytes_cross_zone)).unit(Unit::BYTES),
     counter("dist.peer.operations_sent", "Operations sent to other nodes", Sum(|c| c.cluster.operations_sent)).field("PeerOperationsSent"),
     counter("dist.peer.operations_served", "Operations executed for other nodes", Sum(|c| c.cluster.coordinator.peer_operations_served)).field("PeerOperationsServed"),
     counter("dist.peer.failures", "Frames that other nodes did not answer in time", Sum(|c| c.cluster.coordinator.peer_failures)).field("PeerFailures"),

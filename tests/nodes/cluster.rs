@@ -139,6 +139,31 @@ fn the_copies_of_a_key_are_in_different_zones() {
 }
 
 #[test]
+fn cross_zone_bytes_count_only_other_zones() {
+    const VALUE_BYTES: u64 = 400_000;
+    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_CORES", "1")]);
+    for (node, zone) in ["a", "a", "b"].into_iter().enumerate() {
+        cluster.launch_with(node, &[("HYPERCACHE_ZONE", zone)]);
+    }
+    cluster.settle();
+    let node = cluster.node(0);
+    let crossed = || node.metric("peer_cross_zone_bytes_total");
+    until("the zones are known", || crossed() > 0);
+    let before = crossed();
+    let (value, all) = (
+        vec![7; VALUE_BYTES as usize],
+        "X-Cache-Consistency: ALL\r\n",
+    );
+    let put = node.connect().request("PUT", "/v1/cache/k", all, &value);
+    assert_eq!(put.status, 200);
+    until("both copies are counted", || {
+        node.metric("dist_peer_sent_bytes_total") > 2 * VALUE_BYTES
+    });
+    // Anti-entropy adds less than a value.
+    assert_eq!((crossed() - before) / VALUE_BYTES, 1);
+}
+
+#[test]
 fn reference_defect_16_the_client_port_tells_the_client_addresses() {
     let cluster = Cluster::start(3, &[]);
     for node in 0..3 {

@@ -263,6 +263,7 @@ impl Coordinator {
         );
         for index in 0..self.peers.links.len() {
             let ix = NodeIx(index as u16);
+            self.peers.links[index].crosses_zones = view.is_far(ix);
             if !view.reachable(ix) {
                 let link = &mut self.peers.links[index];
                 for frame in link.data.give_up().into_iter().chain(link.bulk.give_up()) {

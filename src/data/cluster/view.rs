@@ -648,6 +648,12 @@ impl View {
         zone(ix).is_some_and(|there| !there.is_none() && Some(there) == zone(self.me()))
     }
 
+    /// Whether a node is in another zone. Without a zone, a node is neither near nor far.
+    pub fn is_far(&self, ix: NodeIx) -> bool {
+        let has_zone = |ix| self.node(ix).is_some_and(|node| !node.zone.is_none());
+        has_zone(ix) && has_zone(self.me()) && !self.is_near(ix)
+    }
+
     /// Whether a node is known and not dead.
     #[inline]
     pub fn reachable(&self, ix: NodeIx) -> bool {

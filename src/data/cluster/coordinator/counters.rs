@@ -32,6 +32,7 @@ pub struct Counters {
     pub peer_malformed: u64,
     pub peer_bytes_sent: u64,
     pub peer_bytes_received: u64,
+    pub peer_bytes_cross_zone: u64,
     pub fenced: u64,
     pub roster_retries: u64,
     pub changes: u64,

@@ -34,6 +34,8 @@ pub(in crate::cluster) struct Link {
     /// The round trips of `data`.
     pub(super) latency: Latency,
     pub(super) lag: Lag,
+    /// Whether the peer and this node both have a zone, and not the same.
+    pub(super) crosses_zones: bool,
     /// The ballots of committed writes whose answer no operation waits for.
     pub(super) committed: HashSet<Version>,
     /// Hints in the current replay that still await a response.
@@ -107,11 +109,15 @@ impl Coordinator {
         }
         let now = self.steady.now();
         let link = self.peers.links.get_mut(node.index())?;
+        let crosses_zones = link.crosses_zones;
         let polled = match lane {
             Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
             Lane::Bulk => link.bulk.poll(now)?,
         };
         self.counters.peer_bytes_sent += polled.1.len() as u64;
+        if crosses_zones {
+            self.counters.peer_bytes_cross_zone += polled.1.len() as u64;
+        }
         Some(polled)
     }
 
@@ -183,6 +189,9 @@ impl Coordinator {
         }
         self.peers.dirty.push((node, lane));
         self.counters.peer_bytes_received += answer.len() as u64;
+        if link.crosses_zones {
+            self.counters.peer_bytes_cross_zone += answer.len() as u64;
+        }
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();
         let agrees = theirs.is_some_and(|theirs| self.view.terms().agree(theirs));
