@@ -29,6 +29,7 @@ use rustls::pki_types::ServerName;
 use super::address::PeerAddress;
 use super::answer::{self, broken};
 use super::token::PeerToken;
+use crate::http::push_number;
 use crate::runtime::{self, Deadlines, Steering, Stream, Transport, Wait, Watch};
 use crate::tls::{self, TlsStream};
 use crate::trace_context::Context;
@@ -183,13 +184,14 @@ impl Client {
         body_len: usize,
     ) -> Vec<u8> {
         let mut out = Vec::with_capacity(256 + body_len);
-        let address = &self.address.advertised;
-        let token = self.dialing.auth.borrow().token.header();
-        let head = format!(
-            "{method} {target} HTTP/1.1\r\nHost: {address}\r\n{token}\
-             Content-Length: {body_len}\r\n"
-        );
-        out.extend_from_slice(head.as_bytes());
+        let address = &*self.address.advertised;
+        for part in [method, " ", target, " HTTP/1.1\r\nHost: ", address, "\r\n"] {
+            out.extend_from_slice(part.as_bytes());
+        }
+        out.extend_from_slice(self.dialing.auth.borrow().token.header().as_bytes());
+        out.extend_from_slice(b"Content-Length: ");
+        push_number(&mut out, body_len as u64);
+        out.extend_from_slice(b"\r\n");
         if let Some(context) = context {
             out.extend_from_slice(b"traceparent: ");
             out.extend_from_slice(&context.header());
