@@ -261,6 +261,10 @@ impl Coordinator {
             self.peers.links.len().max(count.unwrap_or(0)),
             Link::default,
         );
+        for (rank, ix) in forward::peers_in_ring_order(&view).into_iter().enumerate() {
+            let (link, is_near) = (&mut self.peers.links[ix.index()], view.is_near(ix));
+            link.preference = forward::Preference { rank, is_near };
+        }
         for index in 0..self.peers.links.len() {
             let ix = NodeIx(index as u16);
             self.peers.links[index].crosses_zones = view.is_far(ix);
@@ -332,9 +336,7 @@ impl Coordinator {
                 self.replay_hints(NodeIx(index as u16), now);
             }
         }
-        if self.local.shard().has_hits() {
-            self.send_touches(Lane::Bulk);
-        }
+        self.tick_touches();
         self.sync_tick(now);
         self.settle_disputes(now);
         self.forget_promises(FORGET_STEPS, now);
@@ -361,7 +363,10 @@ impl Coordinator {
             && self.activities.is_empty()
             && !shard.is_clearing(now)
             && links.all(|(_, link)| {
-                is_still(&link.data) && is_still(&link.bulk) && link.lag.is_prompt()
+                is_still(&link.data)
+                    && is_still(&link.bulk)
+                    && link.lag.is_prompt()
+                    && link.touches.is_empty()
             });
         is_quiet.then(|| self.sync_quiet_ms(now)).flatten()
     }

@@ -1,12 +1,21 @@
 //! Reads at ONE that this core cannot answer: forwarded to one owner after another.
+//!
+//! A frame costs far more than a read in it, so a node asks as few peers as it can. It puts its peers
+//! in a ring by their IDs, and asks the first owner that follows itself. With five nodes and three
+//! replicas, two peers then have all the keys that it lacks. Each node is another's first choice, so
+//! the load stays even.
+//!
+//! The choice ignores which frames are open. One node thus reads a key from one owner while that is
+//! well, and does not see a write in progress come and go.
 
 use super::reads::NOBODY;
 use super::{Call, Coordinator, Lane, Targets, Work, found};
 use crate::clock::UnixMs;
 use crate::cluster::membership::State;
 use crate::cluster::message::PeerOp;
-use crate::cluster::view::NodeIx;
+use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Outcome};
+use crate::hash::PartitionId;
 use crate::store::ValueView;
 
 /// The turn of owners that a forwarded read tries only after all others.
@@ -25,6 +34,23 @@ pub(super) struct ForwardWork {
     pub(super) failed: bool,
     /// Whether an owner declined because it may lack acknowledged writes.
     pub(super) met_behind: bool,
+}
+
+/// A peer's place in the ring of [`peers_in_ring_order`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Preference {
+    /// How many peers come before it.
+    pub(super) rank: usize,
+    /// Whether it is in this node's zone.
+    pub(super) is_near: bool,
+}
+
+/// The peers by ID, beginning after this node's.
+pub(super) fn peers_in_ring_order(view: &View) -> Vec<NodeIx> {
+    let own_id = view.node(view.me()).map(|me| &me.id);
+    let mut peers: Vec<_> = view.nodes().filter(|(ix, _)| *ix != view.me()).collect();
+    peers.sort_unstable_by_key(|&(_, node)| (Some(&node.id) < own_id, &node.id));
+    peers.into_iter().map(|(ix, _)| ix).collect()
 }
 
 impl Coordinator {
@@ -55,26 +81,51 @@ impl Coordinator {
         work: &mut ForwardWork,
         call: Call,
     ) -> bool {
-        let owners = Targets::of(&self.view, command.hash.partition());
-        let (me, key) = (self.view.me(), command.key);
-        // Once an owner has declined, a quorum answers sooner than a stalled owner.
-        for turn in 0..=LAST_TURN - usize::from(work.met_behind) {
-            for (position, &owner) in owners.readers().iter().enumerate() {
-                if owner == me || work.tried & 1 << position != 0 || self.turn_of(owner) != turn {
-                    continue;
-                }
-                // Preferring a nearby owner does not count as a failover.
-                let steps_in = work.tried != 0 || position > 0 && turn > 0;
-                work.tried |= 1 << position;
-                if self.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
-                    self.counters.read_primary_promote += u64::from(steps_in);
-                    (work.open, work.last) = (work.open + 1, owner);
-                    return true;
-                }
-                work.failed = true;
+        let (partition, key) = (command.hash.partition(), command.key);
+        while let Some((bit, owner, steps_in)) = self.next_owner(partition, work) {
+            work.tried |= bit;
+            if self.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
+                self.counters.read_primary_promote += u64::from(steps_in);
+                (work.open, work.last) = (work.open + 1, owner);
+                return true;
             }
+            work.failed = true;
         }
         false
+    }
+
+    /// The best owner that is untried, its bit, and whether it steps in for a better one.
+    fn next_owner(
+        &self,
+        partition: PartitionId,
+        work: &ForwardWork,
+    ) -> Option<(u32, NodeIx, bool)> {
+        let mut best: Option<((usize, usize), u32, NodeIx)> = None;
+        let mut first_rank = usize::MAX;
+        for (position, &owner) in self.view.owners(partition).iter().enumerate() {
+            let bit = 1 << position;
+            if owner == self.view.me() || work.tried & bit != 0 {
+                continue;
+            }
+            let order = (self.turn_of(owner), self.preference(owner).rank);
+            first_rank = first_rank.min(order.1);
+            if best.is_none_or(|(best, ..)| order < best) {
+                best = Some((order, bit, owner));
+            }
+        }
+        let ((turn, rank), bit, owner) = best?;
+        // Once an owner has declined, a quorum answers sooner than a stalled owner.
+        if turn == LAST_TURN && work.met_behind {
+            return None;
+        }
+        // Preferring a nearby owner does not count as a failover.
+        let steps_in = work.tried != 0 || rank > first_rank && turn > 0;
+        Some((bit, owner, steps_in))
+    }
+
+    fn preference(&self, owner: NodeIx) -> Preference {
+        let link = self.peers.links.get(owner.index());
+        link.map(|link| link.preference).unwrap_or_default()
     }
 
     /// An owner's place in the order of [`Coordinator::forward`].
@@ -84,7 +135,7 @@ impl Coordinator {
         match is_well && !self.is_stalled(owner) {
             false => LAST_TURN,
             true if self.is_slow(owner) => LAST_TURN - 1,
-            true => usize::from(!self.view.is_near(owner)),
+            true => usize::from(!self.preference(owner).is_near),
         }
     }
 

@@ -2,8 +2,10 @@
 
 use std::collections::HashSet;
 
+use super::forward::Preference;
 use super::hedging::Hedging;
 use super::lagging::WaitClock;
+use super::touches::Touches;
 use super::{Call, Coordinator, PeerView};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::lag::Lag;
@@ -34,6 +36,7 @@ pub(in crate::cluster) struct Link {
     /// The round trips of `data`.
     pub(super) latency: Latency,
     pub(super) lag: Lag,
+    pub(super) preference: Preference,
     /// Whether the peer and this node both have a zone, and not the same.
     pub(super) crosses_zones: bool,
     /// The ballots of committed writes whose answer no operation waits for.
@@ -45,8 +48,7 @@ pub(in crate::cluster) struct Link {
     /// Hints accepted in the current replay.
     pub(super) replay_taken: u64,
     pub(super) replay_began: SteadyMs,
-    /// A buffer for the next [`PeerOp::Touch`].
-    pub(super) touches: Vec<u8>,
+    pub(super) touches: Touches,
 }
 
 impl Link {
@@ -270,8 +272,11 @@ impl Coordinator {
         let Some(link) = self.peers.links.get_mut(node.index()) else {
             return false;
         };
+        let idle = link.lane(lane).is_idle();
+        if lane == Lane::Data {
+            link.touches.send(&mut link.data);
+        }
         let outbox = link.lane(lane);
-        let idle = outbox.is_idle();
         let pushed = match knows_attributes {
             true => outbox.push(call, op),
             false => outbox.push(call, &op.without_attributes()),
@@ -279,7 +284,7 @@ impl Coordinator {
         if pushed && let Some(context) = context {
             outbox.note(context);
         }
-        if pushed && idle {
+        if idle && !outbox.is_idle() {
             self.peers.dirty.push((node, lane));
         }
         pushed

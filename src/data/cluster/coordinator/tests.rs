@@ -22,6 +22,7 @@ const NOW: UnixMs = UnixMs(1_800_000_000_000);
 const PATIENCE_MS: u64 = 1_000;
 
 mod changes;
+mod frames;
 mod leases;
 mod sessions;
 mod snapshots;

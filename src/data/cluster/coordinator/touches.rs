@@ -3,44 +3,81 @@
 //! One owner's eviction removes an item from all of them, through its floor. Without touches, a key
 //! that is hot on one node would be evicted by an owner that serves no reads of it.
 //!
-//! Touches may be lost, and are never forwarded.
+//! Touches wait for a frame of client operations, and go first in it: the evictions that a write
+//! causes must take them into account. If no frame leaves for a whole tick, they get their own.
+//! They may be lost, and are never forwarded.
 
 use super::{Call, Coordinator, Lane};
 use crate::cluster::message::{Hashes, PeerOp, put_hash};
+use crate::cluster::outbox::Outbox;
 use crate::cluster::view::NodeIx;
 
+/// The hits that one peer has not been told of: those of two ticks at most.
+#[derive(Debug, Default)]
+pub(super) struct Touches {
+    hashes: Vec<u8>,
+    /// Whether the last tick found some of them waiting.
+    has_waited: bool,
+}
+
+impl Touches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.hashes.is_empty()
+    }
+
+    /// Queues them in `outbox`, or drops them if that refuses.
+    #[inline]
+    pub(super) fn send(&mut self, outbox: &mut Outbox<Call>) {
+        if !self.is_empty() {
+            let hashes = Hashes(&self.hashes);
+            let _ = outbox.push(Call::Repair, &PeerOp::Touch { hashes });
+            self.clear();
+        }
+    }
+
+    fn clear(&mut self) {
+        self.hashes.clear();
+        self.has_waited = false;
+    }
+
+    /// Whether they have waited since the last tick.
+    fn tick(&mut self) -> bool {
+        !self.is_empty() && std::mem::replace(&mut self.has_waited, true)
+    }
+}
+
 impl Coordinator {
-    /// Sends the hits since the last call to the co-owners of their keys.
-    pub(super) fn send_touches(&mut self, lane: Lane) {
+    /// Hands the hits since the last call to the links of their keys' co-owners.
+    fn sort_hits(&mut self) {
         for hash in self.local.shard_mut().take_hits() {
             for owner in self.view.co_owners(hash.partition()) {
                 if let Some(link) = self.peers.links.get_mut(owner.index()) {
-                    put_hash(&mut link.touches, hash);
+                    put_hash(&mut link.touches.hashes, hash);
                 }
             }
             self.counters.touches += 1;
         }
-        for index in 0..self.peers.links.len() {
-            let mut touches = std::mem::take(&mut self.peers.links[index].touches);
-            if !touches.is_empty() {
-                let hashes = Hashes(&touches);
-                self.push(
-                    NodeIx(index as u16),
-                    lane,
-                    Call::Repair,
-                    &PeerOp::Touch { hashes },
-                );
-                touches.clear();
+    }
+
+    /// Sends the touches that no frame has taken along.
+    pub(super) fn tick_touches(&mut self) {
+        self.sort_hits();
+        for (index, link) in self.peers.links.iter_mut().enumerate() {
+            let node = NodeIx(index as u16);
+            if !self.view.reachable(node) {
+                link.touches.clear();
+            } else if link.touches.tick() {
+                link.touches.send(&mut link.bulk);
+                self.peers.dirty.push((node, Lane::Bulk));
             }
-            self.peers.links[index].touches = touches;
         }
     }
 
-    /// Sends pending touches ahead of a write, whose evictions must take them into account.
+    /// Has the latest touches go ahead of a write.
     #[inline]
     pub(super) fn touch_before_write(&mut self) {
         if self.local.shard().has_hits() {
-            self.send_touches(Lane::Data);
+            self.sort_hits();
         }
     }
 
