@@ -14,6 +14,8 @@ use crate::world::{World, WorldSettings};
 
 const KEYS: usize = 40;
 const SLOW: usize = 4;
+/// The node whose first choice for reads is [`SLOW`].
+const READER: usize = SLOW - 1;
 
 fn start() -> World {
     start_with_replicas(3)
@@ -27,8 +29,9 @@ fn start_with_replicas(replication: usize) -> World {
     };
     let mut world = World::new(settings, Rng::new(1));
     settle(&mut world, 20_000).unwrap();
-    // Node 0 forwards its first read to the node that becomes slow.
-    while world.owners(0)[0] != SLOW || world.owners(0).contains(&0) {
+    // Node 0 and the reader forward their requests for key 0 to the node that becomes slow.
+    let is_forwarded = |owners: &[usize]| !owners.contains(&0) && !owners.contains(&READER);
+    while world.owners(0)[0] != SLOW || !is_forwarded(&world.owners(0)) {
         world.keys[0].push(b'+');
     }
     for key in 0..KEYS {
@@ -38,12 +41,12 @@ fn start_with_replicas(replication: usize) -> World {
     world
 }
 
-/// Reads at both levels through node 0, and returns the longest wait.
+/// Reads at both levels through [`READER`], and returns the longest wait.
 fn longest_wait_ms(world: &mut World) -> u64 {
     let reads = world.requests.len();
     for key in 0..KEYS {
-        world.request(0, key, Kind::Get, Consistency::One);
-        world.request(0, key, Kind::Get, Consistency::Quorum);
+        world.request(READER, key, Kind::Get, Consistency::One);
+        world.request(READER, key, Kind::Get, Consistency::Quorum);
         run(world, 2);
     }
     run(world, 400);
@@ -55,7 +58,7 @@ fn longest_wait_ms(world: &mut World) -> u64 {
 }
 
 fn hedges(world: &World) -> u64 {
-    let cores = world.nodes[0].cores.iter();
+    let cores = world.nodes[READER].cores.iter();
     cores.map(|core| core.counters().hedges).sum()
 }
 
@@ -83,7 +86,7 @@ fn a_frozen_owner_delays_reads_briefly() {
 fn an_owner_that_has_recovered_is_used_again() {
     let mut world = start();
     let is_avoided = |world: &World| {
-        world.nodes[0]
+        world.nodes[READER]
             .cores
             .iter()
             .any(|core| core.slow_peers() > 0)
@@ -100,7 +103,8 @@ fn an_owner_that_has_recovered_is_used_again() {
 #[test]
 fn nothing_is_hedged_while_all_owners_are_equally_slow() {
     let mut world = start();
-    (1..=SLOW).for_each(|node| world.nodes[node].slow_ms = 25);
+    let peers = (0..=SLOW).filter(|&node| node != READER);
+    peers.for_each(|node| world.nodes[node].slow_ms = 25);
     // Until the round trips have been learned, and the first verdicts have expired.
     for _ in 0..30 {
         longest_wait_ms(&mut world);
@@ -373,7 +377,7 @@ fn a_lease_is_not_lost_by_giving_up_on_the_only_owner() {
 #[test]
 fn reads_avoid_a_frozen_owner_although_the_others_were_late_once() {
     let mut world = start();
-    for node in 1..SLOW {
+    for node in 0..READER {
         world.nodes[node].slow_ms = 30;
         longest_wait_ms(&mut world);
         world.nodes[node].slow_ms = 0;
