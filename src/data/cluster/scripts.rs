@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::clock::{UnixMs, Version};
 use crate::hash::KeyHash;
-use crate::namespace::Namespace;
+use crate::namespace::{self, Namespace};
 use crate::store::{Content, Shard, ValueIn, Write};
 
 /// The list is pruned when it has this many keys, or twice as many as after the last time.
@@ -26,7 +26,7 @@ impl StoredScripts {
     /// Call it before each write.
     #[inline]
     pub(super) fn note(&mut self, shard: &Shard, key: &[u8]) {
-        if Namespace::SCRIPTS.key(key).is_some() {
+        if namespace::may_be_named(key) && Namespace::SCRIPTS.key(key).is_some() {
             self.add(shard, key);
         }
     }

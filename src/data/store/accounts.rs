@@ -71,22 +71,39 @@ impl NamespaceUsage {
     }
 
     #[inline]
-    pub(super) fn add_item(&mut self, item: Item<'_>) {
+    pub(super) fn add_item(&mut self, item: Counted) {
         self.items += 1;
-        self.bytes += item.charge() as u64;
-        if let Some(at) = item.expires_at() {
+        self.bytes += item.charge as u64;
+        if let Some(at) = item.expires_at {
             self.expiring += 1;
             self.expiries_ms += u128::from(at.0);
         }
     }
 
     #[inline]
-    pub(super) fn remove_item(&mut self, item: Item<'_>) {
+    pub(super) fn remove_item(&mut self, item: Counted) {
         self.items -= 1;
-        self.bytes -= item.charge() as u64;
-        if let Some(at) = item.expires_at() {
+        self.bytes -= item.charge as u64;
+        if let Some(at) = item.expires_at {
             self.expiring -= 1;
             self.expiries_ms -= u128::from(at.0);
+        }
+    }
+}
+
+/// What an account counts of a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Counted {
+    pub(super) charge: usize,
+    expires_at: Option<UnixMs>,
+}
+
+impl Counted {
+    #[inline(always)]
+    pub(super) fn of(item: Item<'_>) -> Self {
+        Self {
+            charge: item.charge(),
+            expires_at: item.expires_at(),
         }
     }
 }

@@ -48,7 +48,7 @@ mod room;
 mod tests;
 mod usage;
 
-use super::accounts::Accounts;
+use super::accounts::{Accounts, Counted};
 use super::change_log::ChangeLog;
 use super::curve::Curve;
 use super::digest::Digest;
@@ -355,11 +355,11 @@ impl Shard {
         self.entry(hash, key).map(StoredItem::resident)
     }
 
-    /// The key's item, even if it is deleted or expired.
+    /// The key's item, even if it is deleted or expired. Its heat is not looked up.
     #[inline]
     pub fn entry(&self, hash: KeyHash, key: &[u8]) -> Option<StoredItem<'_>> {
-        let (id, _) = self.partitions.find(&self.slab, hash, key)?;
-        self.stored(id)
+        let (_, item) = self.partitions.find(&self.slab, hash, key)?;
+        self.stored_with(item, || Heat::UNKNOWN)
     }
 
     /// Finds the key's item, unless a clear or a hard mark hides it.
@@ -372,10 +372,18 @@ impl Shard {
     /// The item as replicas should see it; `None` if it is forgotten.
     #[inline]
     fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
-        let item = self.slab.item(id);
+        self.stored_with(self.slab.item(id), || self.heat(id))
+    }
+
+    #[inline(always)]
+    fn stored_with<'a>(
+        &self,
+        item: Item<'a>,
+        heat: impl FnOnce() -> Heat,
+    ) -> Option<StoredItem<'a>> {
         match self.fate_of(&item) {
             // The receiver of a stale item has the mark too, or soon will.
-            Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None, self.heat(id))),
+            Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None, heat())),
             Fate::Deleted(until) => Some(StoredItem::new(item, Some(until), Heat::UNKNOWN)),
             Fate::Forgotten => None,
         }
@@ -693,11 +701,10 @@ impl Shard {
         self.partitions.replaced(hash, old.digest(hash), digest);
         // Only an evictable value that replaces another inherits its eviction position.
         let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
+        let counted = Counted::of(old);
         self.unschedule(old_id);
         let group = self.group_of(old_id);
-        if keeps_place {
-            self.uncount_value(old_id);
-        } else {
+        if !keeps_place {
             self.unlist(old_id);
             self.slab[old_id].set_state(0);
         }
@@ -719,7 +726,7 @@ impl Shard {
             self.let_go(value);
         }
         if keeps_place {
-            self.count_value(id);
+            self.recount_value(id, counted);
             if replaces == Replaces::Another {
                 self.groups[group].policy.access(&mut self.slab, id);
             }

@@ -1,7 +1,7 @@
 //! Who uses a shard, and whether more memory would help: its side of [`super::super::accounts`] and
 //! [`super::super::curve`].
 
-use super::super::accounts::NamespaceUsage;
+use super::super::accounts::{Counted, NamespaceUsage};
 use super::super::curve::{Curve, CurveCounts, Room, Value};
 use super::super::eviction::Policy;
 use super::super::item::{ItemId, ItemView};
@@ -65,9 +65,10 @@ impl Shard {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len += 1;
-        account.usage.add_item(item);
+        let counted = Counted::of(item);
+        account.usage.add_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].add(item.charge());
+            self.groups[account.group].add(counted.charge);
         }
     }
 
@@ -77,9 +78,25 @@ impl Shard {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len -= 1;
-        account.usage.remove_item(item);
+        let counted = Counted::of(item);
+        account.usage.remove_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].remove(item.charge());
+            self.groups[account.group].remove(counted.charge);
+        }
+    }
+
+    /// Counts an evictable value in place of the one that it has overwritten.
+    #[inline]
+    pub(super) fn recount_value(&mut self, id: ItemId, old: Counted) {
+        let item = self.slab.item(id);
+        let new = Counted::of(item);
+        if new != old {
+            let account = self.accounts.of(item.key());
+            account.usage.remove_item(old);
+            account.usage.add_item(new);
+            let group = &mut self.groups[account.group];
+            group.remove(old.charge);
+            group.add(new.charge);
         }
     }
 
