@@ -128,6 +128,13 @@ impl KeyHash {
     pub fn partition(self) -> PartitionId {
         PartitionId((self.0 >> (64 - PARTITION_BITS)) as u16)
     }
+
+    /// The hash to give hashbrown. It tells entries apart by their top bits, which all keys of a
+    /// hash tag share.
+    #[inline]
+    pub fn for_table(self) -> u64 {
+        self.0.wrapping_mul(SPLITMIX64_STEP)
+    }
 }
 
 /// One of the [`PARTITION_COUNT`] slices of the hash space; always below it.

@@ -126,7 +126,10 @@ impl Leases {
         let given = Given { hash, token, until };
         let is_full = self.given.len() >= LEASES_MAX;
         let same = |given: &Given| given.hash == hash;
-        match self.given.entry(hash.0, same, |given| given.hash.0) {
+        match self
+            .given
+            .entry(hash.for_table(), same, |given| given.hash.for_table())
+        {
             Entry::Occupied(mut known) => {
                 if known.get().until > now && !planted(Mutation::GiveLeasesTwice) {
                     return LeaseAnswer::Taken;
@@ -148,7 +151,7 @@ impl Leases {
     /// Ends a key's lease if its token is void.
     pub fn end_if(&mut self, hash: KeyHash, is_void: impl FnOnce(LeaseToken) -> bool) {
         let same = |given: &Given| given.hash == hash;
-        if let Ok(found) = self.given.find_entry(hash.0, same)
+        if let Ok(found) = self.given.find_entry(hash.for_table(), same)
             && is_void(found.get().token)
         {
             found.remove();
@@ -162,7 +165,7 @@ impl Leases {
                 return;
             };
             let same = |given: &Given| (given.hash, given.until) == (hash, until);
-            let Ok(found) = self.given.find_entry(hash.0, same) else {
+            let Ok(found) = self.given.find_entry(hash.for_table(), same) else {
                 continue;
             };
             if until > now {
@@ -184,7 +187,7 @@ impl Leases {
 
     fn note_written(&mut self, hash: KeyHash, version: Version, is_value: bool) {
         let same = |given: &Given| given.hash == hash && version > given.token.version();
-        if let Ok(found) = self.given.find_entry(hash.0, same) {
+        if let Ok(found) = self.given.find_entry(hash.for_table(), same) {
             found.remove();
         }
         match is_value {

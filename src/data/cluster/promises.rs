@@ -101,6 +101,18 @@ impl Promise {
             false => Some(self.ballot),
         }
     }
+
+    /// False if `item` arrived below this promise, whose write may still come (rule 4).
+    fn is_sure(&self, item: Option<Stamp>) -> bool {
+        // Without a floor, an absent item cannot have come from a repair.
+        item.is_none() || item >= self.binding() || item == self.told
+    }
+
+    /// The predecessor of `item`, if a recent conditional write made it.
+    fn made_from(&self, item: Option<Stamp>) -> Option<Stamp> {
+        let (write, made_from) = self.accepted?;
+        (Some(write) == item).then_some(made_from)
+    }
 }
 
 /// The promises of one core.
@@ -130,7 +142,8 @@ impl Promises {
         if self.is_empty() {
             return None;
         }
-        self.table.find(hash.0, |promise| promise.hash == hash)
+        self.table
+            .find(hash.for_table(), |promise| promise.hash == hash)
     }
 
     /// Loads the promises of these keys into the CPU cache.
@@ -148,20 +161,14 @@ impl Promises {
         self.get(hash)?.binding().filter(|&ballot| ballot > stamp)
     }
 
-    /// False if `item` arrived below a promise whose write may still come (rule 4).
-    fn is_sure(&self, hash: KeyHash, item: Option<Stamp>) -> bool {
-        let Some(promise) = self.get(hash) else {
-            return true;
-        };
-        // Without a floor, an absent item cannot have come from a repair.
-        item.is_none() || item >= promise.binding() || item == promise.told
-    }
-
     /// Records a promise. Returns false if the table is full.
     fn give(&mut self, hash: KeyHash, ballot: Stamp, item: Option<Stamp>, now: UnixMs) -> bool {
         let is_full = self.table.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
-        match self.table.entry(hash.0, same, |promise| promise.hash.0) {
+        match self
+            .table
+            .entry(hash.for_table(), same, |promise| promise.hash.for_table())
+        {
             Entry::Occupied(mut known) => {
                 let known = known.get_mut();
                 if item >= known.binding() {
@@ -190,7 +197,7 @@ impl Promises {
     /// Records that nothing will be written under `ballot`.
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
-        if let Some(promise) = self.table.find_mut(hash.0, same) {
+        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
             promise.is_withdrawn = true;
             if planted(Mutation::WithdrawEarlier) {
                 promise.earlier = NO_BALLOT;
@@ -201,15 +208,9 @@ impl Promises {
     /// Records an accepted write and its predecessor.
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp) {
         let same = |promise: &Promise| promise.hash == hash;
-        if let Some(promise) = self.table.find_mut(hash.0, same) {
+        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
             promise.accepted = Some((write, made_from));
         }
-    }
-
-    /// The predecessor of `item`, if a recent conditional write made it.
-    fn made_from(&self, hash: KeyHash, item: Option<Stamp>) -> Option<Stamp> {
-        let (write, made_from) = self.get(hash)?.accepted?;
-        (Some(write) == item).then_some(made_from)
     }
 
     /// Checks the `steps` oldest promises. Forgets expired ones, and settled ones beyond `kept`.
@@ -231,11 +232,11 @@ impl Promises {
             self.order.pop_front();
             let Ok(found) = self
                 .table
-                .find_entry(hash.0, |promise| promise.hash == hash)
+                .find_entry(hash.for_table(), |promise| promise.hash == hash)
             else {
                 continue;
             };
-            let promise = *found.get();
+            let promise = found.get();
             let age_ms = now.0.saturating_sub(promise.since.0);
             let is_settled = promise.stored() >= promise.binding()
                 || newest(hash) >= promise.binding()
@@ -249,8 +250,8 @@ impl Promises {
                 self.order.push_back((hash, now));
                 continue;
             }
-            found.remove();
             self.floor = self.floor.max(promise.ballot.0);
+            found.remove();
         }
     }
 }
@@ -272,7 +273,7 @@ impl Coordinator {
     }
 
     /// Whether `configuration` is valid and matches this node's.
-    fn is_configured(&self, hash: KeyHash, configuration: Configuration) -> bool {
+    pub(super) fn is_configured(&self, hash: KeyHash, configuration: Configuration) -> bool {
         let own = self.view.configuration(hash.partition());
         own == configuration && own != Configuration::default()
             || planted(Mutation::IgnoreConfiguration)
@@ -299,10 +300,12 @@ impl Coordinator {
         }
         let (held, holding) = self.report(hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
-        let made_from = self.changes.promises.made_from(hash, item);
+        let promise = self.changes.promises.get(hash);
+        let made_from = promise.and_then(|promise| promise.made_from(item));
         let told = Answer::Promised {
             holding,
-            sure: self.changes.promises.is_sure(hash, item) || planted(Mutation::TrustRepairs),
+            sure: promise.is_none_or(|promise| promise.is_sure(item))
+                || planted(Mutation::TrustRepairs),
             full: match self.view.has_floors() {
                 true => self.local.shard().full_tiers(),
                 false => Tiers::NONE,
@@ -315,18 +318,35 @@ impl Coordinator {
             self.local.shard_mut().touch(hash);
             return told;
         };
+        match self.give_promise(hash, op.key, ballot, op.queues, item, now) {
+            Ok(()) => told,
+            Err(refusal) => refusal,
+        }
+    }
+
+    /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports, and
+    /// `queues` whether a refused proposer joins the key's line.
+    pub(super) fn give_promise(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        ballot: Stamp,
+        queues: bool,
+        item: Option<Stamp>,
+        now: UnixMs,
+    ) -> Result<(), Answer<'static>> {
         if !ballot.0.is_credible(now) {
             self.counters.versions_refused += 1;
-            return Answer::Refused(Refusal::Skewed);
+            return Err(Answer::Refused(Refusal::Skewed));
         }
-        if ballot.0 < self.local.shard().kept_from(op.key) {
+        if !self.local.shard().keeps(key, ballot.0) {
             // The proposer does not know yet that the key was cleared. Do not give it a newer
             // version: its writes must be cleared too until it knows.
-            return Answer::Refused(Refusal::Skewed);
+            return Err(Answer::Refused(Refusal::Skewed));
         }
         self.forget_promises(MAKE_ROOM_STEPS, now);
         let floor = (self.changes.promises.floor, Origin(u32::MAX));
-        let promised = self.changes.promises.get(hash).copied();
+        let promised = self.changes.promises.get(hash);
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
         let newer = known.or((floor >= ballot).then_some(floor));
@@ -337,21 +357,20 @@ impl Coordinator {
             is_open && other.ballot.1 != ballot.1 && age_ms < self.config.turn_ms
         });
         let turns = &mut self.changes.turns;
-        if newer.is_some() || is_taken || op.queues && !turns.is_next(hash, ballot.1, now) {
-            turns.note_refusal(hash, op.queues.then_some(ballot.1), now);
-            return newer.map_or(Answer::Refused(Refusal::Busy), |newer| {
-                self.stale(hash, newer)
-            });
+        if newer.is_some() || is_taken || queues && !turns.is_next(hash, ballot.1, now) {
+            turns.note_refusal(hash, queues.then_some(ballot.1), now);
+            let busy = Answer::Refused(Refusal::Busy);
+            return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
         turns.leave_line(hash, ballot.1);
         if !planted(Mutation::ForgetPromises)
             && !self.changes.promises.give(hash, ballot, item, now)
         {
-            return Answer::Refused(Refusal::Busy);
+            return Err(Answer::Refused(Refusal::Busy));
         }
         // Keep this node's future stamps above the ballot.
         self.local.observe(ballot.0);
-        told
+        Ok(())
     }
 
     /// Handles [`PeerOp::Withdraw`](super::message::PeerOp::Withdraw).
@@ -363,11 +382,16 @@ impl Coordinator {
     }
 
     /// Runs [`Coordinator::promise`] for a peer and encodes the response.
-    pub(super) fn handle_prepare(&mut self, op: &PrepareOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
+    pub(super) fn handle_prepare(
+        &mut self,
+        hash: KeyHash,
+        op: &PrepareOp<'_>,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
         if op.queues && self.is_behind() {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
-        let hash = KeyHash::of(op.key);
         let mut answer = self.promise(hash, op, now);
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| self.cleared(op.key, now));
@@ -400,12 +424,12 @@ impl Coordinator {
     /// Without, stores a write-back of an existing item unless a newer ballot was promised.
     pub(super) fn accept(
         &mut self,
+        hash: KeyHash,
         configuration: Configuration,
         made_from: Option<Stamp>,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let hash = KeyHash::of(write.key);
         if !self.is_configured(hash, configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
@@ -415,7 +439,7 @@ impl Coordinator {
         let stamp = (write.version, write.origin);
         let known = self.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
-        let promise = self.changes.promises.get(hash).copied();
+        let promise = self.changes.promises.get(hash);
         let is_promised = promise.is_some_and(|promise| {
             promise.ballot == stamp && now.0.saturating_sub(promise.since.0) < ACCEPTED_MS
         });
@@ -430,16 +454,30 @@ impl Coordinator {
             }
             // A duplicate frame.
             _ if known == Some(stamp) => self.take_in(hash, write, now),
-            _ if self.is_late(write.version, now) => Answer::Refused(Refusal::Reconfigured),
             _ if is_promised || planted(Mutation::ForgetPromises) => {
-                let answer = self.take_in(hash, write, now);
-                if matches!(answer, Answer::Stored { .. }) {
-                    self.changes.promises.note_accepted(hash, stamp, made_from);
-                }
-                answer
+                self.store_promised(hash, made_from, write, now)
             }
             _ => Answer::Refused(Refusal::Reconfigured),
         }
+    }
+
+    /// Stores a write whose ballot is the last one promised here, and newer than the item.
+    pub(super) fn store_promised(
+        &mut self,
+        hash: KeyHash,
+        made_from: Stamp,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> Answer<'static> {
+        if self.is_late(write.version, now) {
+            return Answer::Refused(Refusal::Reconfigured);
+        }
+        let answer = self.take_in(hash, write, now);
+        if matches!(answer, Answer::Stored { .. }) {
+            let stamp = (write.version, write.origin);
+            self.changes.promises.note_accepted(hash, stamp, made_from);
+        }
+        answer
     }
 
     /// Applies a peer's write unless a newer ballot was promised.

@@ -72,6 +72,37 @@ impl Budget {
     }
 }
 
+/// The next operations of a frame. They are decoded together, so that their cache misses overlap.
+#[derive(Default)]
+struct Chunk<'a> {
+    /// Each with the hash of its key, if it has one. `None` if it cannot be decoded.
+    ops: [(Option<PeerOp<'a>>, KeyHash); PREFETCHED_MAX],
+    len: usize,
+    /// The hashes to prefetch: only those of real keys, since any other may be another core's.
+    hashes: [KeyHash; PREFETCHED_MAX],
+    keys: usize,
+}
+
+impl<'a> Chunk<'a> {
+    /// Replaces the operations by the next ones. Returns whether the frame may have more.
+    fn refill(&mut self, bodies: &mut Frames<'a>) -> Result<bool, Malformed> {
+        (self.len, self.keys) = (0, 0);
+        for (op, hash) in &mut self.ops {
+            let Some(body) = bodies.next() else {
+                return Ok(false);
+            };
+            *op = PeerOp::decode(body?).ok();
+            if let Some(key) = op.as_ref().and_then(PeerOp::key) {
+                *hash = KeyHash::of(key);
+                self.hashes[self.keys] = *hash;
+                self.keys += 1;
+            }
+            self.len += 1;
+        }
+        Ok(true)
+    }
+}
+
 /// An item with its value, in a form that all nodes in `view` can read.
 pub(super) fn shown<'a>(view: &View, item: ItemView<'a>) -> Held<'a> {
     Held {
@@ -100,44 +131,33 @@ impl Coordinator {
         let begin = reply.len();
         let mut budget = Budget::new(begin);
         begin_answers(reply, self.view.terms());
-        let bodies = Frames::new(frame)?;
-        let mut ahead = bodies.clone();
-        for (index, body) in bodies.enumerate() {
-            if index.is_multiple_of(PREFETCHED_MAX) {
-                self.prefetch_next(&mut ahead);
+        let mut bodies = Frames::new(frame)?;
+        let mut chunk = Chunk::default();
+        loop {
+            // The operations before a framing error are executed.
+            let has_more = chunk.refill(&mut bodies);
+            if chunk.keys > 1 {
+                self.local.shard().prefetch(&chunk.hashes[..chunk.keys]);
+                self.promises().prefetch(&chunk.hashes[..chunk.keys]);
             }
-            let body = body?;
-            self.counters.peer_operations_served += 1;
-            match PeerOp::decode(body) {
-                Ok(op) if self.admits(&budget, &op, reply) => {
-                    self.handle_one(&op, &mut budget, now, reply);
+            for (op, hash) in &chunk.ops[..chunk.len] {
+                self.counters.peer_operations_served += 1;
+                match op {
+                    Some(op) if self.admits(&budget, op, reply) => {
+                        self.handle_one(op, *hash, &mut budget, now, reply);
+                    }
+                    Some(_) => Answer::Refused(Refusal::Later).encode(reply),
+                    None => Answer::Refused(Refusal::Unknown).encode(reply),
                 }
-                Ok(_) => Answer::Refused(Refusal::Later).encode(reply),
-                Err(Malformed) => Answer::Refused(Refusal::Unknown).encode(reply),
+            }
+            if !has_more? {
+                break;
             }
         }
         self.go_on_with_changes(now);
         self.counters.peer_bytes_received += frame.len() as u64;
         self.counters.peer_bytes_sent += (reply.len() - begin) as u64;
         Ok(())
-    }
-
-    /// Loads what the next operations will look up into the CPU cache, so that the misses overlap.
-    fn prefetch_next(&self, bodies: &mut Frames<'_>) {
-        if bodies.clone().nth(1).is_none() {
-            return;
-        }
-        let (mut hashes, mut count) = ([KeyHash(0); PREFETCHED_MAX], 0);
-        let operations = bodies
-            .take(PREFETCHED_MAX)
-            .flatten()
-            .flat_map(PeerOp::decode);
-        for key in operations.filter_map(|op| op.key()) {
-            hashes[count] = KeyHash::of(key);
-            count += 1;
-        }
-        self.local.shard().prefetch(&hashes[..count]);
-        self.promises().prefetch(&hashes[..count]);
     }
 
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
@@ -154,9 +174,11 @@ impl Coordinator {
         }
     }
 
+    /// `hash` is that of the operation's key, if it has one.
     fn handle_one(
         &mut self,
         op: &PeerOp<'_>,
+        hash: KeyHash,
         budget: &mut Budget,
         now: UnixMs,
         reply: &mut Vec<u8>,
@@ -164,6 +186,7 @@ impl Coordinator {
         let refusal = match op {
             // These name many partitions, which are checked one by one.
             PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
+            _ if op.key().is_some() => self.refusal(hash.partition()),
             _ => self.refusal(op.partition()),
         };
         if let Some(refusal) = refusal {
@@ -172,47 +195,42 @@ impl Coordinator {
         }
         match *op {
             PeerOp::Write(write) => {
-                let hash = KeyHash::of(write.key);
                 let configuration = self.view.configuration(hash.partition());
                 self.handle_write(hash, &write, now)
                     .encode_with(configuration, reply);
             }
-            PeerOp::Apply(write) => {
-                let hash = KeyHash::of(write.key);
-                self.take_in(hash, &write, now).encode(reply);
-            }
-            PeerOp::Offer(write) => {
-                let hash = KeyHash::of(write.key);
-                self.take_offered(hash, &write, now).encode(reply);
-            }
-            PeerOp::Read { key, value } => self.handle_read(key, value, now, reply),
-            PeerOp::Get { key } => self.handle_get(key, now, reply),
+            PeerOp::Apply(write) => self.take_in(hash, &write, now).encode(reply),
+            PeerOp::Offer(write) => self.take_offered(hash, &write, now).encode(reply),
+            PeerOp::Read { key, value } => self.handle_read(hash, key, value, now, reply),
+            PeerOp::Get { key } => self.handle_get(hash, key, now, reply),
             PeerOp::Behind => {
                 self.handle_notice();
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::Propose(op) => self.handle_proposal(&op, now).encode(reply),
+            PeerOp::Propose(op) => self.handle_proposal(hash, &op, now).encode(reply),
             PeerOp::Delta(op) => {
-                match (PeerOp::decode(op.body), self.restore_value(&op.write, now)) {
+                match (
+                    PeerOp::decode(op.body),
+                    self.restore_value(hash, &op.write, now),
+                ) {
                     (Ok(op), Some(value)) => {
-                        self.handle_one(&op.with_value(&value), budget, now, reply)
+                        self.handle_one(&op.with_value(&value), hash, budget, now, reply)
                     }
                     _ => Answer::Refused(Refusal::NoBase).encode(reply),
                 }
             }
-            PeerOp::Prepare(op) => self.handle_prepare(&op, now, reply),
+            PeerOp::Prepare(op) => self.handle_prepare(hash, &op, now, reply),
             PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
             PeerOp::Accept {
                 configuration,
                 made_from,
                 write,
             } => {
-                let answer = self.accept(configuration, made_from, &write, now);
+                let answer = self.accept(hash, configuration, made_from, &write, now);
                 answer.encode(reply);
-                self.changes.turns.wake(KeyHash::of(write.key));
+                self.changes.turns.wake(hash);
             }
-            PeerOp::Withdraw { key, ballot } => {
-                let hash = KeyHash::of(key);
+            PeerOp::Withdraw { ballot, .. } => {
                 self.take_withdrawal(hash, ballot);
                 let holding = self.sync.holds(hash.partition());
                 Answer::Stored { holding }.encode(reply);
@@ -316,25 +334,24 @@ impl Coordinator {
     }
 
     /// Serves a read at ONE, unless another owner may have a newer value.
-    fn handle_get(&mut self, key: &[u8], now: UnixMs, reply: &mut Vec<u8>) {
-        let hash = KeyHash::of(key);
+    fn handle_get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs, reply: &mut Vec<u8>) {
         let is_unsure = !self.sync.holds(hash.partition())
             && self.view.has_floors()
             && self.local.resident(hash, key).is_some();
         match self.is_behind() || is_unsure {
             true => Answer::Refused(Refusal::Behind).encode(reply),
-            false => self.handle_read(key, true, now, reply),
+            false => self.handle_read(hash, key, true, now, reply),
         }
     }
 
     pub(super) fn handle_read(
         &mut self,
+        hash: KeyHash,
         key: &[u8],
         value: bool,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let hash = KeyHash::of(key);
         let holding = self.sync.holds(hash.partition());
         if value && let Some(item) = self.local.get(hash, key, now) {
             let held = Some(shown(&self.view, item));

@@ -281,6 +281,10 @@ pub struct View {
     nodes: Vec<Option<Node>>,
     /// The nodes' process ids, sorted.
     processes: Vec<ProcessId>,
+    /// What each node's process adds to a [`Configuration`], by index.
+    summands: Vec<u64>,
+    /// What the rosters add; `None` if this node serves no quorums.
+    rosters_summand: Option<u64>,
     protocol: u8,
     solo: bool,
 }
@@ -301,13 +305,20 @@ impl View {
         let mut processes: Vec<_> = nodes.iter().flatten().map(|node| node.process).collect();
         processes.sort_unstable();
         let protocols = nodes.iter().flatten().map(|node| node.protocol);
-        Self {
+        let summand = |node: &Option<Node>| splitmix64(node.as_ref().map_or(0, |it| it.process.0));
+        let mut view = Self {
+            summands: nodes.iter().map(summand).collect(),
+            rosters_summand: None,
             parts,
             protocol: protocols.min().unwrap_or_default(),
             nodes,
             processes,
             solo,
-        }
+        };
+        let terms = view.terms();
+        view.rosters_summand = (view.joined() && terms != Terms::default())
+            .then(|| splitmix64(terms.reading.0).wrapping_add(splitmix64(terms.also.0)));
+        view
     }
 
     /// A cluster of one.
@@ -540,15 +551,17 @@ impl View {
     /// A partition's configuration. It is the same before and after the switch within one
     /// rebalance.
     pub fn configuration(&self, partition: PartitionId) -> Configuration {
-        let terms = self.terms();
-        if !self.parts.joined || terms == Terms::default() {
+        let Some(rosters) = self.rosters_summand else {
             return Configuration::default();
+        };
+        let add = |sum: u64, owner: &NodeIx| {
+            let summand = self.summands.get(owner.index()).copied();
+            sum.wrapping_add(summand.unwrap_or_else(|| splitmix64(0)))
+        };
+        let mut sum = self.owners(partition).iter().fold(rosters, add);
+        if let Some(also) = self.owners_also(partition) {
+            sum = also.iter().fold(sum, add);
         }
-        let owners = self.owners(partition).iter();
-        let owners = owners.chain(self.owners_also(partition).into_iter().flatten());
-        let processes = owners.map(|&owner| self.node(owner).map_or(0, |node| node.process.0));
-        let named = processes.chain([terms.reading.0, terms.also.0]);
-        let sum = named.fold(0, |sum: u64, name| sum.wrapping_add(splitmix64(name)));
         Configuration(sum.max(1))
     }
 

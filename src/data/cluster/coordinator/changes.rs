@@ -63,6 +63,9 @@ use unconfirmed::Unconfirmed;
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
 const CONDITIONAL: u8 = 1;
 
+/// The most finished changes whose memory a core keeps for new ones: under a megabyte.
+const SPARE_MAX: usize = 1024;
+
 /// What a core keeps for conditional writes, as a proposer and as an owner.
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct Changes {
@@ -71,6 +74,9 @@ pub(in crate::cluster) struct Changes {
     pub(super) disputes: Disputes,
     refusals: Refusals,
     refuses_unkept_locks: bool,
+    /// Blank work for the next changes.
+    #[allow(clippy::vec_box, reason = "an operation holds its work in a box")]
+    spare: Vec<Box<ChangeWork>>,
 }
 
 /// The phase of an operation.
@@ -258,12 +264,10 @@ impl Coordinator {
             return Some(targets.shortage(Consistency::Quorum, 0, 0));
         }
         self.touch_before_write();
-        let work = ChangeWork {
-            queued: !reads,
-            ..self.new_change(command.hash)
-        };
+        let mut work = self.new_change(command.hash, &targets);
+        work.queued = !reads;
         let slot = self.operations.next_slot();
-        self.operations.wait(place, Work::Change(Box::new(work)));
+        self.operations.wait(place, Work::Change(work));
         match reads {
             true => self.changes.turns.ready.push(slot),
             false => self.changes.turns.enter(command.hash, slot),
@@ -271,13 +275,10 @@ impl Coordinator {
         None
     }
 
-    fn new_change(&self, hash: KeyHash) -> ChangeWork {
-        ChangeWork {
-            hash,
-            targets: Targets::of(&self.view, hash.partition()),
-            patience: self.patience(),
-            ..ChangeWork::default()
-        }
+    fn new_change(&mut self, hash: KeyHash, targets: &Targets) -> Box<ChangeWork> {
+        let mut work = self.changes.spare.pop().unwrap_or_default();
+        (work.hash, work.targets, work.patience) = (hash, *targets, self.patience());
+        work
     }
 
     /// Advances all ready changes. Call it after every event.
@@ -289,10 +290,24 @@ impl Coordinator {
     }
 
     /// Cleans up after a finished change and passes the turn to the next in its queue.
-    pub(super) fn change_released(&mut self, work: &ChangeWork) {
+    pub(super) fn change_released(&mut self, mut work: Box<ChangeWork>) {
         self.reads.collected_bytes -= work.newest_bytes();
         if work.queued {
             self.changes.turns.leave(work.hash);
+        }
+        if self.changes.spare.len() < SPARE_MAX {
+            *work = ChangeWork::default();
+            self.changes.spare.push(work);
+        }
+    }
+
+    /// Takes a slot's change out of `self`. Other work stays.
+    #[inline]
+    pub(super) fn take_change(&mut self, slot: usize) -> Option<Box<ChangeWork>> {
+        let work = &mut self.operations.pending[slot].work;
+        match matches!(work, Work::Change(_)).then(|| std::mem::take(work)) {
+            Some(Work::Change(change)) => Some(change),
+            _ => None,
         }
     }
 
@@ -314,19 +329,15 @@ impl Coordinator {
         slot: usize,
         act: impl FnOnce(&mut Self, &Request<'_>, &mut ChangeWork) -> R,
     ) -> Option<R> {
-        let mut work = std::mem::take(&mut self.operations.pending[slot].work);
-        let Work::Change(change) = &mut work else {
-            self.operations.pending[slot].work = work;
-            return None;
-        };
+        let mut work = self.take_change(slot)?;
         let (batch, index) = self.operations.pending[slot].place;
         let result = self.with_batch(batch, |this, batch| {
             this.operations.context = batch.context(index);
             let command = batch.command(index);
-            act(this, &Request { command, batch }, change)
+            act(this, &Request { command, batch }, &mut work)
         });
         self.operations.context = None;
-        self.operations.pending[slot].work = work;
+        self.operations.pending[slot].work = Work::Change(work);
         result
     }
 
@@ -605,7 +616,7 @@ impl Coordinator {
                 self.hedge_proposal(slot, work);
                 let nobody_has_it = work.done | work.lost == 0;
                 // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
-                if work.may_suffice(work.done) || work.open != 0 && nobody_has_it {
+                if work.open != 0 && nobody_has_it || work.may_suffice(work.done) {
                     return Step::Wait;
                 }
                 if !nobody_has_it && !planted(Mutation::WithdrawLostProposal) {
@@ -663,10 +674,8 @@ impl Coordinator {
         agrees: bool,
         now: UnixMs,
     ) {
-        let pending = &mut self.operations.pending[slot];
-        let mut work = match std::mem::take(&mut pending.work) {
-            Work::Change(work) => work,
-            other => return pending.work = other,
+        let Some(mut work) = self.take_change(slot) else {
+            return;
         };
         let bit = work.targets.bit(node);
         work.open &= !bit;

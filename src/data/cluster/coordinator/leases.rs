@@ -354,7 +354,7 @@ impl Coordinator {
             return Answer::Read { holding, held }.encode(reply);
         }
         let lease = match self.local.ask_lease(hash, op.key, &op.ask, now) {
-            LeaseAnswer::NotDue => return self.handle_read(op.key, op.value, now, reply),
+            LeaseAnswer::NotDue => return self.handle_read(hash, op.key, op.value, now, reply),
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };

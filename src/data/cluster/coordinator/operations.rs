@@ -357,7 +357,7 @@ impl Coordinator {
     /// Frees a slot, so late responses to it are ignored. Returns its operation's batch and index.
     pub(super) fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
         self.operations.renew_call(slot);
-        match &std::mem::take(&mut self.operations.pending[slot].work) {
+        match std::mem::take(&mut self.operations.pending[slot].work) {
             Work::Vacant => return None,
             Work::Collect(work) => self.reads.collected_bytes -= work.best_bytes(),
             Work::Change(work) => self.change_released(work),

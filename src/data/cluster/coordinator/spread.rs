@@ -29,8 +29,10 @@ impl Missed {
         }
     }
 
+    #[inline]
     pub(super) fn write(&self) -> Option<WriteOp<'_>> {
-        Items(&self.write).iter().next()
+        let is_noted = !self.write.is_empty();
+        is_noted.then(|| Items(&self.write).iter().next())?
     }
 }
 
@@ -90,11 +92,12 @@ impl Coordinator {
                 }
             }
         }
-        let pending = &mut self.operations.pending[slot];
-        let (batch, index) = pending.place;
-        if let Work::Change(change) = &std::mem::replace(&mut pending.work, Work::Spread(work)) {
+        if let Some(change) = self.take_change(slot) {
             self.change_released(change);
         }
+        let pending = &mut self.operations.pending[slot];
+        let (batch, index) = pending.place;
+        pending.work = Work::Spread(work);
         if let Some(held) = &mut self.operations.batches[batch] {
             held.batch.finish(index, outcome);
         }

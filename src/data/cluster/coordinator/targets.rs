@@ -6,6 +6,9 @@ use crate::commands::{Consistency, Outcome};
 use crate::hash::PartitionId;
 use crate::store::ValueView;
 
+// A bitmask has one bit for each place in the list, so an empty one points just past its end.
+const _: () = assert!(2 * OWNERS_MAX == u32::BITS as usize);
+
 /// A write's target owners, copied from the view, and the quorums they form.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Targets {
@@ -21,15 +24,22 @@ pub(super) struct Targets {
 }
 
 impl Targets {
+    #[inline]
     pub(super) fn of(view: &View, partition: PartitionId) -> Self {
         let mut targets = Self {
             joint: view.stage().reads_old(),
             ..Self::default()
         };
-        for &owner in view.owners(partition).iter().take(OWNERS_MAX) {
-            targets.reading |= targets.add(owner);
+        // A roster names each owner once.
+        for (place, &owner) in targets.list[..OWNERS_MAX]
+            .iter_mut()
+            .zip(view.owners(partition))
+        {
+            *place = owner;
+            targets.len += 1;
         }
-        for &owner in view.owners_also(partition).into_iter().flatten() {
+        targets.reading = targets.all();
+        for &owner in view.owners_also(partition).unwrap_or_default() {
             targets.also |= targets.add(owner);
         }
         if targets.also == targets.reading {
@@ -64,10 +74,15 @@ impl Targets {
     }
 
     /// The owners in a bitmask, each with its bit.
+    #[inline]
     pub(super) fn among(&self, whom: u32) -> impl Iterator<Item = (u32, NodeIx)> {
-        let owners = self.as_slice().iter().enumerate();
-        let owners = owners.map(|(position, &owner)| (1_u32 << position, owner));
-        owners.filter(move |(bit, _)| whom & bit != 0)
+        let mut left = whom & self.all();
+        std::iter::from_fn(move || {
+            let owner = *self.list.get(left.trailing_zeros() as usize)?;
+            let bit = left & left.wrapping_neg();
+            left ^= bit;
+            Some((bit, owner))
+        })
     }
 
     /// The bitmask of the owners in `whom` that are `wanted`.
@@ -78,7 +93,7 @@ impl Targets {
 
     /// The owners that serve reads, primary first.
     pub(super) fn readers(&self) -> &[NodeIx] {
-        &self.list[..self.reading.count_ones() as usize]
+        &self.list[..self.reading.trailing_ones() as usize]
     }
 
     /// Whether the owners in `stored` satisfy `level`. Those in `held` also hold the partition.
@@ -86,11 +101,10 @@ impl Targets {
         if level == Consistency::One {
             return stored != 0;
         }
-        let enough = |of: u32, have: u32| {
-            (of & have).count_ones() as usize >= level.needed(of.count_ones() as usize)
-        };
+        let enough = |have: u32, of: u32| have.count_ones() as usize >= level.needed(of as usize);
         let also = if self.joint { stored } else { held };
-        enough(self.reading, held) && (self.also == 0 || enough(self.also, also))
+        enough(self.reading & held, self.reading.trailing_ones())
+            && (self.also == 0 || enough(self.also & also, self.also.count_ones()))
     }
 
     /// The `TooFewOwners` outcome for the first roster that lacks a quorum.

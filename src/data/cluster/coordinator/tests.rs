@@ -15,7 +15,8 @@ use crate::commands::{Action, Batch, Command, Consistency, LeaseAsk, Outcome, Re
 use crate::commands::{Change, CommandId, Condition, Fanout};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use crate::store::{
-    Attributes, EvictionPolicy, NewAttributes, Shard, ShardConfig, ValueIn, ValueView,
+    Attributes, EvictionPolicy, NewAttributes, PREFETCHED_MAX, Shard, ShardConfig, ValueIn,
+    ValueView,
 };
 
 const NOW: UnixMs = UnixMs(1_800_000_000_000);
@@ -269,6 +270,18 @@ fn the_answer_to_a_frame_of_large_values_is_bounded_and_the_rest_is_told_to_ask_
         .skip_while(|answer| matches!(answer, Answer::Read { held: Some(_), .. }));
     let later: Vec<_> = later.collect();
     assert_eq!(later, [Answer::Refused(Refusal::Later); 12]);
+}
+
+#[test]
+fn operations_before_a_framing_error_are_executed() {
+    for count in [1, PREFETCHED_MAX, PREFETCHED_MAX + 1] {
+        let mut cluster = coordinator("n0", &view(1));
+        let mut frame = vec![FORMAT];
+        (0..=count).for_each(|_| PeerOp::Get { key: b"k" }.encode(&mut frame));
+        frame.pop();
+        assert!(cluster.handle_frame(&frame, NOW, &mut Vec::new()).is_err());
+        assert_eq!(cluster.stats().gets, count as u64);
+    }
 }
 
 #[test]

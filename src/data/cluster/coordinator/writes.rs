@@ -263,12 +263,10 @@ impl Coordinator {
             self.local.shard().accepts(&write)?;
         }
         let write = WriteOp::of(&write);
-        for &owner in targets.as_slice() {
-            if owner == self.view.me() {
-                continue;
-            }
-            if self.push(owner, Lane::Data, call, &PeerOp::Write(write)) {
-                answers.open |= targets.bit(owner);
+        let op = PeerOp::Write(write);
+        for (bit, owner) in targets.among(!me) {
+            if self.push(owner, Lane::Data, call, &op) {
+                answers.open |= bit;
             } else {
                 self.note_missed(owner, &write);
             }

@@ -101,7 +101,7 @@ impl Coordinator {
         };
         let me = targets.bit(self.view.me()) & whom;
         if me != 0 {
-            let answer = self.accept(configuration, made_from, write, now);
+            let answer = self.accept(work.hash, configuration, made_from, write, now);
             self.note_accepted(work, me, write, &answer, now);
             if made_from.is_some() && work.done == 0 {
                 // This node has since promised a newer ballot, so skip the other owners.

@@ -75,11 +75,12 @@ impl Coordinator {
     /// The value of a write that has a delta in its place; `None` if this owner lacks the base.
     pub(in crate::cluster) fn restore_value(
         &self,
+        hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Option<Vec<u8>> {
         let shard = self.local.shard();
-        let item = shard.peek(KeyHash::of(write.key), write.key, now)?;
+        let item = shard.peek(hash, write.key, now)?;
         match (item.version, item.origin) == (write.version, write.origin) {
             // A duplicate frame.
             true => Some(item.value.bytes().to_vec()),

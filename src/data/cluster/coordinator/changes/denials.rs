@@ -9,7 +9,7 @@
 //!   have answered, nothing will ever decide. The value is then given up once it is older than any
 //!   lock.
 
-use super::{Best, Call, ChangeWork, Coordinator, Lane, Work};
+use super::{Best, Call, ChangeWork, Coordinator, Lane, Targets, Work};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::message::{Held, PeerOp, WriteOp};
 use crate::hash::KeyHash;
@@ -78,7 +78,8 @@ impl Coordinator {
         let (batch, index) = self.operations.pending[slot].place;
         if let Some(hash) = self.with_batch(batch, |_, batch| batch.command(index).hash) {
             self.operations.renew_call(slot);
-            self.operations.pending[slot].work = Work::Change(Box::new(self.new_change(hash)));
+            let work = self.new_change(hash, &Targets::of(&self.view, hash.partition()));
+            self.operations.pending[slot].work = Work::Change(work);
             self.changes.turns.ready.push(slot);
         }
     }
@@ -90,12 +91,10 @@ impl Coordinator {
         disputed: Version,
         place: (usize, usize),
     ) {
-        let work = ChangeWork {
-            settles: Some(disputed),
-            ..self.new_change(hash)
-        };
+        let mut work = self.new_change(hash, &Targets::of(&self.view, hash.partition()));
+        work.settles = Some(disputed);
         let slot = self.operations.next_slot();
-        self.operations.wait(place, Work::Change(Box::new(work)));
+        self.operations.wait(place, Work::Change(work));
         self.changes.turns.ready.push(slot);
     }
 

@@ -84,10 +84,13 @@ impl Coordinator {
     /// Stamps the versions of the group's changes, and then the ballot.
     pub(super) fn stamp_ballot(&mut self, work: &mut ChangeWork, now: UnixMs) {
         let group = &mut work.group;
-        // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
-        let first = (group.size > 0).then(|| self.local.stamp_conditional(now));
-        let versions = std::iter::successors(first, |version| Some(version.next().conditional()));
-        group.versions = versions.take(group.size).collect();
+        group.versions.clear();
+        if group.size > 0 {
+            // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
+            let first = self.local.stamp_conditional(now);
+            let versions = std::iter::successors(Some(first), |it| Some(it.next().conditional()));
+            group.versions.extend(versions.take(group.size));
+        }
         if let Some(&last) = group.versions.last() {
             self.local.observe(last);
         }
@@ -206,8 +209,9 @@ impl Coordinator {
     /// Gives the followers of a slot's change their outcomes. Returns the batch of each, where it
     /// must still be counted as completed.
     pub(super) fn finish_followers(&mut self, slot: usize) -> Vec<usize> {
-        let Work::Change(work) = &mut self.operations.pending[slot].work else {
-            return Vec::new();
+        let work = match &mut self.operations.pending[slot].work {
+            Work::Change(work) if work.group.members() > 0 => work,
+            _ => return Vec::new(),
         };
         let (hash, outcomes) = (work.hash, std::mem::take(&mut work.group.outcomes));
         let mut batches = Vec::new();

@@ -32,10 +32,10 @@ impl Coordinator {
             Action::Change(_, change) => change.needs_value(),
             _ => true,
         };
-        let has_value = me != 0 && self.local.shard().peek(hash, key, now).is_some();
+        let has_value = || me != 0 && self.local.shard().peek(hash, key, now).is_some();
         // The first owner has sent it. Another copy is worth its cost only if it is small.
         let has_fetched = work.newest_bytes() >= DELTA_BYTES_MIN;
-        let mut value = needs_value && !has_value && !has_fetched;
+        let mut value = whom != me && needs_value && !has_fetched && !has_value();
         let mut op = PrepareOp {
             configuration: work.configuration,
             key,

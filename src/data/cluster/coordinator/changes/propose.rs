@@ -20,9 +20,7 @@ use super::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::coordinator::spread::Missed;
 use crate::cluster::coordinator::{Coordinator, Lane};
-use crate::cluster::message::{
-    Answer, Held, HeldBody, PeerOp, PrepareOp, ProposeOp, Refusal, WriteOp,
-};
+use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, ProposeOp, Refusal, WriteOp};
 use crate::cluster::promises::Stamp;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
@@ -130,15 +128,15 @@ impl Coordinator {
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
         let in_reach = peers & self.in_reach(&targets);
-        let whom = [
-            targets.filter(in_reach, |owner| !self.is_slow(owner)),
-            targets.filter(in_reach, |owner| !self.is_stalled(owner)),
-            targets.filter(in_reach, |owner| self.waits_for(owner)),
-        ];
-        let whom = whom.into_iter().find(|&it| it != 0).unwrap_or(peers);
+        let any = |owners: u32| (owners != 0).then_some(owners);
+        let whom = any(targets.filter(in_reach, |owner| !self.is_slow(owner)))
+            .or_else(|| any(targets.filter(in_reach, |owner| !self.is_stalled(owner))))
+            .or_else(|| any(targets.filter(in_reach, |owner| self.waits_for(owner))))
+            .unwrap_or(peers);
+        let proposal = PeerOp::Propose(*op);
         let call = self.operations.call(slot);
         for (bit, owner) in targets.among(whom) {
-            if self.push_change(owner, call, &PeerOp::Propose(*op), delta) {
+            if self.push_change(owner, call, &proposal, delta) {
                 work.open |= bit;
             }
         }
@@ -192,7 +190,7 @@ impl Coordinator {
     ) {
         let me = std::mem::take(&mut work.unasked);
         if me != 0 {
-            let answer = self.accept(op.configuration, Some(op.base), &op.write, now);
+            let answer = self.accept(work.hash, op.configuration, Some(op.base), &op.write, now);
             self.note_accepted(work, me, &op.write, &answer, now);
         }
     }
@@ -200,10 +198,10 @@ impl Coordinator {
     /// Promises and accepts a peer's proposal, or refuses it for good.
     pub(in crate::cluster) fn handle_proposal(
         &mut self,
+        hash: KeyHash,
         op: &ProposeOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let hash = KeyHash::of(op.write.key);
         let ballot = (op.write.version, op.write.origin);
         let (held, holding) = self.report(hash, op.write.key, now);
         if held.is_some_and(|held| held.stamp() == ballot) {
@@ -211,7 +209,7 @@ impl Coordinator {
                 return Answer::Stored { holding };
             }
             // A duplicate frame, or a repair has overtaken it. A newer promise still binds.
-            return self.accept(op.configuration, Some(op.base), &op.write, now);
+            return self.accept(hash, op.configuration, Some(op.base), &op.write, now);
         }
         let is_final = self.changes.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
         let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
@@ -219,18 +217,17 @@ impl Coordinator {
             && (self.fits_base(op, held, now) || planted(Mutation::SkipBaseCheck))
             && self.has_room_for(&op.write, now)
             && self.changes.turns.is_next(hash, ballot.1, now);
-        let prepare = PrepareOp {
-            configuration: op.configuration,
-            key: op.write.key,
-            value: false,
-            ballot: Some(ballot),
-            queues: false,
-        };
-        let answer = match may_accept.then(|| self.promise(hash, &prepare, now)) {
-            Some(Answer::Promised { .. }) => {
-                self.accept(op.configuration, Some(op.base), &op.write, now)
+        let answer = if !may_accept {
+            Answer::Refused(Refusal::Busy)
+        } else if !self.is_configured(hash, op.configuration) {
+            Answer::Refused(Refusal::Reconfigured)
+        } else {
+            let item = held.as_ref().map(Held::stamp);
+            match self.give_promise(hash, op.write.key, ballot, false, item, now) {
+                // Nothing comes between the promise and its write, so the item is still older.
+                Ok(()) => self.store_promised(hash, op.base, &op.write, now),
+                Err(refusal) => refusal,
             }
-            refusal => refusal.unwrap_or(Answer::Refused(Refusal::Busy)),
         };
         if !matches!(answer, Answer::Stored { .. }) {
             self.changes.promises.withdraw(hash, ballot);

@@ -47,16 +47,21 @@ struct Contention {
 
 impl Turns {
     fn queue(&self, hash: KeyHash) -> Option<&Queue> {
-        self.queues.find(hash.0, |queue| queue.hash == hash)
+        self.queues
+            .find(hash.for_table(), |queue| queue.hash == hash)
     }
 
     fn queue_mut(&mut self, hash: KeyHash) -> Option<&mut Queue> {
-        self.queues.find_mut(hash.0, |queue| queue.hash == hash)
+        self.queues
+            .find_mut(hash.for_table(), |queue| queue.hash == hash)
     }
 
     pub(super) fn enter(&mut self, hash: KeyHash, slot: usize) {
         let same = |queue: &Queue| queue.hash == hash;
-        match self.queues.entry(hash.0, same, |queue| queue.hash.0) {
+        match self
+            .queues
+            .entry(hash.for_table(), same, |queue| queue.hash.for_table())
+        {
             Entry::Occupied(queue) => queue.into_mut().rest.push_back(slot),
             Entry::Vacant(place) => {
                 place.insert(Queue {
@@ -90,7 +95,10 @@ impl Turns {
 
     /// Removes the head, and lets the next change begin.
     pub(super) fn leave(&mut self, hash: KeyHash) {
-        let Ok(mut entry) = self.queues.find_entry(hash.0, |queue| queue.hash == hash) else {
+        let Ok(mut entry) = self
+            .queues
+            .find_entry(hash.for_table(), |queue| queue.hash == hash)
+        else {
             return;
         };
         let queue = entry.get_mut();

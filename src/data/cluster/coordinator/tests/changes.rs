@@ -341,6 +341,7 @@ fn owners_heed_nothing_that_was_said_to_another_process_or_to_an_older_release()
     let hash = KeyHash::of(b"k");
     let own = trio.nodes[0].view().configuration(hash.partition());
     let refused = trio.nodes[0].accept(
+        hash,
         crate::cluster::view::Configuration(own.0 ^ 1),
         None,
         &WriteOp {
