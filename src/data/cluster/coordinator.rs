@@ -247,6 +247,10 @@ impl Coordinator {
         // Under the new view, this core may no longer serve the same keys alone.
         self.local.shard_mut().revoke_permits();
         let old = std::mem::replace(&mut self.view, view);
+        if self.view.differs_only_in_marks(&old) {
+            // Each invalidation makes a view. It must not cost a look at every partition.
+            return self.follow_clearing(now);
+        }
         self.local.set_number(self.view.number());
         let shard = self.local.shard_mut();
         shard.enable_floors(self.view.has_floors());

@@ -45,7 +45,7 @@ pub struct Configuration(pub u64);
 const NOBODY: NodeIx = NodeIx(u16::MAX);
 
 /// One node of a view.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     /// The node id.
     pub id: Arc<str>,
@@ -221,7 +221,7 @@ pub struct Parts {
 }
 
 /// The owners of all partitions in one roster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shares {
     roster: Roster,
     copies: usize,
@@ -384,6 +384,13 @@ impl View {
         })
     }
 
+    /// The same view with other marks.
+    #[cfg(test)]
+    pub(super) fn with_marks(mut self, marks: Marks) -> Self {
+        self.parts.marks = Arc::new(marks);
+        self
+    }
+
     /// Grows with every view of one process.
     pub fn version(&self) -> u64 {
         self.parts.version
@@ -463,6 +470,40 @@ impl View {
     /// Whether both views have the same processes as members.
     pub fn has_same_processes(&self, other: &Self) -> bool {
         self.processes == other.processes
+    }
+
+    /// Whether this view has other marks than `old`, and no other news.
+    pub fn differs_only_in_marks(&self, old: &Self) -> bool {
+        // Every field is named, so that a new one cannot be overlooked.
+        let Parts {
+            version: _,
+            nodes: _,
+            marks,
+            me,
+            replication,
+            virtual_nodes,
+            joined,
+            epoch,
+            stage,
+            reading,
+            also,
+            copying,
+            fenced,
+            majority_lost,
+            placed,
+            leavers_agreed,
+            cleared,
+            outdated,
+        } = &old.parts;
+        let new = &self.parts;
+        new.marks != *marks
+            && self.nodes == old.nodes
+            && (new.me, new.joined, new.epoch, new.stage) == (*me, *joined, *epoch, *stage)
+            && (new.replication, new.virtual_nodes) == (*replication, *virtual_nodes)
+            && (new.copying, new.fenced, new.placed) == (*copying, *fenced, *placed)
+            && (new.majority_lost, new.leavers_agreed) == (*majority_lost, *leavers_agreed)
+            && (new.cleared, new.outdated) == (*cleared, *outdated)
+            && (&new.reading, &new.also) == (reading, also)
     }
 
     /// Returns `attributes`, or none if any node lacks support, so that replicas stay identical.

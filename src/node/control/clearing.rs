@@ -189,6 +189,8 @@ impl Control {
                 false => self.clearing.asked.take(),
             };
             let heard = self.clearing.heard.take();
+            // New marks replace the whole table. Hold the old one, or a core would have to free it.
+            let _replaced = self.view();
             if asked.is_empty() && heard.is_empty() {
                 if !self.has_untold_tag_marks() {
                     return self.clearing.is_running.set(false);

@@ -501,7 +501,10 @@ impl Control {
         runtime::spawn(async move {
             runtime::sleep(left).await;
             control.renewal_waits.set(false);
-            control.renew_view();
+            // An invalidation does not wait for this, and may have made the view already.
+            if control.view().version() != control.membership.borrow().version() {
+                control.renew_view();
+            }
             control.follow_membership();
         });
     }

@@ -27,6 +27,7 @@ mod frames;
 mod leases;
 mod sessions;
 mod snapshots;
+mod views;
 
 fn coordinator(id: &str, view: &Arc<View>) -> Coordinator {
     coordinator_of_size(id, view, 0)
