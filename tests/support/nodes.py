@@ -14,6 +14,8 @@ API, MANAGEMENT, PEERS, REDIS = 18080, 18081, 17946, 16379
 # How long tests wait for what should come at once: on a machine that is slow and busy, too.
 GUARD_S = 120
 MEMCACHED = 21211
+# The seed of cluster clients. The cores listen on the ports after it.
+REDIS_CLUSTER = 17000
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None)
 
@@ -48,11 +50,12 @@ def claim_network():
 
 
 class Cluster:
-    """Nodes `n1`, `n2`, …, each with as many cores as `cores` says. With `groups`, node n has the group id groups + n."""
+    """Nodes `n1`, `n2`, …, each with as many cores as `cores` says. With `groups`, node n has the group id groups + n.
+    With `redis_cluster`, they open the port for Redis Cluster clients."""
 
-    def __init__(self, binary, work, cores, groups=None, **settings):
+    def __init__(self, binary, work, cores, groups=None, redis_cluster=False, **settings):
         self.binary, self.work, self.cores, self.groups = binary, work, cores, groups
-        self.settings = settings
+        self.redis_cluster, self.settings = redis_cluster, settings
         self.network, self.claim = claim_network()
         self.processes = {}
 
@@ -90,6 +93,8 @@ class Cluster:
             "HYPERCACHE_REDIS_ADDR": self.address(number, REDIS),
             "HYPERCACHE_SEEDS": ",".join(seeds),
         }
+        if self.redis_cluster:
+            environment["HYPERCACHE_REDIS_CLUSTER_ADDR"] = self.address(number, REDIS_CLUSTER)
         with open(self.log(number), "ab") as log:
             self.processes[number] = subprocess.Popen(
                 [self.binary],
@@ -100,6 +105,12 @@ class Cluster:
                 group=self.groups and self.groups + number,
                 preexec_fn=dies_with_us,
             )
+
+    def add(self, cores):
+        """Starts one more node, and waits until it is ready."""
+        self.cores = [*self.cores, cores]
+        self.start(len(self.cores))
+        self.await_ready(len(self.cores))
 
     def log(self, number):
         return Path(self.work) / f"{self.network}-n{number}.log"
@@ -134,6 +145,15 @@ class Cluster:
                 connection.close()
             time.sleep(0.05)
         raise AssertionError(f"n{number} did not become ready: {self.log(number).read_text()[-2000:]}")
+
+
+def until(holds, what):
+    """Waits until something holds. Returns how many seconds that took."""
+    began = time.monotonic()
+    while not holds():
+        assert time.monotonic() < began + GUARD_S, f"waited in vain until {what}"
+        time.sleep(0.05)
+    return time.monotonic() - began
 
 
 def until_known(ask, unsure):
