@@ -23,20 +23,23 @@ final class LettuceDriver extends Driver {
     if (PASSWORD != null) {
       seed.withPassword(PASSWORD.toCharArray());
     }
-    if (options.timeout() != null) {
-      seed.withTimeout(options.timeout());
-    }
     if (options.sentinel()) {
       var master = RedisURI.builder().withSentinel(seed.build()).withSentinelMasterId("mymaster").withSsl(TLS);
       client = RedisClient.create(master.withAuthentication(seed.build()).build()).connect().sync();
       return;
     }
-    cluster = RedisClusterClient.create(seed.build());
+    var uri = seed.build();
+    cluster = RedisClusterClient.create(uri);
     if (options.refresh() != null) {
       var refresh = ClusterTopologyRefreshOptions.builder().enablePeriodicRefresh(options.refresh());
       cluster.setOptions(ClusterClientOptions.builder().topologyRefreshOptions(refresh.build()).build());
     }
     connection = cluster.connect();
+    // Only now: a cold JVM on a busy machine takes longer than that to connect.
+    if (options.timeout() != null) {
+      uri.setTimeout(options.timeout());
+      connection.setTimeout(options.timeout());
+    }
     client = connection.sync();
   }
 
@@ -47,6 +50,11 @@ final class LettuceDriver extends Driver {
       subscriber.addListener(new RedisPubSubAdapter<>() {
         @Override
         public void message(String channel, String message) {
+          heard.complete(message);
+        }
+
+        @Override
+        public void smessage(String channel, String message) {
           heard.complete(message);
         }
       });

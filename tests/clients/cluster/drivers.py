@@ -20,6 +20,7 @@ import select
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 from nodes import GUARD_S, dies_with_us
@@ -101,13 +102,15 @@ class Driver:
         return self
 
     def __exit__(self, *_):
-        with self.log, self.process:
+        with suppress(BrokenPipeError), self.log, self.process:
             self.process.kill()
 
     def read(self, command, guard_s=GUARD_S):
         answered, _, _ = select.select([self.process.stdout], [], [], guard_s)
         if answered and (line := self.process.stdout.readline()):
             return line
+        # A late answer would be taken for the next one.
+        self.process.kill()
         self.log.seek(0)
         raise AssertionError(f"{self.name} {'ended' if answered else 'hangs'} at `{command}`: {self.log.read()[-3000:]}")
 
