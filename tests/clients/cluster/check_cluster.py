@@ -232,7 +232,7 @@ class Application:
         self.name = f"{client.name}/{'recommended' if recommended else 'default'}"
         self.acknowledged = defaultdict(list)
         self.turns = count()
-        self.errors = []
+        self.errors, self.reordered = [], []
         # For each request, when it was sent, or None if it was slow or failed.
         self.prompt = []
 
@@ -249,7 +249,10 @@ class Application:
             try:
                 words = ("pipeline", key, key) if turn % 3 == 2 else ("incr", key)
                 # Some clients wait for a frozen node for ever.
-                self.acknowledged[key] += map(int, self.client(*words, guard_s=4 * GUARD_S))
+                values = list(map(int, self.client(*words, guard_s=4 * GUARD_S)))
+                self.acknowledged[key] += sorted(values)
+                if values != sorted(values):
+                    self.reordered.append(values)
                 self.prompt.append(began if time.monotonic() < began + self.PROMPT_S else None)
             except Failed as error:
                 self.errors.append(error)
@@ -318,8 +321,12 @@ class Faults(SecureCluster):
             errors, application.errors = application.errors, []
             if errors:
                 print(f"  {application.name}: {dict(Counter(error.kind for error in errors))}, first: {errors[0]!s:.160}")
-            with self.subTest(phase, client=application.name):
+            with self.subTest(phase, check="errors", client=application.name):
                 self.assertEqual([str(error) for error in errors if error.kind not in allowed], [])
+            with self.subTest(phase, check="pipelines keep their order", client=application.name):
+                reordered, application.reordered = application.reordered, []
+                self.assertEqual(reordered, [])
+            with self.subTest(phase, check="no increment is lost", client=application.name):
                 for key, values in application.acknowledged.items():
                     self.assertEqual(values, sorted(set(values)), f"{key} went back")
                     self.assertGreaterEqual(int(self.redis(1, REDIS).incrby(key, 0)), max(values, default=0), key)

@@ -45,7 +45,7 @@ SCRIPT = "return redis.call('INCRBY', KEYS[1], 10)"
 
 REDIRECT = re.compile(r"MOVED|\bASK\b|Moved|[Rr]edirect|TTL exhausted")
 REPLY = re.compile(r"\b(ERR|TRYAGAIN|NOREPLICAS|UNKNOWN|LOADING|READONLY|CLUSTERDOWN|CROSSSLOT)\b|ResponseError|ReplyError")
-CONNECTION = re.compile(r"(?i)time(d )?out|deadline exceeded|closed|closing|refused|reset|broken pipe|EOF|connect")
+CONNECTION = re.compile(r"(?i)time(d )?out|deadline exceeded|closed|closing|refused|reset|broken ?pipe|EOF|connect")
 
 
 class Failed(Exception):

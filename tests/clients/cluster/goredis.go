@@ -16,10 +16,14 @@ func goRedis() (commands, error) {
 			Password: password, TLSConfig: tlsConfig(), DialTimeout: timeout, ReadTimeout: timeout,
 		})
 	} else {
-		cluster = redis.NewClusterClient(&redis.ClusterOptions{
+		options := redis.ClusterOptions{
 			Addrs: seeds, ClusterStateReloadInterval: refresh,
 			Password: password, TLSConfig: tlsConfig(), DialTimeout: timeout, ReadTimeout: timeout,
-		})
+		}
+		if refresh > 0 {
+			options.DialerRetries = 1
+		}
+		cluster = redis.NewClusterClient(&options)
 		client = cluster
 	}
 
