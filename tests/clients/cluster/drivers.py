@@ -45,7 +45,10 @@ SCRIPT = "return redis.call('INCRBY', KEYS[1], 10)"
 
 REDIRECT = re.compile(r"MOVED|\bASK\b|Moved|[Rr]edirect|TTL exhausted")
 REPLY = re.compile(r"\b(ERR|TRYAGAIN|NOREPLICAS|UNKNOWN|LOADING|READONLY|CLUSTERDOWN|CROSSSLOT)\b|ResponseError|ReplyError")
-CONNECTION = re.compile(r"(?i)time(d )?out|deadline exceeded|closed|closing|refused|reset|broken ?pipe|EOF|connect")
+# The last is how Jedis reports a pipeline whose connection broke.
+CONNECTION = re.compile(
+    r"(?i)time(d )?out|deadline exceeded|closed|closing|refused|reset|broken ?pipe|EOF|connect|Please close pipeline"
+)
 
 
 class Failed(Exception):

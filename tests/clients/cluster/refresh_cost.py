@@ -15,7 +15,7 @@ import redis
 from drivers import NAMES, Driver
 from nodes import LIBC, REDIS, REDIS_CLUSTER, Cluster, claim_network, dies_with_us, until
 
-ROUNDS = 7
+ROUNDS = 5
 PRIMARIES = 12
 # Nodes and cores. Five of eight have the most shards that are announced by default.
 SHAPES = [(12, 8), (5, 8), (5, 2)]
@@ -59,7 +59,8 @@ def announced(server):
 
 
 def hypercache(stack, work, nodes, cores):
-    settings = {"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
+    # With a slow heartbeat, no node leaves the map because the machine is busy.
+    settings = {"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_MEMORY_LIMIT": "256MiB", "HYPERCACHE_HEARTBEAT": "4s"}
     cluster = stack.enter_context(Cluster(os.environ["NODE"], work, [cores] * nodes, redis_cluster=True, **settings))
     for number in cluster.processes:
         with connect(cluster.address(number, REDIS_CLUSTER)) as seed:
@@ -96,7 +97,7 @@ def main():
         print("| ms; kB (ratios) |", " | ".join(clusters), "|\n" + "|---" * (1 + len(clusters)) + "|")
         for name in NAMES:
             # glide refreshes only by its timer.
-            refreshes, refresh_s = (3, 1) if name == "glide" else (10, 0)
+            refreshes, refresh_s = (3, 1) if name == "glide" else (5, 0)
             with ExitStack() as running:
                 drivers = [
                     (running.enter_context(Driver(name, seed, refresh_s=refresh_s)), servers)
@@ -110,4 +111,5 @@ def main():
             print(f"| {name} |", " | ".join(cells), "|", flush=True)
 
 
-main()
+if __name__ == "__main__":
+    main()
