@@ -61,10 +61,7 @@ async def valkey_glide():
     options = {"use_tls": tls, "credentials": password and glide.ServerCredentials(password)}
     if timeout_s:
         options["request_timeout"] = timeout_s * 1000
-        # It waits for the topology without a timeout, so it must not ask a frozen node.
-        options["advanced_config"] = glide.AdvancedGlideClusterClientConfiguration(
-            connection_timeout=timeout_s * 1000, refresh_topology_from_initial_nodes=bool(refresh_s)
-        )
+        options["advanced_config"] = glide.AdvancedGlideClusterClientConfiguration(connection_timeout=timeout_s * 1000)
     if refresh_s:
         options["periodic_checks"] = glide.PeriodicChecksManualInterval(refresh_s)
     configuration = glide.GlideClusterClientConfiguration([glide.NodeAddress(host, port)], **options)
