@@ -428,13 +428,15 @@ impl Core {
         let piece = self.meter.begin(Work::View);
         // Cluster time steps when the node joins, and absolute expiries are converted to it.
         self.update_calendar(self.now());
-        *self.view.borrow_mut() = Rc::new(Arc::clone(&view));
+        let old = self.view.replace(Rc::new(Arc::clone(&view)));
         self.cluster
             .borrow_mut()
             .set_view(Arc::clone(&view), self.now());
         self.peer_links.follow(self, &view);
         self.follow_subscribers(&view);
-        if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port) {
+        if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port)
+            && !view.differs_only_in_marks(&old)
+        {
             current.set(SlotMap::of(&view, own, &self.node.settings));
         }
         self.publish();
