@@ -30,7 +30,7 @@ use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
 use hypercache_data::commands::{
     Action, Change, Command, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
 };
-use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};
+use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId, Placement};
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::{
     ATTRIBUTES_BYTES_MAX, Attributes, EvictionPolicy, Fate, Name, NewAttributes, Shard,
@@ -40,7 +40,10 @@ use hypercache_data::store::{
 thread_local! {
     static PLACEMENTS: RefCell<Placements> = RefCell::default();
     /// `Config::span_keys_max` of the nodes that this thread starts.
-    pub static SPAN_KEYS_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
+    pub static SPAN_KEYS_MAX: Cell<usize> = Cell::new(match Placement::chosen() {
+        Placement::Hash => usize::MAX,
+        Placement::Slots => 1,
+    });
     /// The results of `crowd_keys`, by the number of partitions and of keys.
     static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
