@@ -40,6 +40,8 @@ fn view(name: u32, me: u16, count: u16, replication: usize) -> Arc<View> {
         peer_ip: None,
         process: Default::default(),
         client_address: "".into(),
+        cluster_port: None,
+        takes_clients: false,
         state: State::Alive,
         incarnation: 1,
         placed: true,
