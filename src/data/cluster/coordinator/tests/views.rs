@@ -34,10 +34,10 @@ fn a_new_mark_hides_items_and_visits_no_partition() {
 
 #[test]
 fn a_death_that_comes_with_a_mark_is_followed() {
-    let mut cluster = coordinator("n0", &view(2));
+    let mut cluster = coordinator("n0", &view(3));
     start(&mut cluster, put(), Consistency::Quorum);
-    let dead = view_where(0, 2, 2, |node| {
-        if &*node.id == "n1" {
+    let dead = view_where(0, 3, 3, |node| {
+        if &*node.id != "n0" {
             node.state = State::Dead;
         }
     });
