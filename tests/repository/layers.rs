@@ -28,12 +28,12 @@ const LAYERS: &[&str] = &[
     "budget",
     "trace_context",
     "mutation",
-    "namespace",
-    "slot",
-    "duration",
     "bytes",
     "clock",
     "hash",
+    "namespace",
+    "slot",
+    "duration",
 ];
 
 fn sources(folder: &Path) -> Vec<PathBuf> {

@@ -124,5 +124,5 @@ fn bash_completes_commands_their_options_and_the_flags_of_the_node() {
     };
     assert_eq!(complete("hypercache sta"), "status");
     assert_eq!(complete("hypercache copy --overw"), "--overwrite");
-    assert_eq!(complete("hypercache --redis-a"), "--redis-addr");
+    assert_eq!(complete("hypercache --redis-add"), "--redis-addr");
 }
