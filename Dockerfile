@@ -20,12 +20,17 @@ ENV RUSTFLAGS="-C target-feature=+crt-static"
 COPY Cargo.toml Cargo.lock ./
 COPY .cargo .cargo
 COPY src/data/Cargo.toml src/data/Cargo.toml
+COPY src/io/Cargo.toml src/io/Cargo.toml
+COPY src/service/Cargo.toml src/service/Cargo.toml
+COPY src/protocols/Cargo.toml src/protocols/Cargo.toml
+COPY src/protocols/build.rs src/protocols/build.rs
 COPY perf/Cargo.toml perf/Cargo.toml
 COPY tests/support/Cargo.toml tests/support/Cargo.toml
-RUN sed -i '/^\[\[/,/^$/d' Cargo.toml \
-    && mkdir -p perf/src \
-    && echo 'fn main() {}' > src/main.rs \
-    && touch src/lib.rs src/data/lib.rs perf/src/lib.rs tests/support/lib.rs \
+RUN sed -i -E '/^\[\[(test|bench)/,/^$/d' Cargo.toml \
+    && mkdir -p perf/src src/hypercache \
+    && echo 'fn main() {}' > src/hypercache/main.rs \
+    && for crate in src/*/; do touch "$crate/lib.rs"; done \
+    && touch perf/src/lib.rs tests/support/lib.rs \
     && rustc --print host-tuple > /target \
     && cargo build --profile dist --locked --bin hypercache --target "$(cat /target)"
 

@@ -4,39 +4,15 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-/// How Luau prints numbers, reads positions and raises errors. See src/clients/redis/lua/stack.rs.
-const REPLACED: [&str; 3] = [
-    "_Z12luai_num2strPcd",
-    "lua_tointegerx",
-    "_Z10luaD_throwP9lua_Statei",
-];
-
-/// See src/clients/redis/lua/allocations.rs.
-const ALLOCATIONS: [&str; 4] = [
-    "_Z9luaM_new_P9lua_Statemh",
-    "_Z12luaM_trynew_P9lua_Statemh",
-    "_Z12luaM_newgco_P9lua_Statemhii",
-    "_Z13luaM_realloc_P9lua_StatePvmmh",
-];
-
-fn main() {
+fn main() -> Result<(), env::VarError> {
     println!("cargo::rerun-if-changed={}", file!());
-    wrap(&REPLACED);
-    println!("cargo::rustc-check-cfg=cfg(wraps_allocations)");
-    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
-        println!("cargo::rustc-cfg=wraps_allocations");
-        wrap(&ALLOCATIONS);
-    }
+    // From src/protocols/build.rs.
+    let wrap_luau = env::var("DEP_HYPERCACHE_LUAU_LINK_ARG")?;
+    println!("cargo::rustc-link-arg={wrap_luau}");
     if let Some(commit) = of_package().or_else(of_checkout) {
         println!("cargo::rustc-env=BUILD_COMMIT={commit}");
     }
-}
-
-/// Sends the calls of each symbol to the function of that name with `__wrap_` before it.
-fn wrap(symbols: &[&str]) {
-    for symbol in symbols {
-        println!("cargo::rustc-link-arg=-Wl,--wrap={symbol}");
-    }
+    Ok(())
 }
 
 /// `cargo package` records the commit in the crate.

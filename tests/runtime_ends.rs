@@ -18,7 +18,7 @@ fn a_core_that_has_ended_has_closed_what_it_opened() {
         for _ in 0..5 {
             run(choice);
         }
-        // glommio 0.9 leaks one eventfd per executor: see src/runtime/glommio.rs.
+        // glommio 0.9 leaks one eventfd per executor: see src/io/runtime/glommio.rs.
         let leaked = if cfg!(feature = "glommio") { 5 } else { 0 };
         assert_eq!(open_descriptors(), before + leaked, "{choice:?}");
     }

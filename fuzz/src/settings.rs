@@ -65,7 +65,8 @@ fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<String, Strin
         Ok(Invocation::Run(settings) | Invocation::CheckConfig(settings)) => {
             Ok(format!("{settings:?}"))
         }
-        Ok(Invocation::Print(text)) => Ok(text),
+        Ok(Invocation::Help(text)) => Ok(text),
+        Ok(Invocation::Version) => Ok(String::new()),
         Err(error) => {
             let line = error.to_string();
             assert!(!line.contains(char::is_control), "{line:?}");

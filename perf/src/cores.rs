@@ -35,9 +35,9 @@ const COPIED_BYTES: usize = 15_000;
 /// The functions whose instructions count, with all that they call: the way from a request to its
 /// response, on both cores. The rest is sockets and ticks, and under valgrind the ticks would outweigh it.
 const COUNTED: [&str; 5] = [
-    "<hypercache::server::http::Http as hypercache::server::connection::Protocol<S>>::respond",
-    "hypercache::node::core::http_service::<impl hypercache::server::connection::Service for hypercache::node::core::Core>::complete::{{closure}}",
-    "hypercache::runtime::mailbox::Receiver<T>::poll_recv",
+    "<hypercache_service::server::http::Http as hypercache_service::server::connection::Protocol<S>>::respond",
+    "hypercache::node::core::http_service::<impl hypercache_service::server::connection::Service for hypercache::node::core::Core>::complete::{{closure}}",
+    "hypercache_io::runtime::mailbox::Receiver<T>::poll_recv",
     "hypercache::node::core::other_cores::<impl hypercache::node::core::Core>::run_for",
     "hypercache::node::core::other_cores::<impl hypercache::node::core::Core>::task_returned",
 ];

@@ -22,7 +22,8 @@ fn main() -> ExitCode {
         .into_owned();
     match Settings::from(arguments, std::env::vars_os(), &hostname) {
         Ok(Invocation::Run(settings)) => run(*settings),
-        Ok(Invocation::Print(text)) => cli::print(&text),
+        Ok(Invocation::Help(text)) => cli::print(&text),
+        Ok(Invocation::Version) => cli::print(&version()),
         Ok(Invocation::CheckConfig(settings)) => match startup::check(&settings) {
             Ok(warnings) => {
                 for warning in warnings {
@@ -34,6 +35,13 @@ fn main() -> ExitCode {
         },
         Err(error) => refuse(&error),
     }
+}
+
+/// The text of `--version`. A build without git or a package's record does not know its commit.
+fn version() -> String {
+    let commit = option_env!("BUILD_COMMIT").and_then(|commit| commit.get(..12));
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), commit.unwrap_or("unknown"));
+    format!("hypercache {version} (commit {commit})\n")
 }
 
 /// Says what is wrong with the settings.

@@ -67,7 +67,7 @@ class Backups(unittest.TestCase):
 
 class Versions(unittest.TestCase):
     def setUp(self):
-        self.version = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]
+        self.version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 
     def test_every_release_has_a_changelog_section_and_a_record(self):
         sections = re.findall(r"^## (\d+\.\d+\.\d+)(?!\S)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)

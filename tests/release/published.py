@@ -16,7 +16,7 @@ from nodes import API, GUARD_S, Cluster
 from pages import ROOT, commands
 
 WORK = Path(os.environ["WORK"])
-VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["version"]
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 REGISTRY = "localhost:5000"
 IMAGE = f"{REGISTRY}/example/hypercache"
 EMULATORS = {"amd64": "", "arm64": "/qemu-aarch64-static"}

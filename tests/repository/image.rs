@@ -225,14 +225,14 @@ fn the_sources_need_no_file_that_the_build_does_not_copy() {
     assert!(found > 1, "{found} includes");
 }
 
-/// As the Dockerfile's `sed` does: from a line that begins with `[[` to an empty one.
+/// As the Dockerfile's `sed` does: from the head of a test or bench to an empty one.
 #[test]
 fn tables_of_tests_can_be_cut_out_of_the_manifest() {
-    assert!(DOCKERFILE.contains(r"sed -i '/^\[\[/,/^$/d' Cargo.toml"));
+    assert!(DOCKERFILE.contains(r"sed -i -E '/^\[\[(test|bench)/,/^$/d' Cargo.toml"));
     let mut cut = false;
     let mut kept = Vec::new();
     for line in MANIFEST.lines() {
-        cut |= line.starts_with("[[");
+        cut |= line.starts_with("[[test") || line.starts_with("[[bench");
         if !cut {
             kept.push(line);
         }

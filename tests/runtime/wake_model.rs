@@ -1,4 +1,4 @@
-//! A model of the mailbox's wake-up protocol (`src/runtime/mailbox.rs`), run in every possible order.
+//! A model of the mailbox's wake-up protocol (`src/io/runtime/mailbox.rs`), run in every possible order.
 //!
 //! Senders send one message each; the receiver takes messages until it sleeps for good. A store
 //! first goes to its thread's store buffer, and other threads see it any time later; a fence waits

@@ -32,7 +32,7 @@ const FILES: &[(&str, &str)] = files![
 ];
 
 /// What the page links to. Text will do: browsers can jump to a heading in it.
-const RUNBOOKS: &str = include_str!("../../docs/operations.md");
+const RUNBOOKS: &str = include_str!("../../../docs/operations.md");
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \

@@ -70,7 +70,9 @@ fn settings() -> Result<Box<Settings>, Failure> {
     let command_line = fs::read("/proc/1/cmdline").unwrap_or_default();
     match Settings::from(node_flags(&command_line), std::env::vars_os(), "localhost") {
         Ok(Invocation::Run(settings) | Invocation::CheckConfig(settings)) => Ok(settings),
-        Ok(Invocation::Print(_)) => Err(Failure::Usage("no node runs here; give a URL".into())),
+        Ok(Invocation::Help(_) | Invocation::Version) => {
+            Err(Failure::Usage("no node runs here; give a URL".into()))
+        }
         Err(error) => Err(Failure::Usage(format!(
             "cannot tell where the local node listens: {error}"
         ))),

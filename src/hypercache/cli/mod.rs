@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn the_help_of_the_node_names_every_command() {
-        let Ok(Invocation::Print(help)) = Settings::from(["--help".into()], [], "host") else {
+        let Ok(Invocation::Help(help)) = Settings::from(["--help".into()], [], "host") else {
             panic!("no help");
         };
         for command in Arguments::command().get_subcommands() {

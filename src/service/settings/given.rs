@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use super::Invocation;
 use super::names::{is_of_clients, is_port, is_service_link, nearest};
 use super::table::{Setting, TABLE, help};
 use super::value::{Format, comma_list, duration};
@@ -84,19 +85,19 @@ impl Given {
         Ok(())
     }
 
-    /// Reads the command line. Returns the text that `--help` or `--version` ask for.
+    /// Reads the command line. Returns early at `--help` or `--version`.
     pub(super) fn read_arguments(
         &mut self,
         args: impl IntoIterator<Item = OsString>,
-    ) -> Result<Option<String>, SettingsError> {
+    ) -> Result<Option<Invocation>, SettingsError> {
         let mut after_secret = false;
         let mut flags: Vec<String> = Vec::new();
         let mut args = args.into_iter();
         while let Some(arg) = args.next() {
             let text = arg.to_string_lossy().into_owned();
             match text.as_str() {
-                "--help" | "-h" => return Ok(Some(help())),
-                "--version" | "-V" => return Ok(Some(version())),
+                "--help" | "-h" => return Ok(Some(Invocation::Help(help()))),
+                "--version" | "-V" => return Ok(Some(Invocation::Version)),
                 "--check-config" => {
                     self.checks_only = true;
                     continue;
@@ -243,13 +244,6 @@ impl Given {
         open.map(|setting| (setting.variable, value(setting)))
             .collect()
     }
-}
-
-/// The text of `--version`. A build without git or a package's record does not know its commit.
-fn version() -> String {
-    let commit = option_env!("BUILD_COMMIT").and_then(|commit| commit.get(..12));
-    let (version, commit) = (env!("CARGO_PKG_VERSION"), commit.unwrap_or("unknown"));
-    format!("hypercache {version} (commit {commit})\n")
 }
 
 fn refusal(setting: &Setting, given_as: &str, value: &str, cause: Option<&str>) -> SettingsError {

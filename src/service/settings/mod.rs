@@ -34,8 +34,8 @@ use given::Given;
 pub enum Invocation {
     Run(Box<Settings>),
     CheckConfig(Box<Settings>),
-    /// Print this: the help, or the version.
-    Print(String),
+    Help(String),
+    Version,
 }
 
 /// Why the settings are refused, in one line: control characters are shown as escapes.
@@ -75,8 +75,8 @@ impl Settings {
         let env: Vec<(OsString, OsString)> = env.into_iter().collect();
         let mut given = Given::default();
         given.read_environment(&env)?;
-        if let Some(text) = given.read_arguments(args)? {
-            return Ok(Invocation::Print(text));
+        if let Some(invocation) = given.read_arguments(args)? {
+            return Ok(invocation);
         }
         given.set_default("HYPERCACHE_NODE_ID", hostname);
         let mut settings = Self::read(&mut given, &env)?;

@@ -53,7 +53,7 @@ fn a_flag_wins_over_a_variable() {
 
 #[test]
 fn help_names_every_setting() {
-    let Invocation::Print(text) = read(&["--help"], &[]).unwrap() else {
+    let Invocation::Help(text) = read(&["--help"], &[]).unwrap() else {
         panic!("no help")
     };
     for setting in TABLE {

@@ -7,7 +7,7 @@ use super::execution::command::ReturnsValue;
 use super::execution::{Command, script};
 use super::table::TABLE;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/redis-commands.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis-commands.md");
 
 const UPDATE: &str = "WRITE_REFERENCE=1 cargo test --lib redis::reference";
 
@@ -37,7 +37,7 @@ fn row(command: &Command) -> String {
 
 fn page() -> String {
     let mut page = format!(
-        "# Redis commands\n\n<!-- Generated from src/clients/redis/table.rs by: {UPDATE} -->\n\n{INTRODUCTION}\n"
+        "# Redis commands\n\n<!-- Generated from src/protocols/clients/redis/table.rs by: {UPDATE} -->\n\n{INTRODUCTION}\n"
     );
     let mut commands: Vec<&Command> = TABLE.commands.iter().collect();
     commands.sort_by_key(|command| command.group as u8);
