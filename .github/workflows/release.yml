@@ -1,5 +1,5 @@
 # Publishes a release when a tag such as v1.2.3 is pushed. Started by hand, it builds the packages
-# and publishes nothing. The logic is in deploy/release/, which tests/release/run tests.
+# and publishes nothing. The logic is in deploy/release/, which tests/deploy/release/run tests.
 name: Release
 
 on:

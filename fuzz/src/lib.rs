@@ -2,7 +2,7 @@
 //!
 //! A law takes bytes and panics when they break it. It is pure and decides everything by
 //! the bytes alone, so that an input that breaks it once breaks it always. The fuzzer
-//! looks for such inputs (`fuzz/run`); `tests/fuzz_corpus.rs` includes this file and
+//! looks for such inputs (`fuzz/run`); `tests/conformance` includes this file and
 //! replays the kept corpora with stable Rust on every test run.
 //!
 //! That nothing takes exponential time or unbounded memory is the fuzzer's to see: it

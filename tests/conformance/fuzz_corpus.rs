@@ -1,17 +1,9 @@
 //! What the fuzzer has found worth keeping, replayed without it: every input of every
 //! corpus still keeps the law of its target (`fuzz/src/lib.rs`).
 
-#![allow(
-    dead_code,
-    clippy::expect_used,
-    clippy::unwrap_used,
-    reason = "the laws are written to panic, and shared with the fuzz targets"
-)]
-
 use std::path::{Path, PathBuf};
 
-#[path = "../fuzz/src/lib.rs"]
-mod laws;
+use crate::laws;
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -1,19 +1,8 @@
 //! What a node replies to each command of the Redis protocol: a real one, over a socket, and one in memory, where time
 //! stands still. There each conversation also keeps the law of the fuzz target: it is the same in any pieces.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "the wire is written to panic, and shared with the fuzz targets"
-)]
-
-#[allow(dead_code, reason = "only the Redis connection is used")]
-#[path = "../fuzz/src/lib.rs"]
-mod laws;
-
+use crate::laws::redis;
 use hypercache_test_support::{GUARD, files, node};
-use laws::redis;
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};

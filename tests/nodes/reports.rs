@@ -1,4 +1,4 @@
-//! What the dashboard asks of a node: the reports of all members, and one key. tests/dashboard
+//! What the dashboard asks of a node: the reports of all members, and one key. tests/deploy/dashboard
 //! uses the page itself.
 
 use std::net::{SocketAddr, TcpStream};

@@ -2,8 +2,6 @@
 //!
 //! The allocator counts per thread, so that tests may run side by side.
 
-#![allow(clippy::unwrap_used)] // A test that cannot go on fails.
-
 use hypercache_data::clock::{UnixMs, Version};
 use hypercache_data::hash::{KeyHash, PartitionId};
 use hypercache_data::store::{Content, EvictionPolicy, Shard, ShardConfig};

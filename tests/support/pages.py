@@ -15,7 +15,7 @@ import re
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")),
-         *(ROOT / folder / "README.md" for folder in ("chart/hypercache", "perf", "fuzz", "tests/kubernetes"))]
+         *(ROOT / folder / "README.md" for folder in ("chart/hypercache", "perf", "fuzz", "tests/deploy/kubernetes"))]
 
 FENCED = re.compile(r"^( *)```.*?^\1```$", re.DOTALL | re.MULTILINE)
 BLOCK = re.compile(r"(?<=\n\n)(?: {4}.*\n|\n(?= {4}))+")

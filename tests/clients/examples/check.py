@@ -17,7 +17,7 @@ from pathlib import Path
 
 from nodes import API, Cluster
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = Path(__file__).parents[3] / "examples"
 RETRY_AFTER_S = 1
 # Enough for a first compilation on a busy machine.
 CLIENT_S_MAX = 300

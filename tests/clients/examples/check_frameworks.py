@@ -9,7 +9,7 @@ import subprocess
 import unittest
 from pathlib import Path
 
-FRAMEWORKS = Path(__file__).parents[2] / "examples" / "frameworks"
+FRAMEWORKS = Path(__file__).parents[3] / "examples" / "frameworks"
 NODES = os.environ["REDIS"].split()
 KEPT = Path(os.environ["KEPT"])
 # Enough to fetch packages and to compile on a busy machine.

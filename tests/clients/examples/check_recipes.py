@@ -13,7 +13,7 @@ from pathlib import Path
 
 from nodes import API, GUARD_S, Cluster
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "examples"))
+sys.path.insert(0, str(Path(__file__).parents[3] / "examples"))
 import recipes
 from client import Cache
 

@@ -13,7 +13,7 @@ import snapshot
 
 NODE = os.environ["NODE"]
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
+ROOT = HERE.parents[2]
 RELEASES = sorted((HERE / "releases").iterdir(), key=lambda it: [int(part) for part in it.name.split(".")])
 
 

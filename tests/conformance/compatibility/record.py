@@ -17,7 +17,7 @@ RUNS = 3
 
 
 def git(*arguments):
-    return subprocess.run(["git", *arguments], cwd=HERE.parents[1], capture_output=True, check=True).stdout
+    return subprocess.run(["git", *arguments], cwd=HERE.parents[2], capture_output=True, check=True).stdout
 
 
 def write_json(path, value):

@@ -1,4 +1,4 @@
-module hypercache/tests/linearizable
+module hypercache/tests/conformance/linearizable
 
 go 1.22
 

@@ -839,7 +839,7 @@ class Chart(unittest.TestCase):
         comments = readme.described()
         for path in values:
             self.assertTrue(comments.get(path), f"{'.'.join(path)} has no comment in values.yaml")
-        self.assertEqual(readme.table(), readme.parts()[1], "run tests/chart/run --write-readme")
+        self.assertEqual(readme.table(), readme.parts()[1], "run tests/deploy/chart/run --write-readme")
 
     def test_what_pages_have_installed_renders(self):
         """No test runs `helm install` as it stands there, but its values are taken."""

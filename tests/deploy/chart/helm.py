@@ -8,7 +8,7 @@ import tempfile
 
 import yaml
 
-CHART = pathlib.Path(__file__).resolve().parents[2] / "chart" / "hypercache"
+CHART = pathlib.Path(__file__).resolve().parents[3] / "chart" / "hypercache"
 PROGRAM = os.environ.get("HELM")
 # What is rendered for, whatever a Helm is built for.
 KUBERNETES = "1.36.0"

@@ -20,7 +20,7 @@ import urllib.request
 
 from nodes import API, GUARD_S, MANAGEMENT, Cluster, dies_with_us
 
-DEPLOY = pathlib.Path(__file__).resolve().parents[2] / "deploy"
+DEPLOY = pathlib.Path(__file__).resolve().parents[3] / "deploy"
 TOKEN = "of-the-scraper"
 # How many keys are written and read before the scrape.
 KEYS = 50

@@ -1,4 +1,4 @@
-//! The operator's commands, run as a person or a script would. tests/copy has the copies from Redis
+//! The operator's commands, run as a person or a script would. tests/conformance/copy has the copies from Redis
 //! and from earlier releases.
 
 mod copy;

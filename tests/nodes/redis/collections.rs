@@ -1,4 +1,4 @@
-//! Collections as items of a cluster. tests/collections compares their replies with Valkey's.
+//! Collections as items of a cluster. tests/conformance/collections compares their replies with Valkey's.
 
 use std::collections::BTreeSet;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Redis clients on real nodes. tests/redis_replies.rs has the replies of each command.
+//! Redis clients on real nodes. tests/conformance/redis_replies.rs has the replies of each command.
 
 pub mod client;
 mod client_list;

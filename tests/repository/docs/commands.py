@@ -143,7 +143,7 @@ def prepare(node, scratch):
 
 def main(node, scratch):
     # The commands of the pages must reach only our own nodes.
-    assert b"commands.py" in Path("/proc/1/cmdline").read_bytes(), "only in a PID namespace: tests/docs/run"
+    assert b"commands.py" in Path("/proc/1/cmdline").read_bytes(), "only in a PID namespace: tests/repository/docs/run"
     environment = prepare(node, scratch)
     failures, run, left_out = [], 0, Counter()
     for number, page in enumerate(PAGES):

@@ -1,4 +1,4 @@
-module hypercache/tests/kubernetes/monitoring
+module hypercache/tests/deploy/kubernetes/monitoring
 
 go 1.26.0
 

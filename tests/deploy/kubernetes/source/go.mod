@@ -1,4 +1,4 @@
-module hypercache/tests/kubernetes/source
+module hypercache/tests/deploy/kubernetes/source
 
 go 1.26.0
 

@@ -181,7 +181,10 @@ fn commands_and_replies_unwind() {
 #[test]
 #[ignore = "slow"]
 fn the_corpus_survives() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/scripts/corpus");
+    let folder = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/conformance/scripts/corpus"
+    );
     let mut replies = 0;
     for file in std::fs::read_dir(folder).unwrap() {
         let corpus = std::fs::read_to_string(file.unwrap().path()).unwrap();

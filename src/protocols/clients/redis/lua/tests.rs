@@ -1,4 +1,4 @@
-//! tests/scripts compares many more scripts with a real server.
+//! tests/conformance/scripts compares many more scripts with a real server.
 
 use std::time::Duration;
 
