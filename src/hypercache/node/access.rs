@@ -154,7 +154,7 @@ impl AccessControl {
         scope: Option<Scope>,
         is_within: impl FnOnce(&Identity, Scope) -> bool,
     ) -> AccessDecision {
-        if let Err(expelled) = self.check_certificates(session) {
+        if let Some(expelled) = self.check_certificates(session) {
             return expelled;
         }
         if scope.is_none() {
@@ -185,27 +185,27 @@ impl AccessControl {
             || !session.certificates.is_empty()
     }
 
-    /// Expels clients whose certificate has expired or is not trusted any more.
+    /// The refusal of a client whose certificate has expired or is not trusted any more.
     #[inline]
-    pub fn check_certificates(&self, session: &Session) -> Result<(), AccessDecision> {
+    pub fn check_certificates(&self, session: &Session) -> Option<AccessDecision> {
         if session.certificates.is_empty() {
-            return Ok(());
+            return None;
         }
         let is_known = session.verified_under.get() == self.authenticator.number();
         if is_known && self.authenticator.now_s() < session.expires_s {
-            return Ok(());
+            return None;
         }
         self.verify_certificates(session)
     }
 
     /// Whether a streamed response may go on.
     pub fn still_admits(&self, session: &Session, scope: Option<Scope>) -> bool {
-        self.check_certificates(session).is_ok()
+        self.check_certificates(session).is_none()
             && self.authenticator.still_admits(&session.caller, scope)
     }
 
     #[cold]
-    fn verify_certificates(&self, session: &Session) -> Result<(), AccessDecision> {
+    fn verify_certificates(&self, session: &Session) -> Option<AccessDecision> {
         let security = self.security.borrow();
         let clients = security.clients(session.listener);
         let in_time = self.authenticator.now_s() < session.expires_s;
@@ -221,12 +221,12 @@ impl AccessControl {
         if in_time && (by_the_same || clients.is_none_or(verifies)) {
             session.verified_under.set(self.authenticator.number());
             session.verified_by.replace(clients.cloned());
-            return Ok(());
+            return None;
         }
         let mut refused = self.refused.get();
         refused.unauthorized += 1;
         self.refused.set(refused);
-        Err(AccessDecision::DeniedAndClose(
+        Some(AccessDecision::DeniedAndClose(
             ApiError::certificate_no_longer_good(),
         ))
     }

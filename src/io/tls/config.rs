@@ -261,7 +261,7 @@ pub fn check_client_files(
     Ok(())
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
@@ -286,10 +286,7 @@ fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, ConfigError> {
 }
 
 /// A chain with its private key, and when the first of its certificates expires.
-pub(crate) fn certified_key(
-    cert_pem: &[u8],
-    key_pem: &[u8],
-) -> Result<(CertifiedKey, i64), ConfigError> {
+pub fn certified_key(cert_pem: &[u8], key_pem: &[u8]) -> Result<(CertifiedKey, i64), ConfigError> {
     let chain = certificates(cert_pem)?;
     let expires_unix_s = expires_unix_s(&chain)?;
     let key = provider()
@@ -316,7 +313,7 @@ fn expires_unix_s(chain: &[CertificateDer<'_>]) -> Result<i64, ConfigError> {
     Ok(first)
 }
 
-pub(crate) fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
+pub fn roots(ca_pem: &[u8]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
     for (index, certificate) in certificates(ca_pem)?.into_iter().enumerate() {
         roots

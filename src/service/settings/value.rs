@@ -261,7 +261,7 @@ impl MemoryLimit {
     const LEAST: u64 = 16 << 20;
     const MOST: u64 = 1 << 50;
 
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text.eq_ignore_ascii_case("auto") {
             return Some(Self::AUTO);
         }

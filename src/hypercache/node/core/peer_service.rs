@@ -506,7 +506,7 @@ impl HttpService for PeerService {
         if !matches!(route, PeerRoute::Membership) {
             core.note_activity();
         }
-        if let Err(expelled) = core.access.check_certificates(&state.session) {
+        if let Some(expelled) = core.access.check_certificates(&state.session) {
             return expelled;
         }
         if matches!(route, PeerRoute::Health) {
