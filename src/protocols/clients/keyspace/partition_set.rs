@@ -1,4 +1,4 @@
-//! A set of partitions, to which a listing is limited.
+//! A set of partitions, such as those to which a listing is limited.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,6 +10,12 @@ use crate::hash::{PARTITION_COUNT, PartitionId};
 pub struct PartitionSet([u8; PARTITION_COUNT / 8]);
 
 impl PartitionSet {
+    pub const EMPTY: Self = Self([0; _]);
+
+    pub fn insert(&mut self, partition: PartitionId) {
+        self.0[partition.index() / 8] |= 1 << (partition.index() % 8);
+    }
+
     #[inline]
     pub fn contains(&self, partition: PartitionId) -> bool {
         self.0[partition.index() / 8] & 1 << (partition.index() % 8) != 0
@@ -29,10 +35,8 @@ impl PartitionSet {
 
 impl FromIterator<PartitionId> for PartitionSet {
     fn from_iter<I: IntoIterator<Item = PartitionId>>(partitions: I) -> Self {
-        let mut bits = [0; PARTITION_COUNT / 8];
-        for partition in partitions {
-            bits[partition.index() / 8] |= 1 << (partition.index() % 8);
-        }
-        Self(bits)
+        let mut set = Self::EMPTY;
+        partitions.into_iter().for_each(|it| set.insert(it));
+        set
     }
 }

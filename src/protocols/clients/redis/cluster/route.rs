@@ -18,7 +18,7 @@ use super::SlotMap;
 use super::map::Shard;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::reply::Error;
-use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
+use crate::hash::{CoreCount, CoreId, PartitionId, Placement};
 use crate::slot::slot_of;
 use crate::telemetry::protocols::Route;
 
@@ -68,8 +68,8 @@ struct Stale {
     /// The map that they disagree with, by its number of changes.
     changes: u64,
     since: Duration,
-    /// A bit for each partition that the client was redirected for.
-    moved: [u64; PARTITION_COUNT / 64],
+    /// The partitions that the client was redirected for.
+    moved: PartitionSet,
 }
 
 /// What a request comes with.
@@ -141,14 +141,13 @@ impl Routing {
             let now = now();
             self.stale.take_if(|stale| stale.changes != *changes);
             let stale = self.stale.get_or_insert_with(|| Stale::new(*changes, now));
-            let (word, bit) = (partition.index() / 64, 1 << (partition.index() % 64));
             let is_due = match company {
                 Company::Alone => now.saturating_sub(stale.since) >= self.current.patience,
-                Company::Pipeline => stale.moved[word] & bit != 0,
+                Company::Pipeline => stale.moved.contains(partition),
                 Company::Transaction => false,
             };
             if is_due {
-                stale.moved[word] |= bit;
+                stale.moved.insert(partition);
                 return Err(moved(slot, shard));
             }
         }
@@ -166,7 +165,7 @@ impl Stale {
         Box::new(Self {
             changes,
             since,
-            moved: [0; _],
+            moved: PartitionSet::EMPTY,
         })
     }
 }
