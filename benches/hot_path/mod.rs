@@ -8,6 +8,8 @@
 //! and reading the clock. What one read brings is drawn beforehand, from 10,000 keys of
 //! 100-byte values.
 
+#[path = "../../fuzz/src/fake_core.rs"]
+mod fake_core;
 mod redis;
 
 use std::borrow::Cow;
@@ -15,7 +17,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use hypercache::clients::http::{HttpFormat, Request, handle, router};
-use hypercache::clock::{Origin, UnixMs};
+use hypercache::clock::Origin;
 use hypercache::cluster::coordinator::Config;
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::{Batch, Fanout, ReplyTo};
@@ -30,9 +32,10 @@ use hypercache::telemetry::counters::ExportCounters;
 use hypercache::telemetry::latency::{Latencies, Via};
 use hypercache::telemetry::trace::{Sampler, Tracer, Tracing};
 
+use fake_core::NOW;
+
 const KEYS: usize = 10_000;
 const VALUE: [u8; 100] = [b'v'; 100];
-const NOW: UnixMs = UnixMs(1_800_000_000_000);
 
 /// Reads that are drawn, before they repeat.
 const READS: usize = 4096;

@@ -1,31 +1,22 @@
 //! The hot path of clients that speak the protocol of Redis.
 
-use std::cell::RefCell;
 use std::error::Error;
 use std::rc::Rc;
-use std::sync::Arc;
-use std::time::Duration;
 
-use hypercache::auth::{Identity, Scope};
 use hypercache::budget::{Budget, ConnectionBudget, CoreBudget};
-use hypercache::clients::expect_keys;
-use hypercache::clients::redis::{Connection, Job, RedisFormat};
+use hypercache::clients::redis::{Connection, RedisFormat};
 use hypercache::clients::requests::{Handled, KeyProtocol};
-use hypercache::clients::service::KeyService;
-use hypercache::cluster::{Coordinator, View};
-use hypercache::commands::Fanout;
 use hypercache::hash::{CoreCount, CoreId};
-use hypercache::server::connection::{Limits, Next, Service};
-use hypercache::server::{ApiError, Calendar, Context, Pipeline};
-use hypercache::settings::Settings;
-use hypercache::telemetry::counters::CoreCounters;
+use hypercache::server::Pipeline;
+use hypercache::server::connection::{Limits, Service};
 use hypercache::telemetry::latency::{Latencies, Via};
 
-use super::{Case, LIMITS, NOW, READS, Turns, context, draw, filled, settings, view};
+use super::fake_core::FakeCore;
+use super::{Case, LIMITS, NOW, READS, Turns, draw, filled, settings, view};
 
 /// A node of one core, and a connection to it.
 pub struct RedisPath {
-    core: Core,
+    core: FakeCore<RedisFormat, ()>,
     connection: Connection,
     budget: ConnectionBudget,
     latencies: Latencies,
@@ -38,13 +29,8 @@ impl RedisPath {
     /// A node that has all keys.
     pub fn new(case: Case) -> Result<Self, Box<dyn Error>> {
         let view = view();
-        let core = Core {
-            cluster: RefCell::new(filled(CoreId::new(0), CoreCount::ONE, &view)?),
-            settings: settings()?,
-            view,
-            calendar: Calendar::new(NOW, NOW),
-            counters: Default::default(),
-        };
+        let cluster = filled(CoreId::new(0), CoreCount::ONE, &view)?;
+        let core = FakeCore::new(cluster, view, settings()?.into(), NOW, ());
         let limits = Limits {
             request: LIMITS,
             pipeline_depth: 128,
@@ -86,72 +72,5 @@ impl Turns for RedisPath {
         let bytes = self.pipeline.responses.len();
         self.pipeline.responses.clear(64 << 10);
         bytes
-    }
-}
-
-/// Serves the connection as a data core does.
-struct Core {
-    cluster: RefCell<Coordinator>,
-    settings: Box<Settings>,
-    view: Arc<View>,
-    calendar: Calendar,
-    counters: [Arc<CoreCounters>; 1],
-}
-
-impl Service for Core {
-    type State = ();
-    type Format = RedisFormat;
-    type Job = Job;
-
-    fn pipeline(&self) -> Pipeline<RedisFormat> {
-        Pipeline::new(Fanout::new(CoreCount::ONE))
-    }
-
-    async fn authenticate(&self, (): &(), _: Vec<u8>) {}
-
-    async fn run(&self, (): &(), _: Job, _: &mut Pipeline<RedisFormat>) {}
-}
-
-impl KeyService for Core {
-    fn admit(
-        &self,
-        (): &(),
-        _: Option<&[u8]>,
-        _: Option<Scope>,
-        _: impl FnOnce(&Identity, Scope) -> bool,
-    ) -> Result<Option<Next<Job>>, ApiError> {
-        Ok(None)
-    }
-
-    #[inline]
-    fn with_cluster<R>(
-        &self,
-        (): &(),
-        pipeline: &mut Pipeline<RedisFormat>,
-        handle: impl FnOnce(&mut Coordinator, &mut Pipeline<RedisFormat>, &Context<'_>) -> R,
-    ) -> R {
-        self.counters[0].requests.add(1);
-        let context = context(&self.settings, &self.view, &self.calendar);
-        handle(&mut self.cluster.borrow_mut(), pipeline, &context)
-    }
-
-    fn closes_connections(&self) -> bool {
-        false
-    }
-
-    fn uptime(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn counters(&self) -> &[Arc<CoreCounters>] {
-        &self.counters
-    }
-
-    fn prefetch_keys<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]>,
-        pipeline: &mut Pipeline<RedisFormat>,
-    ) {
-        expect_keys(keys, &self.cluster.borrow(), &mut pipeline.fanout);
     }
 }

@@ -13,6 +13,7 @@ pub mod chunked;
 pub mod connection;
 pub mod cuts;
 pub mod duration;
+pub mod fake_core;
 pub mod glob;
 pub mod head;
 pub mod key_service;

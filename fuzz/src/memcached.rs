@@ -5,11 +5,11 @@
 //! * What the connection keeps in memory is bounded by the limits, not by the client.
 
 use hypercache::clients::memcached::binary::REQUEST_MAGIC;
-use hypercache::clients::memcached::{Connection, Job, MemcachedFormat};
+use hypercache::clients::memcached::{Connection, MemcachedFormat};
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;
-use super::key_service::{Core, Shown, converse};
+use super::key_service::{Core, Shown, converse, judging};
 use super::wire::small_limits;
 
 const LIMITS: Limits = small_limits(2500);
@@ -45,7 +45,7 @@ pub fn responses(
     locked: bool,
     pieces: impl Iterator<Item = usize>,
 ) -> (Vec<u8>, bool) {
-    let core: Core<MemcachedFormat, Job> = Core::new(match locked {
+    let core: Core<MemcachedFormat> = judging(match locked {
         false => |_| Shown::Good,
         true => |shown| match shown {
             None => Shown::Bad,

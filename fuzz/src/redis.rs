@@ -7,11 +7,11 @@
 //!
 //! The token `no` is denied, those that begin with `v` have to be verified, and any others are good.
 
-use hypercache::clients::redis::{Connection, Job, RedisFormat};
+use hypercache::clients::redis::{Connection, RedisFormat};
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;
-use super::key_service::{Core, Shown, converse};
+use super::key_service::{Core, Shown, converse, judging};
 use super::wire::small_limits;
 
 /// What its connections may do.
@@ -74,8 +74,8 @@ pub fn talk(bytes: &[u8], pieces: impl Iterator<Item = usize>) -> (Vec<u8>, bool
 }
 
 /// A node that holds nothing.
-pub fn core() -> Core<RedisFormat, Job> {
-    Core::new(|shown| match shown {
+pub fn core() -> Core<RedisFormat> {
+    judging(|shown| match shown {
         Some(b"Bearer no") => Shown::Bad,
         Some([b'B', b'e', b'a', b'r', b'e', b'r', b' ', b'v', ..]) => Shown::Unverified(true),
         _ => Shown::Good,

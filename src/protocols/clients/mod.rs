@@ -15,7 +15,8 @@
 //!    [`Outcome`]. Keep it small: it is stored while the command waits
 //!    for another core. See [`http::render`].
 //! 4. **Execute.** Call [`execute`] with the command and the format. It responds immediately or
-//!    forwards the command to the key's core, and keeps responses in request order.
+//!    forwards the command to the key's core, and keeps responses in request order. A request
+//!    of several steps is a [`job`].
 //! 5. **Listen.** Add a variant to [`ClientProtocol`], and fix the compile errors in its setting,
 //!    its sockets and `node::core::accept`. [`service`] provides limits, timeouts, memory budgets,
 //!    TLS, authentication and draining.
@@ -27,6 +28,7 @@ pub mod collections;
 pub mod connected;
 pub mod counted;
 pub mod http;
+pub mod job;
 pub mod keyspace;
 pub mod memcached;
 pub mod redis;

@@ -72,7 +72,7 @@ pub enum Handled<J> {
     /// include bytes that have not arrived yet.
     Done(usize),
     /// Like `Done`, but the job writes the response.
-    Job(usize, Box<J>),
+    Job(usize, J),
     /// The request is incomplete and needs at least this many bytes in total.
     Part(usize),
     /// Not handled: the connection takes this step, then retries the request or closes.

@@ -3,33 +3,17 @@
 //! A protocol parses a request ([`requests`](super::requests)), authorizes it with
 //! [`KeyService::admit`], and [handles](KeyService::with_cluster) it. Most requests are one
 //! command, run by [`execute`](super::execute). A request that combines several outcomes, or does a
-//! read-modify-write, is a [`Job`]:
-//!
-//! ```text
-//!  step ─► Commands: the core runs the commands in the fanout ───┐
-//!   ▲  ├─► Keys: all nodes scan their keys ──────────────────────┤
-//!   │  └─► Clear: one namespace, or everything, is cleared ──────┤
-//!   └────────────────────────────────────────────────────────────┘
-//!      └─► Done: the response is written
-//! ```
+//! read-modify-write, is a [`job`](super::job).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::connected::{Query, Selected};
-use super::keyspace::scan;
 use super::redis::messaging::Endpoint;
 use crate::auth::{Identity, Scope};
-use crate::clock::Version;
 use crate::cluster::Coordinator;
-use crate::cluster::pubsub::{Census, Counts, Messages, Question};
-use crate::commands::NotCleared;
-use crate::namespace::Namespace;
 use crate::server::connection::{Next, Service};
-use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
-use crate::telemetry::latency::Operation;
 use crate::telemetry::trace;
 
 /// The services that a data core provides to non-HTTP protocols.
@@ -116,93 +100,4 @@ pub struct Usage {
     pub resident_bytes: u64,
     pub user_cpu: Duration,
     pub system_cpu: Duration,
-}
-
-/// A request that takes more than one command.
-pub trait Job<F: Format>: 'static {
-    /// The label for latency metrics.
-    fn operation(&self) -> Operation;
-
-    /// The job's memory use in bytes, excluding its commands.
-    fn weight(&self) -> usize {
-        0
-    }
-
-    /// The bytes that the job has collected beyond its weight.
-    fn collected(&self) -> usize {
-        0
-    }
-
-    /// Advances the job after the previous [`Step`] has completed. Outcomes stay in the fanout
-    /// until it is reset, which a job must do before adding more commands. A job writes its
-    /// response before it returns [`Step::Done`].
-    fn step(
-        &mut self,
-        pipeline: &mut Pipeline<F>,
-        answer: Option<Answer>,
-        context: &Context<'_>,
-    ) -> Step;
-}
-
-/// What a [`Job`] waits for.
-pub enum Step {
-    /// The outcomes of the commands that the job added to the fanout.
-    Commands,
-    /// A cluster-wide key listing.
-    Keys(scan::Request),
-    /// A cluster-wide clear of one namespace, or of all (`None`).
-    Clear(Option<Namespace>),
-    /// The delivery of these messages to the subscribers of all nodes.
-    Publish(Arc<Messages>),
-    /// A count of the subscribers of all nodes.
-    Census(Arc<Question>),
-    /// The first news of changes from all nodes, for a client that has turned tracking on.
-    Track,
-    /// A query on the connections of this node.
-    Connections(Box<Query>),
-    /// Nothing: the response is written.
-    Done,
-}
-
-/// The result of a [`Step`] that does not use the fanout.
-pub enum Answer {
-    /// After [`Step::Keys`].
-    Keys(Keys),
-    /// After [`Step::Clear`].
-    Cleared(Result<Version, NotCleared>),
-    /// After [`Step::Publish`].
-    Published(Counts),
-    /// After [`Step::Census`].
-    Census(Census),
-    /// After [`Step::Connections`], in the order of their ids.
-    Connections(Vec<Selected>),
-}
-
-/// The result of a cluster-wide key listing.
-pub struct Keys {
-    /// Sorted and deduplicated.
-    pub keys: Vec<Box<[u8]>>,
-    /// Whether the scan hit a limit and left keys out.
-    pub truncated: bool,
-    /// How many nodes did not answer.
-    pub silent: usize,
-    /// Where the next listing begins.
-    pub reach: crate::store::Position,
-    /// The result of [`scan::Goal::Count`].
-    pub count: usize,
-}
-
-impl Keys {
-    /// Merges the finished scans of all cores and nodes.
-    pub fn of(request: &scan::Request, scans: Vec<scan::KeyScan>, silent: usize) -> Self {
-        let (reach, count) = (request.reach(&scans), scan::Request::count(&scans));
-        let (keys, truncated) = request.merge(scans);
-        Self {
-            keys,
-            truncated,
-            silent,
-            reach,
-            count,
-        }
-    }
 }

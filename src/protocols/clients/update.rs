@@ -7,17 +7,25 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::service::Step;
+use super::job::{self, IfOverBudget, Job, Steps};
 use crate::cluster::Coordinator;
 use crate::commands::change;
-use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome, Via};
+use crate::commands::{Action, Change, Command, Condition, Consistency, Via};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline};
+use crate::telemetry::latency::Operation;
 
 /// Computes a key's new value, and writes the response from its most recent decision.
 pub trait Decide: change::Decide + Replier + 'static {}
 
 impl<D: change::Decide + Replier + 'static> Decide for D {}
+
+/// The command that has the key's core decide.
+#[inline]
+pub fn command(key: &[u8], decides: Arc<dyn change::Decide>) -> Command<'_> {
+    let action = Action::Change(Condition::Any, Change::Decided(decides));
+    Command::new(key, action, Consistency::Linearizable)
+}
 
 /// Runs an update as part of the pipeline, like [`execute`](super::execute): concurrently with the
 /// requests on other keys. `format` only names it in metrics.
@@ -29,12 +37,7 @@ pub fn execute<F: Format>(
     pipeline: &mut Pipeline<F>,
     context: &Context<'_>,
 ) {
-    let change = Change::Decided(Arc::clone(&decides) as Arc<dyn change::Decide>);
-    let command = Command::new(
-        key,
-        Action::Change(Condition::Any, change),
-        Consistency::Linearizable,
-    );
+    let command = command(key, Arc::clone(&decides) as Arc<dyn change::Decide>);
     pipeline.measured.note_key(command.hash, key);
     let owner = command.hash.partition().core(cluster.config().cores);
     if owner == cluster.config().core
@@ -49,6 +52,24 @@ pub fn execute<F: Format>(
     }
     let asked = pipeline.fanout.add_next(owner, &command);
     pipeline.wait_for_replier(asked, format, decides);
+}
+
+/// Runs an update as a job, which waits for the connection's earlier requests.
+#[inline(never)]
+pub fn job<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) -> Job<F> {
+    let (key, decides) = (Box::<[u8]>::from(key), Arc::new(decides));
+    Job::new(Operation::Put, weight, async move |steps| {
+        run(&key, &decides, steps).await;
+    })
+}
+
+/// Runs an update as a step of a job, and writes its response.
+pub async fn run<F>(key: &[u8], decides: &Arc<impl Decide>, steps: &mut Steps<'_, F>) {
+    let asked = (steps.fanout()).ask(command(key, Arc::clone(decides) as _));
+    steps.run(IfOverBudget::Retry).await;
+    let outcome = job::outcome(&steps.pipeline.fanout, asked);
+    let responses = &mut steps.pipeline.responses;
+    decides.reply(key, outcome, responses, &steps.core.context());
 }
 
 /// State shared by the key's core and the connection's core. They take turns, so the lock is never
@@ -66,42 +87,5 @@ impl<T> Shared<T> {
     /// Locks the state, ignoring poisoning.
     pub fn get(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// A read-modify-write job on one key. As a job, it waits for the connection's earlier requests.
-#[derive(Debug)]
-pub struct Update<D> {
-    key: Box<[u8]>,
-    /// The protocol's update logic.
-    pub decides: Arc<D>,
-    asked: Option<CommandId>,
-}
-
-impl<D: Decide> Update<D> {
-    pub fn new(key: &[u8], decides: D) -> Self {
-        Self {
-            key: key.into(),
-            decides: Arc::new(decides),
-            asked: None,
-        }
-    }
-
-    /// See [`Job::step`](super::service::Job::step).
-    pub fn step<F>(&mut self, pipeline: &mut Pipeline<F>, context: &Context<'_>) -> Step {
-        let Some(asked) = self.asked else {
-            let decides = Arc::clone(&self.decides) as Arc<dyn change::Decide>;
-            let action = Action::Change(Condition::Any, Change::Decided(decides));
-            let command = Command::new(&self.key, action, Consistency::Linearizable);
-            pipeline.fanout.reset();
-            self.asked = Some(pipeline.fanout.ask(command));
-            return Step::Commands;
-        };
-        let outcome = pipeline.fanout.outcome(asked);
-        // A batch always returns with all its outcomes.
-        let outcome = outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome);
-        let responses = &mut pipeline.responses;
-        self.decides.reply(&self.key, outcome, responses, context);
-        Step::Done
     }
 }

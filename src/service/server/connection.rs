@@ -172,8 +172,8 @@ pub enum Next<J> {
     Write,
     /// Write this, too: the client waits for it before it sends the rest of its request.
     Send(&'static [u8]),
-    /// Do this work for the next request. Boxed, because every request moves a `Next` around.
-    Run(Box<J>),
+    /// Do this work for the next request. Keep it small: every request moves a `Next` around.
+    Run(J),
     /// Find out whose credentials these are, for the next request.
     Authenticate(Vec<u8>),
     /// Respond with this error, and close.
@@ -397,7 +397,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     }
 
     /// Does a job, unless memory is over budget; false if no more requests are to be handled.
-    async fn run(&mut self, job: Box<S::Job>, pipeline: &mut Pipeline<S::Format>) -> bool {
+    async fn run(&mut self, job: S::Job, pipeline: &mut Pipeline<S::Format>) -> bool {
         let weight = self.service.weight(&job);
         if !self.budget.may_grow(weight) {
             // Its request has left the input.
@@ -407,7 +407,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         }
         self.hold(pipeline, weight);
         // Boxed, or each idle connection would reserve memory for it.
-        Box::pin(self.service.run(&self.state, *job, pipeline)).await;
+        Box::pin(self.service.run(&self.state, job, pipeline)).await;
         self.hold(pipeline, 0);
         true
     }

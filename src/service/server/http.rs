@@ -191,7 +191,7 @@ impl<S: HttpService> Protocol<S> for Http {
             input.consume(consumed);
             self.continued = false;
             if let Some(job) = job {
-                return Next::Run(Box::new(job));
+                return Next::Run(job);
             }
             if pipeline.closes {
                 return Next::Read;

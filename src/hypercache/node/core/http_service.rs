@@ -7,39 +7,25 @@
 //! ```
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use serde_json::json;
-
-use super::listing::Awaited;
 use super::other_cores::ConnectionState;
-use super::{Core, spans};
+use super::{Core, jobs, spans};
 use crate::auth::Scope;
 use crate::clients::counted;
-use crate::clients::http::{
-    self, HttpFormat, Job, Request, Route, batch, leases, list, prefetch, router,
-};
-use crate::clock::UnixMs;
-use crate::commands::{Fanout, Outcome, Via};
+use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
+use crate::commands::{Fanout, Via};
 use crate::hash::RoughCores;
-use crate::http::{Head, Method, Status};
-use crate::namespace::Namespace;
+use crate::http::{Head, Method};
 use crate::server::connection::Service;
 use crate::server::http::{AccessDecision, Form, HttpService};
-use crate::server::pipeline::Format;
 use crate::server::{ApiError, Pipeline, ResponseWriter};
-use crate::store::{Name, SHARED_VALUE_BYTES};
+use crate::store::SHARED_VALUE_BYTES;
 use crate::telemetry::commands::CommandIndex;
-use crate::telemetry::latency::Operation;
-use crate::telemetry::work::Work;
-
-/// What the meter records of a job: what it was, how far it went, and when it started.
-pub(super) type Done = (Operation, Via, Instant);
 
 impl Service for Core {
     type State = ConnectionState;
     type Format = HttpFormat;
-    type Job = (Job, Form);
+    type Job = Job;
 
     fn pipeline(&self) -> Pipeline<HttpFormat> {
         Pipeline::new(Fanout::within(self.cores, Arc::clone(&self.copy_budget)))
@@ -63,38 +49,17 @@ impl Service for Core {
         self.meter.answered_alone(pipeline);
     }
 
-    fn weight(&self, (job, _): &Self::Job) -> usize {
-        let places = match job {
-            Job::Batch(_) | Job::Transfer(_) | Job::Lease(_) | Job::Invalidate(_) => 1,
-            Job::List(_) | Job::Scan(_) => self.cores.get() + self.view().nodes().count() - 1,
-        };
-        let weight = job.weight(self.node.settings.batch_limit);
-        weight.saturating_mul(places)
+    fn weight(&self, job: &Job) -> usize {
+        job.weight
     }
 
-    async fn run(
+    fn run(
         &self,
         state: &ConnectionState,
-        (job, form): Self::Job,
+        job: Job,
         pipeline: &mut Pipeline<HttpFormat>,
-    ) {
-        pipeline.measured.subject = None;
-        let recording = pipeline.measured.recording.as_ref();
-        pipeline.fanout.context = recording.map(|recorded| recorded.begun.context);
-        let done = match job {
-            Job::List(request) => Some(self.list(state, &request, form, pipeline).await),
-            Job::Scan(request) => Some(self.scan_page(state, &request, form, pipeline).await),
-            Job::Transfer(request) => self.transfer(state, *request, form, pipeline).await,
-            Job::Batch(request) => self.batch(state, *request, form, pipeline).await,
-            Job::Invalidate(named) => Some(self.invalidate(*named, form, pipeline).await),
-            Job::Lease(request) => Some(self.lease(state, &request, form, pipeline).await),
-        };
-        pipeline.fanout.reset();
-        pipeline.fanout.context = None;
-        if let Some((operation, via, started)) = done {
-            self.meter.done(pipeline, operation, via, started);
-        }
-        self.end_recording(pipeline, done.map_or(Via::Local, |(_, via, _)| via));
+    ) -> impl Future<Output = ()> {
+        jobs::run(job, state, pipeline)
     }
 }
 
@@ -189,8 +154,7 @@ impl Core {
         state: &ConnectionState,
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Option<(Job, Form)> {
-        let form = request.form;
+    ) -> Option<Job> {
         let is_large = request.body.len() >= SHARED_VALUE_BYTES;
         let writes = request.head.method != Method::Get;
         let job = self.with_cluster(state, pipeline, |cluster, pipeline, context| {
@@ -202,148 +166,12 @@ impl Core {
         if writes && self.cluster.borrow().leases().has_woken() {
             self.after_cluster();
         }
-        job.map(|job| (job, form))
+        job
     }
 
-    pub(super) fn respond_error(
-        &self,
-        error: &ApiError,
-        form: Form,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) {
+    fn respond_error(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<HttpFormat>) {
         self.with_context(self.now(), |context| {
             ResponseWriter::new(&mut pipeline.responses, context, form).error(error);
         });
-    }
-
-    /// Responds to a batch request; `None` if it is refused.
-    async fn batch(
-        &self,
-        state: &ConnectionState,
-        mut request: batch::Request,
-        form: Form,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Option<Done> {
-        let (started, now) = self.meter.now();
-        let piece = self.meter.begin_lightly(Work::Jobs);
-        let items_max = self.node.settings.batch_limit;
-        let asked = request.ask(&mut pipeline.fanout, items_max, now);
-        self.meter.end(piece);
-        let entries = match asked {
-            Ok(entries) => entries,
-            Err(error) => {
-                self.respond_error(&error, form, pipeline);
-                return None;
-            }
-        };
-        self.run_job(state, &mut pipeline.fanout).await;
-        pipeline.responses.room = self.clients.budget.response_room();
-        let piece = self.meter.begin_lightly(Work::Jobs);
-        self.with_context(now, |context| {
-            let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
-            request.respond(&entries, &pipeline.fanout, &mut writer);
-        });
-        self.meter.end(piece);
-        let via = pipeline.fanout.furthest(self.id);
-        Some((request.kind.operation(), via, started))
-    }
-
-    async fn invalidate(
-        &self,
-        (namespace, names): (Namespace, Vec<Name>),
-        form: Form,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Done {
-        let (started, now) = self.meter.now();
-        let forgotten = self.forget(namespace, Some(names)).await;
-        self.with_context(now, |context| {
-            let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
-            match forgotten {
-                Ok(cleared) => {
-                    let (version, everywhere) = (cleared.version.get(), cleared.everywhere);
-                    let body =
-                        json!({"invalidated": true, "version": version, "everywhere": everywhere});
-                    writer.json(Status::Ok, &body);
-                }
-                Err(not_cleared) => writer.error(&not_cleared.into()),
-            }
-        });
-        let via = match self.view().solo() {
-            true => Via::Local,
-            false => Via::Forwarded,
-        };
-        (Operation::BatchDelete, via, started)
-    }
-
-    /// Answers a read once there is a value, or this client is to compute it, or its time to wait
-    /// is over.
-    async fn lease(
-        &self,
-        state: &ConnectionState,
-        request: &leases::Request,
-        form: Form,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Done {
-        let (mut started, now) = self.meter.now();
-        let until = UnixMs(now.0.saturating_add(request.asked.wait_ms));
-        let command = request.command();
-        let (hash, core) = (command.hash, command.hash.partition().core(self.cores));
-        let mut waited = false;
-        let asked = loop {
-            pipeline.fanout.reset();
-            let asked = pipeline.fanout.add(core, request.command());
-            self.run_all(state, &mut pipeline.fanout).await;
-            let waits = match pipeline.fanout.outcome(asked) {
-                Some((_, Outcome::Found(_))) if waited => {
-                    // Other requests that wait for the value need not ask one by one.
-                    self.cluster.borrow_mut().leases_mut().wake_all(hash);
-                    self.after_cluster();
-                    false
-                }
-                Some((_, Outcome::Due { lease, found })) => lease.is_none() && found.is_none(),
-                _ => false,
-            };
-            if !waits || self.now() >= until || self.deadlines.stopping() {
-                break asked;
-            }
-            self.wait_for_value(state, hash, until, waited).await;
-            waited = true;
-            // The time that another client took to compute the value does not count.
-            started = Instant::now();
-        };
-        pipeline.responses.room = self.clients.budget.response_room();
-        let format = HttpFormat {
-            body: request.body,
-            form,
-            is_conditional: false,
-        };
-        if let Some((key, outcome)) = pipeline.fanout.outcome(asked) {
-            let responses = &mut pipeline.responses;
-            self.with_context(self.now(), |context| {
-                format.write(key, outcome, responses, context);
-            });
-        }
-        let via = pipeline.fanout.furthest(self.id);
-        (Operation::Get, via, started)
-    }
-
-    async fn list(
-        &self,
-        state: &ConnectionState,
-        request: &list::Request,
-        form: Form,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Done {
-        let (started, now) = self.meter.now();
-        let (scans, silent) = self
-            .list_everywhere(state, &request.scan, Awaited::All)
-            .await;
-        let piece = self.meter.begin(Work::Jobs);
-        self.with_context(now, |context| {
-            let mut writer = ResponseWriter::new(&mut pipeline.responses, context, form);
-            request.respond(scans, silent, &mut writer);
-        });
-        self.meter.end(piece);
-        (Operation::List, self.listing_via(), started)
     }
 }

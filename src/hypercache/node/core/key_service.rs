@@ -5,15 +5,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::listing::Awaited;
 use super::other_cores::ConnectionState;
 use super::sampling::Source;
-use super::{Core, spans};
+use super::{Core, jobs, spans};
 use crate::auth::{Identity, Scope};
-use crate::budget::ConnectionBudget;
+use crate::clients::job::Job;
 use crate::clients::redis::messaging::Endpoint;
 use crate::clients::requests::{KeyProtocol, Requests};
-use crate::clients::service::{Answer, Job, KeyService, Keys, Step, Usage};
+use crate::clients::service::{KeyService, Usage};
 use crate::cluster::Coordinator;
 use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
@@ -24,24 +23,20 @@ use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
-use crate::telemetry::work::Work;
 
-/// After so many steps, a job lets the core's other tasks run before each further one.
-const STEPS_PER_TURN: u64 = 2;
-
-/// Serves connections of one protocol, with the format `F` and the jobs `J`.
-pub(super) struct KeyClients<F, J> {
+/// Serves connections of one protocol, with the format `F`.
+pub(super) struct KeyClients<F> {
     core: Rc<Core>,
     socket: Aborter,
     /// Whether the client connected although the node was draining.
     came_late: bool,
-    protocol: PhantomData<fn() -> (F, J)>,
+    protocol: PhantomData<fn() -> F>,
 }
 
-impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
+impl<F: Format + 'static> Service for KeyClients<F> {
     type State = ConnectionState;
     type Format = F;
-    type Job = J;
+    type Job = Job<F>;
 
     fn pipeline(&self) -> Pipeline<F> {
         let budget = Arc::clone(&self.core.copy_budget);
@@ -74,69 +69,21 @@ impl<F: Format, J: Job<F>> Service for KeyClients<F, J> {
         self.core.meter.answered_alone(pipeline);
     }
 
-    fn weight(&self, job: &J) -> usize {
-        job.weight()
+    fn weight(&self, job: &Job<F>) -> usize {
+        job.weight
     }
 
-    async fn run(&self, state: &ConnectionState, mut job: J, pipeline: &mut Pipeline<F>) {
-        let core = &self.core;
-        pipeline.measured.subject = None;
-        let (started, mut now) = core.meter.now();
-        if let Some(recording) = &mut pipeline.measured.recording {
-            recording.response_at = pipeline.responses.bytes.len();
-            pipeline.fanout.context = Some(recording.begun.context);
-        }
-        let mut answer = None;
-        let mut furthest = Via::Local;
-        let mut collected = ConnectionBudget::new(Rc::clone(&core.clients.budget));
-        for steps in 0.. {
-            if steps > STEPS_PER_TURN {
-                // Steps on this core alone never wait.
-                runtime::yield_to_io().await;
-            }
-            pipeline.responses.room = core.clients.budget.response_room();
-            let piece = core.meter.begin_lightly(Work::Jobs);
-            let step = core.with_context(now, |context| job.step(pipeline, answer.take(), context));
-            core.meter.end(piece);
-            collected.hold(job.collected());
-            match step {
-                Step::Commands => {
-                    core.run_job(state, &mut pipeline.fanout).await;
-                    furthest = furthest.max(pipeline.fanout.furthest(core.id));
-                }
-                Step::Keys(request) => {
-                    let (scans, silent) =
-                        core.list_everywhere(state, &request, Awaited::Quorum).await;
-                    answer = Some(Answer::Keys(Keys::of(&request, scans, silent.len())));
-                }
-                Step::Clear(namespace) => {
-                    answer = Some(Answer::Cleared(core.clear(namespace).await));
-                }
-                Step::Publish(messages) => {
-                    answer = Some(Answer::Published(
-                        core.publish_messages(state, messages).await,
-                    ));
-                }
-                Step::Track => core.start_polling().await,
-                Step::Census(question) => {
-                    answer = Some(Answer::Census(core.census(state, question).await));
-                }
-                Step::Connections(query) => {
-                    answer = Some(Answer::Connections(core.query_clients(state, &query).await));
-                }
-                Step::Done => break,
-            }
-            now = core.now();
-        }
-        pipeline.fanout.reset();
-        core.meter
-            .done(pipeline, job.operation(), furthest, started);
-        pipeline.fanout.context = None;
-        core.end_recording(pipeline, furthest);
+    fn run(
+        &self,
+        state: &ConnectionState,
+        job: Job<F>,
+        pipeline: &mut Pipeline<F>,
+    ) -> impl Future<Output = ()> {
+        jobs::run(job, state, pipeline)
     }
 }
 
-impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
+impl<F: Format + 'static> KeyService for KeyClients<F> {
     #[inline]
     fn admit(
         &self,
@@ -144,7 +91,7 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
         shown: Option<&[u8]>,
         scope: Option<Scope>,
         is_within: impl FnOnce(&Identity, Scope) -> bool,
-    ) -> Result<Option<Next<J>>, ApiError> {
+    ) -> Result<Option<Next<Job<F>>>, ApiError> {
         self.core.note_activity();
         let access = &self.core.access;
         match access.admit_to_keys(&state.session, shown, scope, is_within) {
@@ -232,7 +179,7 @@ impl<F: Format, J: Job<F>> KeyService for KeyClients<F, J> {
 
 impl Core {
     /// Serves one connection.
-    pub(super) fn serve_keys<F: Format, J: Job<F>, P: KeyProtocol<KeyClients<F, J>>>(
+    pub(super) fn serve_keys<F: Format + 'static, P: KeyProtocol<KeyClients<F>>>(
         self: Rc<Self>,
         protocol: P,
         shared: Rc<Shared<F>>,

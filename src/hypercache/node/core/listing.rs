@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 use super::Core;
 use super::other_cores::ConnectionState;
 use super::peer_links::{address_of, keys_of};
+use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Request};
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
-use crate::commands::{Consistency, Via};
-use crate::hash::{CoreCount, PartitionId};
+use crate::commands::Consistency;
+use crate::hash::PartitionId;
 use crate::peers::keys;
 use crate::runtime::{self, Alarm};
 
@@ -23,16 +24,6 @@ const GRACE_MIN: Duration = Duration::from_millis(20);
 
 /// How long a listing goes without any answer before it asks a slow node too.
 const STALL: Duration = Duration::from_millis(50);
-
-/// The nodes that a listing waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Awaited {
-    /// All that are not dead. HTTP listings name each node that has not answered, and programs
-    /// take that for a failure.
-    All,
-    /// Enough to include a quorum of every key's owners.
-    Quorum,
-}
 
 /// The answers of other nodes to one listing.
 #[derive(Default)]
@@ -54,15 +45,6 @@ impl Gathered {
 }
 
 impl Core {
-    /// How far a listing goes.
-    pub(super) fn listing_via(&self) -> Via {
-        match (self.view().solo(), self.cores) {
-            (false, _) => Via::Forwarded,
-            (true, CoreCount::ONE) => Via::Local,
-            (true, _) => Via::Remote,
-        }
-    }
-
     /// The keys of the cluster, and the ids of the nodes that are dead or have failed to answer.
     pub(super) async fn list_everywhere(
         &self,

@@ -7,6 +7,7 @@
 //! | [`register`] | lists and closes their connections |
 //! | [`http_service`] | serves clients over HTTP |
 //! | [`key_service`] | serves Redis and memcached clients |
+//! | [`jobs`] | runs their requests of several steps |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
 //! | [`peer_calls`] | other requests to them |
@@ -39,6 +40,7 @@ mod clearing;
 mod http_service;
 mod idle;
 pub mod inspect;
+mod jobs;
 mod key_service;
 mod listing;
 pub mod memory_limit;
@@ -56,7 +58,6 @@ mod spans;
 mod stalls;
 mod ticks;
 mod tracking;
-mod transfer;
 
 pub use accept::{ClientPort, OVER_LIMIT_MAX};
 pub use other_cores::{SCANS_MAX, mailbox_capacity};
@@ -389,15 +390,19 @@ impl Core {
     /// Calls `respond` with what responses depend on besides the request.
     #[inline]
     fn with_context<R>(&self, now: UnixMs, respond: impl FnOnce(&Context<'_>) -> R) -> R {
-        let view = self.view();
-        respond(&Context {
+        respond(&self.context(&self.view(), &self.calendar.get(), now))
+    }
+
+    #[inline]
+    fn context<'a>(&'a self, view: &'a View, calendar: &'a Calendar, now: UnixMs) -> Context<'a> {
+        Context {
             settings: &self.node.settings,
-            view: &view,
+            view,
             now,
-            calendar: &self.calendar.get(),
+            calendar,
             draining: self.is_draining(),
             caller: None,
-        })
+        }
     }
 
     /// Counts a client's request, and calls `handle` with what it needs.

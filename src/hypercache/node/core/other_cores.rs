@@ -187,7 +187,7 @@ impl Answers {
 }
 
 pub struct ConnectionState {
-    core: Rc<Core>,
+    pub(super) core: Rc<Core>,
     /// Its number among the core's connections.
     index: usize,
     pub(super) answers: Rc<Answers>,

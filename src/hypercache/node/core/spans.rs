@@ -16,7 +16,6 @@ use crate::commands::Via;
 use crate::http::Method;
 use crate::node::access::ListenerKind;
 use crate::server::Pipeline;
-use crate::server::http::Form;
 use crate::server::pipeline::{Format, Recorded};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::trace::{self, ActiveSpan, Background, PeerCall, Span, Subject};
@@ -39,7 +38,7 @@ impl Core {
         state: &ConnectionState,
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Option<(Job, Form)> {
+    ) -> Option<Job> {
         pipeline.measured.recording = Some(recorded(self, begun, &request));
         pipeline.fanout.context = Some(begun.context);
         let job = self.respond(state, request, pipeline);

@@ -1,7 +1,6 @@
 //! Leases over HTTP: the query parameters of a GET, and its response headers.
 
 use super::key_requests::duration_ms;
-use super::render::Body;
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Command, Consistency, Found};
@@ -84,8 +83,6 @@ pub struct Request {
     pub key: Box<[u8]>,
     pub asked: Asked,
     pub consistency: Consistency,
-    /// The kind of response body.
-    pub body: Body,
 }
 
 impl Request {

@@ -8,6 +8,7 @@
 //! | [`router`] | the endpoints |
 //! | [`key_requests`], [`condition`] | single-key requests to commands; TTL parsing |
 //! | [`render`] | command outcomes to responses |
+//! | [`jobs`] | requests of several steps |
 //! | [`batch`], [`batch_body`] | many keys in one request |
 //! | [`json`] | reads JSON bodies |
 //! | [`invalidate`], [`tags`] | invalidation by tag, prefix and namespace |
@@ -22,6 +23,7 @@ mod batch_body;
 pub mod condition;
 pub mod identity;
 pub mod invalidate;
+mod jobs;
 mod json;
 pub mod key_requests;
 pub mod leases;
@@ -39,7 +41,7 @@ pub use tags::TAG_BYTES_MAX;
 
 use std::borrow::Cow;
 
-use super::execute;
+use super::{execute, job};
 use crate::auth::Scope;
 use crate::clients::keyspace::batch::Kind;
 use crate::clients::keyspace::keys;
@@ -50,7 +52,6 @@ use crate::http::{Head, Status};
 use crate::namespace::Namespace;
 use crate::server::owners;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
-use crate::store::{NAME_BYTES_MAX, Name};
 use render::Body;
 use router::{ENDPOINTS, Operation};
 
@@ -73,36 +74,8 @@ pub fn takes_lease(head: &Head<'_>, route: Route<'_>) -> bool {
     head.query.is_some() && is_get() && leases::asks(head)
 }
 
-/// A multi-step request. Keep it small: every request returns an `Option<Job>`.
-#[derive(Debug)]
-pub enum Job {
-    /// A batch of keys.
-    Batch(Box<batch::Request>),
-    /// A listing of keys.
-    List(Box<list::Request>),
-    /// The keys of some partitions.
-    Scan(Box<scan::Request>),
-    /// An export or an import.
-    Transfer(Box<transfer::Request>),
-    /// A cluster-wide invalidation of these tags, prefixes or namespaces.
-    Invalidate(Box<(Namespace, Vec<Name>)>),
-    /// A read that waits for a value.
-    Lease(Box<leases::Request>),
-}
-
-impl Job {
-    /// The job's memory use in bytes, excluding its response.
-    pub fn weight(&self, batch_items_max: usize) -> usize {
-        match self {
-            Self::Batch(request) => request.weight(batch_items_max),
-            Self::List(request) => request.scan.weight(),
-            Self::Scan(request) => request.scan.weight(),
-            Self::Transfer(request) => request.weight(batch_items_max),
-            Self::Invalidate(named) => named.1.len() * NAME_BYTES_MAX,
-            Self::Lease(request) => request.key.len(),
-        }
-    }
-}
+/// A request of several steps.
+pub type Job = job::Job<HttpFormat>;
 
 /// Responds to a request, or returns a job. The caller must run the job and write its response
 /// before handling the connection's next request.
@@ -209,9 +182,8 @@ fn respond_on_key(
                 key: key.into(),
                 asked,
                 consistency,
-                body,
             };
-            return Ok(Some(Job::Lease(Box::new(request))));
+            return Ok(Some(jobs::lease(request, HttpFormat { body, ..format })));
         }
     }
     let is_conditional = matches!(command.action, Action::Change(..));
@@ -239,10 +211,11 @@ fn respond_otherwise(
     if head.rare.describes_body() {
         key_requests::no_tags(request.raw_head)?;
     }
+    let (cores, items_max) = (cluster.config().cores, context.settings.batch_limit);
     let batch = |kind, body: Cow<'_, [u8]>| {
         let consistency = key_requests::consistency(head, operation.writes(), context)?;
         let request = batch::Request::new(kind, *namespace, body.into_owned(), consistency);
-        Ok(Some(Job::Batch(Box::new(request.of(caller)))))
+        Ok(Some(jobs::batch(request.of(caller), form, items_max)))
     };
     let known_caller = || caller.ok_or_else(ApiError::unauthorized);
     let writer = &mut ResponseWriter::new(&mut pipeline.responses, context, form);
@@ -254,14 +227,14 @@ fn respond_otherwise(
             if !context.view.joined() {
                 return Err(ApiError::joining());
             }
-            return Ok(Some(Job::List(Box::new(request))));
+            return Ok(Some(jobs::list(request, form, cores, context)));
         }
         Operation::BatchGet => return batch(Kind::Get, request.body),
         Operation::BatchPut => return batch(Kind::Put, request.body),
         Operation::BatchDelete => return batch(Kind::Delete, request.body),
         Operation::Scan => {
             let request = scan::Request::parse(head, caller, context.view)?;
-            return Ok(Some(Job::Scan(Box::new(request))));
+            return Ok(Some(jobs::scan(request, form, cores, context)));
         }
         Operation::Export | Operation::Import => {
             let consistency = key_requests::consistency(head, operation.writes(), context)?;
@@ -277,11 +250,11 @@ fn respond_otherwise(
                     context.view.protocol(),
                 )?,
             };
-            return Ok(Some(Job::Transfer(Box::new(request))));
+            return Ok(Some(jobs::transfer(request, form, items_max)));
         }
         Operation::Invalidate => {
-            let named = invalidate::names(request.body.into_owned(), caller)?;
-            return Ok(Some(Job::Invalidate(Box::new(named))));
+            let (namespace, names) = invalidate::names(request.body.into_owned(), caller)?;
+            return Ok(Some(jobs::invalidate(namespace, names, form)));
         }
         Operation::Owners => {
             let key = key_requests::decode(raw_key)?;

@@ -38,9 +38,8 @@ pub mod style;
 pub mod table;
 
 use super::requests::{Handled, KeyProtocol};
-use super::service::{self, Answer, KeyService, Step};
-use super::update::Update;
-use super::{ClientProtocol, counted, execute, write_level};
+use super::service::KeyService;
+use super::{ClientProtocol, counted, execute, job, update, write_level};
 use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
 use crate::cluster::Coordinator;
@@ -59,7 +58,6 @@ use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
 use request::{KeyRequest, Other, Parsed, Request};
-use revise::Revise;
 use style::Style;
 use table::Work;
 
@@ -67,44 +65,7 @@ use table::Work;
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
 
 /// A request that takes more than one command.
-#[derive(Debug)]
-pub enum Job {
-    /// A read-modify-write.
-    Update(Box<Update<Revise>>),
-    /// `flush_all`: clears the default namespace, which is shared with HTTP and Redis database 0.
-    Flush(Style),
-}
-
-impl service::Job<MemcachedFormat> for Job {
-    fn operation(&self) -> Operation {
-        match self {
-            Self::Update(_) => Operation::Put,
-            Self::Flush(_) => Operation::Delete,
-        }
-    }
-
-    fn step(
-        &mut self,
-        pipeline: &mut Pipeline<MemcachedFormat>,
-        answer: Option<Answer>,
-        context: &Context<'_>,
-    ) -> Step {
-        let style = match self {
-            Self::Update(update) => return update.step(pipeline, context),
-            Self::Flush(style) => *style,
-        };
-        let out = &mut pipeline.responses.bytes;
-        match answer {
-            Some(Answer::Cleared(Ok(_))) => style.push_success("OK", b"", out),
-            Some(Answer::Cleared(Err(why))) => {
-                style.push_error(&ApiError::unavailable(why.to_string()), out);
-                pipeline.responses.events.fail();
-            }
-            _ => return Step::Clear(Some(Namespace::DEFAULT)),
-        }
-        Step::Done
-    }
-}
+pub type Job = job::Job<MemcachedFormat>;
 
 /// The protocol state of one connection.
 #[derive(Debug)]
@@ -207,7 +168,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
                 count(&parsed.request, service, pipeline);
                 service.with_cluster(state, pipeline, |_, pipeline, context| {
                     respond(*other, *style, service, pipeline, context);
-                    (*other == Other::FlushAll).then_some(Job::Flush(*style))
+                    (*other == Other::FlushAll).then(|| flush(*style))
                 })
             }
             Request::LogIn { mechanism, message } => {
@@ -226,7 +187,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         self.parser.go_on(parsed.rest);
         match job {
             None => Handled::Done(whole),
-            Some(job) => Handled::Job(whole, Box::new(job)),
+            Some(job) => Handled::Job(whole, job),
         }
     }
 
@@ -429,11 +390,25 @@ pub fn run(
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
         }
-        Work::Revise(revise) => {
-            return Some(Job::Update(Box::new(Update::new(&key, revise))));
-        }
+        Work::Revise(revise) => return Some(update::job(&key, revise, 0)),
     }
     None
+}
+
+/// `flush_all`: clears the default namespace, which is shared with HTTP and Redis database 0.
+#[cold]
+fn flush(style: Style) -> Job {
+    Job::new(Operation::Delete, 0, async move |steps| {
+        let cleared = steps.core.clear(Some(Namespace::DEFAULT)).await;
+        let out = &mut steps.pipeline.responses.bytes;
+        match cleared {
+            Ok(_) => style.push_success("OK", b"", out),
+            Err(why) => {
+                style.push_error(&ApiError::unavailable(why.to_string()), out);
+                steps.pipeline.responses.events.fail();
+            }
+        }
+    })
 }
 
 /// Responds to a request without a key.
@@ -454,7 +429,7 @@ fn respond(
         }
         // Ignored: `HYPERCACHE_LOG_LEVEL` sets the log level.
         Other::Verbosity => style.push_success("OK", b"", out),
-        // `Job::Flush` writes the reply.
+        // `flush` writes the reply.
         Other::FlushAll => pipeline
             .responses
             .events

@@ -30,7 +30,7 @@ use crate::budget::ConnectionBudget;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::Profile;
 use crate::clients::requests::{Handled, KeyProtocol};
-use crate::clients::service::{Job as _, KeyService};
+use crate::clients::service::KeyService;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::pushes::Pushes;
@@ -161,13 +161,12 @@ impl Connection {
                 };
                 match run(service, state, request, session, budget, pipeline) {
                     Ok(Handled::Done(length)) => return Handled::Done(length),
-                    Ok(Handled::Job(mut length, mut job)) => {
-                        if let Job::Publish(batch) = &mut *job {
-                            let behind = &bytes[length..];
-                            length += pushing::gather(service, state, session, batch, behind);
-                            self.is_in_pipeline = length < bytes.len();
-                        }
-                        return Handled::Job(length, job);
+                    Ok(Handled::Job(length, job)) => {
+                        let rest = &bytes[length..];
+                        let batch = pushing::gather(service, state, session, (command, args), rest);
+                        let (job, taken) = batch.unwrap_or((job, 0));
+                        self.is_in_pipeline = taken < rest.len();
+                        return Handled::Job(length + taken, job);
                     }
                     Ok(handled) => return handled,
                     Err(error) => error,
@@ -426,7 +425,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             endpoint: &|| service.endpoint(state),
             counters: service.counters(),
         };
-        call.answer().map(|job| job.map(Box::new))
+        call.answer()
     });
     if let Some((counters, weight, began)) = timed {
         let took = service.uptime().saturating_sub(began);
@@ -434,7 +433,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     }
     let error = match job {
         Ok(None) => return Ok(Handled::Done(length)),
-        Ok(Some(job)) if budget.may_grow(job.weight()) => return Ok(Handled::Job(length, job)),
+        Ok(Some(job)) if budget.may_grow(job.weight) => return Ok(Handled::Job(length, job)),
         // Refused here, the connection stays open, and a transaction goes on to its end.
         Ok(Some(_)) => ApiError::over_budget().into(),
         Err(error) => error,
@@ -503,14 +502,13 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 Err(error) => refuse(args.get(0), &error, session, pipeline),
             }
         }
-        Turn::Run(mut commit) => {
-            commit.is_tracked = session.is_tracked();
+        Turn::Run(commit) => {
             service.begin_span(pipeline, || traced(session, "batch"));
-            return Handled::Job(0, Box::new(Job::Transaction(commit)));
+            return Handled::Job(0, commit.job(session.is_tracked()));
         }
         // Counts the request.
         Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
-        Turn::Publish(messages) => return Handled::Job(0, Box::new(script::publish(messages))),
+        Turn::Publish(messages) => return Handled::Job(0, script::publish_job(messages)),
         Turn::Done => session.exec = None,
     }
     Handled::Done(0)

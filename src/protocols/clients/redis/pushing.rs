@@ -1,9 +1,8 @@
 //! What [`messaging`](super::messaging) adds to the handling of a connection's requests. A
 //! connection that does not use it never gets here.
 
-use super::commands::connection;
+use super::commands::{connection, pubsub};
 use super::execution::command::Run;
-use super::execution::pubsub::Publish;
 use super::execution::{Command, Session, script};
 use super::messaging::channels;
 use super::parser::{Args, Parsed, Parser};
@@ -11,6 +10,7 @@ use super::reply::{Error, Resp, push_array, push_bulk};
 use super::{Job, RedisFormat, table};
 use crate::auth::{Identity, Scope};
 use crate::clients::service::KeyService;
+use crate::cluster::pubsub::Messages;
 use crate::server::Pipeline;
 use crate::server::Responses;
 use crate::server::connection::Next;
@@ -178,40 +178,42 @@ fn always_writes(command: &Command, args: Args<'_>) -> bool {
     }
 }
 
-/// Adds the PUBLISH requests at the start of `rest` to a batch, so that a pipeline of them takes one
-/// round trip to other cores and nodes. Returns their length. Stops at anything irregular, which is
-/// then handled on its own.
+/// Joins a PUBLISH and those at the start of `rest` in one job, so that a pipeline of them takes one
+/// round trip to other cores and nodes. Also returns the length of the others. Stops at anything
+/// irregular, which is then handled on its own.
 #[inline(never)]
 pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
     session: &mut Session,
-    batch: &mut Publish,
+    (first, args): (&Command, Args<'_>),
     rest: &[u8],
-) -> usize {
+) -> Option<(Job, usize)> {
     let rest = &rest[..rest.len().min(BATCH_BYTES_MAX)];
-    if rest.is_empty() || batch.messages.held() > BATCH_BYTES_MAX {
-        return 0;
+    if rest.is_empty() || !publishes(first) || args.size() > BATCH_BYTES_MAX {
+        return None;
     }
     // The first request was authorized just now, so this only finds out who has partial scopes.
     let mut restricted = None;
     let note = |caller: &Identity, _| restricted.replace(caller.clone()).is_none();
     let shown = session.authorization.as_deref();
     let Ok(None) = service.admit(state, shown, Some(Scope::Write), note) else {
-        return 0;
+        return None;
     };
     let counters = service.counters().get(service.core_index());
+    let mut messages = Messages::default();
+    messages.push(channels::message(first.name, args).ok()?);
     let (mut parser, mut taken) = (Parser::default(), 0);
     while taken < rest.len()
         && let Ok(Parsed::Whole(length)) = parser.parse(&rest[taken..], BATCH_BYTES_MAX)
         && let args = parser.args(&rest[taken..])
         && args.len() == 3
         && let Ok(command) = table::find(args.get(0))
-        && matches!(command.name, "publish" | "spublish")
+        && publishes(command)
         && let Ok(message) = channels::message(command.name, args)
         && (restricted.as_ref()).is_none_or(|it| channels::may_publish(it, message.channel))
     {
-        batch.messages.push(message);
+        messages.push(message);
         taken += length;
         session.commands += 1;
         if let Some(counters) = counters {
@@ -219,5 +221,9 @@ pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
             (counters.protocols.commands[table::position(command)].calls).add(1);
         }
     }
-    taken
+    Some((pubsub::publish_all(messages), taken))
+}
+
+fn publishes(command: &Command) -> bool {
+    matches!(command.name, "publish" | "spublish")
 }

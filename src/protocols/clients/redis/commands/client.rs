@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::tracking;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Action, Client, Filter, Query};
-use crate::clients::redis::execution::connections::{Reply, Work};
-use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::execution::{Call, Called, job};
 use crate::clients::redis::login::{CLIENT_NAME_BYTES_MAX, client_name};
 use crate::clients::redis::parser::integer;
-use crate::clients::redis::reply::{Error, push_bulk, push_integer, push_null};
+use crate::clients::redis::reply::{Error, OK, push_bulk, push_integer, push_null};
+use crate::telemetry::latency::Operation;
 
 /// CLIENT
 pub fn client(call: Call<'_, '_>) -> Called {
@@ -90,13 +90,39 @@ fn kill(call: &Call<'_, '_>) -> Called {
     query(call, filter, Action::Close, reply)
 }
 
+/// What a reply says about the selected connections.
+#[derive(Clone, Copy)]
+enum Reply {
+    /// A line for each.
+    Text,
+    Count,
+    /// `OK`, or an error if there is none.
+    OkIfAny,
+}
+
+/// Runs a query on the node's connections.
 fn query(call: &Call<'_, '_>, filter: Filter, action: Action, reply: Reply) -> Called {
     let query = Query {
         asker: call.session.profile.id,
         filter,
         action,
     };
-    Ok(Some(Job::Connections(Work::new(query, reply))))
+    job(Operation::List, 0, async move |steps| {
+        let selected = steps.core.connections(&query).await;
+        let out = &mut steps.pipeline.responses.bytes;
+        match reply {
+            Reply::Text => {
+                let lines = selected.iter().flat_map(|it| [&*it.description, "\n"]);
+                push_bulk(out, String::from_iter(lines).as_bytes());
+            }
+            Reply::Count => push_integer(out, selected.len() as i64),
+            Reply::OkIfAny if selected.is_empty() => return Err(Error::new("No such client")),
+            Reply::OkIfAny => out.extend_from_slice(OK),
+        }
+        steps.pipeline.closes |=
+            matches!(query.action, Action::Close) && selected.iter().any(|it| it.id == query.asker);
+        Ok(())
+    })
 }
 
 /// Parses the filters of LIST and KILL. `skips_own` is the default of SKIPME.

@@ -80,7 +80,11 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
 }
 
 /// Replaces whatever the first key holds by a result, and returns the reply: its number of elements.
-pub async fn store(keys: &Keys, kind: Kind, value: Option<Vec<u8>>) -> Result<Vec<u8>, Error> {
+pub async fn store(
+    keys: &mut Keys<'_>,
+    kind: Kind,
+    value: Option<Vec<u8>>,
+) -> Result<Vec<u8>, Error> {
     let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
     let reply = count_reply(result.map_or(0, |result| result.len()));
     let replace = move |lookup: &Lookup<'_>| {
@@ -418,7 +422,7 @@ pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Re
 }
 
 /// LMPOP and ZMPOP. `ends` names the front and the back.
-pub async fn pop_first(keys: Keys, kind: Kind, ends: [&str; 2]) -> Result<Vec<u8>, Error> {
+pub async fn pop_first(mut keys: Keys<'_>, kind: Kind, ends: [&str; 2]) -> Result<Vec<u8>, Error> {
     let args = keys.args();
     let end = at_least(1, args.get(1), "numkeys should be greater than 0")?.saturating_add(2);
     let from_back = either(args.get(end), ends)?;

@@ -4,7 +4,7 @@ use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
 use crate::clients::keyspace::scan::position_of;
 use crate::clients::redis::execution::effect::read;
-use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Pick, Wanted, push_page};
+use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Listing, push_page};
 use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -64,26 +64,23 @@ pub fn memory<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 
 /// KEYS
 pub fn keys(call: Call<'_, '_>) -> Called {
-    let all = Wanted::All(Vec::new(), 0);
-    listing::start(&call, all, call.args.get(1), Position::START, KEYS_AT_ONCE)
+    let pattern = call.args.get(1);
+    listing::start(&call, pattern, Position::START, KEYS_AT_ONCE, Listing::all)
 }
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    listing::start(&call, Wanted::Count(0), b"*", Position::START, KEYS_AT_ONCE)
+    listing::start(&call, b"*", Position::START, KEYS_AT_ONCE, Listing::count)
 }
 
 /// RANDOMKEY
 pub fn randomkey(call: Call<'_, '_>) -> Called {
     let random = splitmix64(call.context.now.0 ^ call.cluster.local().shard().len() as u64);
     let start = Position::of_partition(random as usize % PARTITION_COUNT);
-    listing::start(
-        &call,
-        Wanted::Any(Pick::new(random)),
-        b"*",
-        start,
-        SCANNED_MIN,
-    )
+    let resp = call.session.resp;
+    listing::start(&call, b"*", start, SCANNED_MIN, async move |it, steps| {
+        it.any(random, resp, steps).await
+    })
 }
 
 /// SCAN
@@ -129,5 +126,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
             ));
         }
     };
-    listing::start(&call, Wanted::Some(only), pattern, next, count)
+    listing::start(&call, pattern, next, count, async move |it, steps| {
+        it.page(only, steps).await
+    })
 }

@@ -5,7 +5,7 @@ use super::collection::{
     pop_first, push_count, push_optional, signed_count, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value};
-use crate::clients::redis::execution::across::{Item, Keys, Running};
+use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_no_array, push_null};
@@ -192,12 +192,12 @@ pub fn lpos(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 }
 
 /// LMPOP
-pub fn lmpop(keys: Keys) -> Running {
+pub fn lmpop(keys: Keys<'_>) -> Running<'_> {
     Box::pin(pop_first(keys, Kind::List, ENDS))
 }
 
 /// LMOVE and RPOPLPUSH
-pub fn lmove(keys: Keys) -> Running {
+pub fn lmove(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
         let (from_back, to_back) = match args.len() {
@@ -209,7 +209,7 @@ pub fn lmove(keys: Keys) -> Running {
                 let rotate = move |lookup: &Lookup<'_>| take(lookup, from_back, Some(to_back));
                 keys.change(1, rotate).await?
             }
-            false => move_one(&keys, from_back, to_back).await?,
+            false => move_one(&mut keys, from_back, to_back).await?,
         };
         let mut reply = Vec::new();
         push_optional(&mut reply, moved.as_deref(), keys.resp);
@@ -218,7 +218,11 @@ pub fn lmove(keys: Keys) -> Running {
 }
 
 /// Moves an element from the first key to the second, and returns it.
-async fn move_one(keys: &Keys, from_back: bool, to_back: bool) -> Result<Option<Vec<u8>>, Error> {
+async fn move_one(
+    keys: &mut Keys<'_>,
+    from_back: bool,
+    to_back: bool,
+) -> Result<Option<Vec<u8>>, Error> {
     let items = keys.read(1..3).await?;
     if items[0].is_none() {
         return Ok(None);
@@ -228,18 +232,18 @@ async fn move_one(keys: &Keys, from_back: bool, to_back: bool) -> Result<Option<
     let Some(element) = keys.change(1, pop).await? else {
         return Ok(None);
     };
-    let add = |key: usize, at_back: bool| {
+    let add = |at_back: bool| {
         let element = element.clone();
-        keys.change(key, move |lookup| {
+        move |lookup: &Lookup<'_>| {
             let list = list(lookup)?;
             let mut editor = Editor::new(list);
             let at = if at_back { list.end() } else { list.start() };
             editor.insert(at, &element, Value::None);
             Ok((edited(lookup, editor)?, ()))
-        })
+        }
     };
-    if let Err(error) = add(2, to_back).await {
-        return Err(keys.undo(error, add(1, from_back)).await);
+    if let Err(error) = keys.change(2, add(to_back)).await {
+        return Err(undo(error, keys.change(1, add(from_back))).await);
     }
     Ok(Some(element))
 }

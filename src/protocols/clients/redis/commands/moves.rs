@@ -4,14 +4,14 @@ use super::collection::{count_reply, is};
 use super::connection::database;
 use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Item, Key, Keys, Running};
+use crate::clients::redis::execution::across::{Item, Key, Keys, Running, undo};
 use crate::clients::redis::reply::{Error, OK};
 
 /// RENAME and RENAMENX
 ///
 /// The source is taken first. If it were copied first, two renames could both succeed, and a
 /// concurrent delete could be undone.
-pub fn rename(keys: Keys) -> Running {
+pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
         let replaces = is(args.get(0), "RENAME");
@@ -33,18 +33,19 @@ pub fn rename(keys: Keys) -> Running {
             Ok((delete, lookup.present.map(Item::of)))
         };
         let item = keys.change(1, take).await?.ok_or_else(no_such_key)?;
-        let restore = put(&keys, 1.into(), &item, false);
-        match put(&keys, 2.into(), &item, replaces).await {
+        let stored = put(&mut keys, 2.into(), &item, replaces).await;
+        let restore = put(&mut keys, 1.into(), &item, false);
+        match stored {
             Ok(true) => reply(true),
             // Another client has created the destination since it was read.
             Ok(false) => restore.await.map_err(Error::of_some_keys).and(reply(false)),
-            Err(error) => Err(keys.undo(error, restore).await),
+            Err(error) => Err(undo(error, restore).await),
         }
     })
 }
 
 /// COPY
-pub fn copy(keys: Keys) -> Running {
+pub fn copy(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
         let (mut destination, mut replaces) = (Key::from(2), false);
@@ -65,7 +66,7 @@ pub fn copy(keys: Keys) -> Running {
             return Err(Error::new("source and destination objects are the same"));
         }
         let is_copied = match &keys.read(1..2).await?[0] {
-            Some(item) => put(&keys, destination, item, replaces).await?,
+            Some(item) => put(&mut keys, destination, item, replaces).await?,
             None => false,
         };
         Ok(count_reply(is_copied.into()))
@@ -73,7 +74,7 @@ pub fn copy(keys: Keys) -> Running {
 }
 
 /// Stores an item with its type, expiry and attributes. Returns whether it did.
-async fn put(keys: &Keys, key: Key, item: &Item, replaces: bool) -> Result<bool, Error> {
+async fn put(keys: &mut Keys<'_>, key: Key, item: &Item, replaces: bool) -> Result<bool, Error> {
     let item = item.clone();
     let put = move |lookup: &Lookup<'_>| {
         let is_free = replaces || lookup.present.is_none();

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::clients::redis::execution::pubsub::{Publish, Survey};
-use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::execution::{Call, Called, Job, job};
 use crate::clients::redis::messaging::channels;
-use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_length, push_null};
+use crate::clients::redis::reply::{
+    Error, Resp, push_array, push_bulk, push_integer, push_length, push_null,
+};
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::server::ApiError;
+use crate::telemetry::latency::Operation;
 
 /// What a confirmation takes besides its name.
 const CONFIRMATION_BYTES: usize = 32;
@@ -19,7 +21,18 @@ pub fn publish(call: Call<'_, '_>) -> Called {
     }
     let mut messages = Messages::default();
     messages.push(channels::message(call.command.name, call.args)?);
-    Ok(Some(Job::Publish(Publish { messages })))
+    Ok(Some(publish_all(messages)))
+}
+
+/// Consecutive PUBLISH requests of one connection. As a job, they wait for its earlier writes.
+pub fn publish_all(messages: Messages) -> Job {
+    // The messages, and a copy on their way to another node.
+    let weight = 2 * messages.held();
+    Job::new(Operation::Put, weight, async |steps| {
+        for count in steps.core.publish(Arc::new(messages)).await.0 {
+            push_integer(&mut steps.pipeline.responses.bytes, count.into());
+        }
+    })
 }
 
 /// What a command subscribes to, or unsubscribes from.
@@ -121,8 +134,24 @@ pub fn pubsub(call: Call<'_, '_>) -> Called {
             ));
         }
     };
-    Ok(Some(Job::Survey(Survey {
-        question: Arc::new(Question { topic, selection }),
-        counts_names: topic == Topic::Pattern,
-    })))
+    let question = Arc::new(Question { topic, selection });
+    job(Operation::List, 0, async move |steps| {
+        let census = steps.core.census(Arc::clone(&question)).await.0;
+        let out = &mut steps.pipeline.responses.bytes;
+        match &question.selection {
+            _ if topic == Topic::Pattern => push_integer(out, census.len() as i64),
+            Selection::Matching(_) => {
+                push_array(out, census.len());
+                census.keys().for_each(|name| push_bulk(out, name));
+            }
+            Selection::Named(names) => {
+                push_array(out, 2 * names.len());
+                for name in names {
+                    push_bulk(out, name);
+                    push_integer(out, census.get(name).map_or(0, |&count| count.into()));
+                }
+            }
+        }
+        Ok(())
+    })
 }

@@ -8,7 +8,7 @@ use super::collection::{
     push_count, push_each, push_optional, push_set, sample,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
-use crate::clients::redis::execution::across::{Item, Keys, Running};
+use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_bulk, push_integer};
@@ -90,7 +90,7 @@ pub fn sscan(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 }
 
 /// SMOVE
-pub fn smove(keys: Keys) -> Running {
+pub fn smove(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let (args, items) = (keys.args(), keys.read(1..3).await?);
         if items[0].is_none() {
@@ -105,7 +105,7 @@ pub fn smove(keys: Keys) -> Running {
         }
         match keys.change(2, add_member).await {
             Ok(()) => Ok(count_reply(1)),
-            Err(error) => Err(keys.undo(error, keys.change(1, add_member)).await),
+            Err(error) => Err(undo(error, keys.change(1, add_member)).await),
         }
     })
 }
@@ -189,7 +189,7 @@ fn sets(items: &[Option<Item>]) -> Result<Vec<Collection<'_>>, Error> {
 
 /// Reads the sets in `sources`, and calls `run` with the members of the command's result.
 async fn combined<T>(
-    keys: &Keys,
+    keys: &mut Keys<'_>,
     sources: Range<usize>,
     run: impl FnOnce(Vec<&[u8]>) -> T,
 ) -> Result<T, Error> {
@@ -199,31 +199,33 @@ async fn combined<T>(
 }
 
 /// SUNION, SINTER and SDIFF
-pub fn combine(keys: Keys) -> Running {
+pub fn combine(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
+        let (sources, resp) = (1..keys.args().len(), keys.resp);
         let reply = |members: Vec<&[u8]>| {
             let mut out = Vec::new();
-            push_set(&mut out, members.len(), keys.resp);
+            push_set(&mut out, members.len(), resp);
             members.iter().for_each(|name| push_bulk(&mut out, name));
             out
         };
-        combined(&keys, 1..keys.args().len(), reply).await
+        combined(&mut keys, sources, reply).await
     })
 }
 
 /// SUNIONSTORE, SINTERSTORE and SDIFFSTORE
-pub fn store(keys: Keys) -> Running {
+pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let encode = |members: Vec<&[u8]>| {
             Editor::build(Kind::Set, members.iter().map(|&name| (name, Value::None)))
         };
-        let value = combined(&keys, 2..keys.args().len(), encode).await?;
-        collection::store(&keys, Kind::Set, value).await
+        let sources = 2..keys.args().len();
+        let value = combined(&mut keys, sources, encode).await?;
+        collection::store(&mut keys, Kind::Set, value).await
     })
 }
 
 /// SINTERCARD
-pub fn sintercard(keys: Keys) -> Running {
+pub fn sintercard(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
         let count = at_least(1, args.get(1), "numkeys should be greater than 0")?;
@@ -233,7 +235,7 @@ pub fn sintercard(keys: Keys) -> Running {
             ));
         }
         let limit = cardinality_limit(args.from(2 + count))?;
-        let count = combined(&keys, 2..2 + count, |members| members.len()).await?;
+        let count = combined(&mut keys, 2..2 + count, |members| members.len()).await?;
         Ok(count_reply(count.min(limit)))
     })
 }

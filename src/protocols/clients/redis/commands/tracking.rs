@@ -1,11 +1,12 @@
 //! The subcommands of CLIENT for client-side caching.
 
-use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::execution::{Call, Called, job};
 use crate::clients::redis::messaging::Mode;
 use crate::clients::redis::reply::{
-    Error, Resp, push_array, push_bulk, push_integer, push_length, push_map,
+    Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_map,
 };
 use crate::server::ApiError;
+use crate::telemetry::latency::Operation;
 
 /// CLIENT TRACKING
 pub fn tracking(mut call: Call<'_, '_>) -> Called {
@@ -44,7 +45,11 @@ pub fn tracking(mut call: Call<'_, '_>) -> Called {
             let tracking = call.messaging().start_tracking();
             (tracking.mode, tracking.skips_own_writes) = (mode, skips_own_writes);
             tracking.has_exception = false;
-            Ok(Some(Job::Track { has_waited: false }))
+            job(Operation::List, 0, async |steps| {
+                steps.core.track().await;
+                steps.pipeline.responses.bytes.extend_from_slice(OK);
+                Ok(())
+            })
         }
         _ => Err(Error::syntax()),
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::auth::Scope;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::transaction::{Exec, Watched};
-use crate::clients::redis::execution::{Call, Called, Job};
+use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
@@ -84,7 +84,7 @@ pub fn watch(call: Call<'_, '_>) -> Called {
         key: (&*key).into(),
         seen: Arc::clone(&seen),
     }));
-    Ok(Some(Job::Change(call.update(&key, Work::Watch(seen)))))
+    Ok(Some(call.update(&key, Work::Watch(seen))))
 }
 
 /// UNWATCH

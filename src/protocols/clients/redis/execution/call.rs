@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::command::{Combine, Run};
 use super::draft::Draft;
 use super::plan::{Plan, Work};
-use super::{Command, Effect, Job, Session, Table, across, multi_key, query, script};
+use super::{Command, Effect, Session, Table, across, multi_key, query, script};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::messaging::{Endpoint, Messaging};
@@ -15,13 +15,13 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
 use crate::clients::service::Usage;
-use crate::clients::update::{self, Update};
-use crate::clients::{execute, write_level};
+use crate::clients::{self, execute, update, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::server::{ApiError, Context, Pipeline};
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::latency::Operation;
 
 /// A request and everything that its handler needs.
 pub struct Call<'a, 'c> {
@@ -49,6 +49,24 @@ pub struct Call<'a, 'c> {
 
 /// A handler's result. `None` means that the reply is written or has a reserved slot.
 pub type Called = Result<Option<Job>, Error>;
+
+/// A request of several steps.
+pub type Job = clients::job::Job<RedisFormat>;
+
+pub type Steps<'a> = clients::job::Steps<'a, RedisFormat>;
+
+/// A job whose function writes the reply, or returns the error that takes its place.
+pub fn job(
+    operation: Operation,
+    weight: usize,
+    function: impl AsyncFnOnce(&mut Steps<'_>) -> Result<(), Error> + 'static,
+) -> Called {
+    Ok(Some(Job::new(operation, weight, async |steps| {
+        if let Err(error) = function(steps).await {
+            error.answer(&mut steps.pipeline.responses);
+        }
+    })))
+}
 
 /// The function of a command that needs the connection or the node.
 pub type Respond = fn(Call<'_, '_>) -> Called;
@@ -201,7 +219,7 @@ impl Call<'_, '_> {
         let has_room = waiting * self.context.settings.value_limit.0 as usize
             <= self.pipeline.responses.room / 2;
         if self.command.releases_locks || !has_room {
-            return Ok(Some(Job::Change(self.update(&key, work))));
+            return Ok(Some(self.update(&key, work)));
         }
         let resp = self.session.resp;
         let mut plan = Plan::new(work, self.moment(), resp);
@@ -242,8 +260,9 @@ impl Call<'_, '_> {
     }
 
     /// Creates the job that runs `work` atomically on `key`, given in stored form.
-    pub fn update(&self, key: &[u8], work: Work) -> Update<Plan> {
-        let (moment, resp) = (self.moment(), self.session.resp);
-        Update::new(key, Plan::new(work, moment, resp))
+    pub fn update(&self, key: &[u8], work: Work) -> Job {
+        let plan = Plan::new(work, self.moment(), self.session.resp);
+        let weight = plan.weight();
+        update::job(key, plan, weight)
     }
 }

@@ -184,7 +184,8 @@ impl<'a> Draft<'a> {
         {
             command.check(args.len())?;
             self.charge(REQUEST_BYTES)?;
-            let written = across::run_on(self, procedure, args, self.moment, self.resp)?;
+            let (moment, resp) = (self.moment, self.resp);
+            let written = across::run_on(self, procedure, args, moment, resp)?;
             reply.extend_from_slice(&written);
             return Ok(());
         }

@@ -1,12 +1,10 @@
 //! Clears a database, or everything but the scripts.
 
-use super::{Call, Called, Job};
-use crate::clients::redis::render::RedisFormat;
+use super::{Call, Called, job};
 use crate::clients::redis::reply::{Error, OK};
-use crate::clients::service::{Answer, Step};
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
-use crate::server::Pipeline;
+use crate::telemetry::latency::Operation;
 
 /// Returns a job that clears one namespace, or all. `options` is the index of the optional ASYNC or
 /// SYNC argument.
@@ -22,30 +20,11 @@ pub fn flush(call: &Call<'_, '_>, options: usize, namespace: Option<Namespace>) 
     if call.args.len() > options + 1 || !call.args.from(options).all(is_known) {
         return Err(Error::syntax());
     }
-    Ok(Some(Job::Clear(Work { namespace })))
-}
-
-/// A flush in progress.
-#[derive(Debug)]
-pub struct Work {
-    /// `None` for all.
-    namespace: Option<Namespace>,
-}
-
-impl Work {
-    /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(
-        &self,
-        pipeline: &mut Pipeline<RedisFormat>,
-        answer: Option<Answer>,
-    ) -> Result<Step, Error> {
-        let Some(Answer::Cleared(result)) = answer else {
-            return Ok(Step::Clear(self.namespace));
-        };
-        result.map_err(refused)?;
-        pipeline.responses.bytes.extend_from_slice(OK);
-        Ok(Step::Done)
-    }
+    job(Operation::BatchDelete, 0, async move |steps| {
+        steps.core.clear(namespace).await.map_err(refused)?;
+        steps.pipeline.responses.bytes.extend_from_slice(OK);
+        Ok(())
+    })
 }
 
 fn refused(why: NotCleared) -> Error {

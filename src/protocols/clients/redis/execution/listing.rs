@@ -5,20 +5,18 @@
 //! number, or under slot placement also a place in a large partition. Keys never change position, so
 //! a scan returns every key that exists throughout it.
 
-use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 
-use super::{Call, Called, Job};
+use super::{Call, Called, Steps, job};
+use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, is_in};
-use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
-use crate::clients::service::{Answer, Keys, Step};
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
-use crate::server::{Context, Pipeline};
 use crate::store::Position;
+use crate::telemetry::latency::Operation;
 
 /// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
 pub const KEYS_AT_ONCE: usize = 10_000;
@@ -26,78 +24,32 @@ pub const KEYS_AT_ONCE: usize = 10_000;
 /// Estimated memory use per typical key in transit.
 const KEY_BYTES_GUESS: usize = 128;
 
-/// The command being served, and its state.
-#[derive(Debug)]
-pub enum Wanted {
-    /// SCAN: one page and the next cursor, perhaps only of one type.
-    Some(Option<&'static str>),
-    /// KEYS: the encoded keys found so far, and their count.
-    All(Vec<u8>, usize),
-    /// DBSIZE: the count so far. It is exact up to [`KEYS_AT_ONCE`]. Under hash placement the rest is
-    /// extrapolated, since keys are spread evenly. Under slot placement their owners count them.
-    Count(usize),
-    /// RANDOMKEY
-    Any(Pick),
-}
-
-/// The search for a random key: from a random partition on, and then from the start.
-#[derive(Debug)]
-pub struct Pick {
-    random: u64,
-    has_wrapped: bool,
-    /// A key from the start of a large partition, while a random place in that is tried.
-    fallback: Option<Box<[u8]>>,
-}
-
-impl Pick {
-    pub fn new(random: u64) -> Self {
-        Self {
-            random,
-            has_wrapped: false,
-            fallback: None,
-        }
-    }
-
-    /// Takes the keys of a round that has come up to `next`. Returns where to go on, or the reply.
-    fn take(
-        &mut self,
-        mut keys: Vec<Box<[u8]>>,
-        next: Position,
-    ) -> ControlFlow<Option<Box<[u8]>>, Position> {
-        let at = (self.random as usize / PARTITION_COUNT).checked_rem(keys.len());
-        match (at.map(|at| keys.swap_remove(at)), self.fallback.take()) {
-            (key, Some(fallback)) => Break(key.or(Some(fallback))),
-            (Some(key), None) if next.offset() == 0 => Break(Some(key)),
-            (Some(key), None) => {
-                self.fallback = Some(key);
-                Continue(next.at_offset((self.random >> 32) as u32))
-            }
-            (None, None) if next < Position::END => Continue(next),
-            (None, None) if self.has_wrapped => Break(None),
-            (None, None) => {
-                self.has_wrapped = true;
-                Continue(Position::START)
-            }
-        }
-    }
-}
-
 /// A key listing in progress.
 #[derive(Debug)]
-pub struct Work {
-    wanted: Wanted,
+pub struct Listing {
     database: Namespace,
     pattern: Box<[u8]>,
     /// The only partitions to list; `None` for all. Needs slot placement.
-    pub scope: Option<Arc<PartitionSet>>,
+    scope: Option<Arc<PartitionSet>>,
     goal: Goal,
     /// Where the next round begins.
     next: Position,
     /// The number of partitions per round.
     partitions: usize,
-    resp: Resp,
-    /// Estimated memory use in bytes.
-    pub weight: usize,
+    /// The only type to list; `None` for all.
+    type_name: Option<&'static str>,
+}
+
+/// What the cores and nodes have found in one round.
+struct Round {
+    /// Sorted and deduplicated.
+    keys: Vec<Box<[u8]>>,
+    /// Whether a scan hit a limit and left keys out.
+    is_truncated: bool,
+    /// Where the next round begins.
+    reach: Position,
+    /// The result of [`Goal::Count`].
+    count: usize,
 }
 
 /// Writes a SCAN reply. The cursor wraps to 0 after the last partition.
@@ -110,13 +62,13 @@ pub fn push_page(out: &mut Vec<u8>, next: Position, keys: &[Box<[u8]>]) {
     }
 }
 
-/// Begins a listing at `next`, with about `keys` keys in each round.
+/// Begins a listing at `next`, with about `keys` keys in each round. `function` takes the rounds.
 pub fn start(
     call: &Call<'_, '_>,
-    wanted: Wanted,
     pattern: &[u8],
     next: Position,
     keys: usize,
+    function: impl AsyncFnOnce(Listing, &mut Steps<'_>) -> Result<(), Error> + 'static,
 ) -> Called {
     let pattern = scan::check_pattern(pattern)?.into();
     let (config, view) = (call.cluster.config(), call.context.view);
@@ -135,49 +87,147 @@ pub fn start(
         _ => (keys, own.count(), shard.len()),
     };
     let places = config.cores.get() + view.nodes().count();
-    let work = Work {
-        wanted,
+    let routing = call.session.routing.as_ref();
+    let listing = Listing {
         database: call.session.database,
         pattern,
-        scope: call.listed_partitions(),
+        scope: routing.and_then(|it| it.listed()).map(Arc::new),
         goal,
         next,
         partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
-        resp: call.session.resp,
-        weight: keys * KEY_BYTES_GUESS * places,
+        type_name: None,
     };
-    Ok(Some(Job::Keys(work)))
+    let weight = keys * KEY_BYTES_GUESS * places;
+    job(Operation::List, weight, async |steps| {
+        function(listing, steps).await
+    })
 }
 
-impl Call<'_, '_> {
-    /// The partitions that this connection's listings cover; `None` for all.
-    pub fn listed_partitions(&self) -> Option<Arc<PartitionSet>> {
-        self.session.routing.as_ref()?.listed().map(Arc::new)
+impl Listing {
+    /// SCAN: one page and the next cursor, perhaps only of one type.
+    pub async fn page(
+        mut self,
+        only: Option<&'static str>,
+        steps: &mut Steps<'_>,
+    ) -> Result<(), Error> {
+        self.type_name = only;
+        let round = self.advance(steps).await?;
+        push_page(&mut steps.pipeline.responses.bytes, self.next, &round.keys);
+        Ok(())
     }
-}
 
-impl Work {
-    /// See [`Job::collected`](crate::clients::service::Job::collected).
-    pub fn collected(&self) -> usize {
-        match &self.wanted {
-            Wanted::All(replies, _) => replies.len(),
-            _ => 0,
+    /// KEYS
+    pub async fn all(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let (mut replies, mut count, mut memory) = (Vec::new(), 0, steps.memory());
+        while self.next < Position::END {
+            let keys = self.advance(steps).await?.keys;
+            count += keys.len();
+            keys.iter().for_each(|key| push_bulk(&mut replies, key));
+            // The budget counts these bytes already, but they are copied into the response.
+            if !steps.pipeline.responses.has_room_for(replies.len()) {
+                return Err(Error::new("too many matching keys for one reply; use SCAN"));
+            }
+            memory.hold(replies.len());
         }
+        push_array(&mut steps.pipeline.responses.bytes, count);
+        steps.pipeline.responses.bytes.append(&mut replies);
+        Ok(())
     }
 
-    /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(
+    /// DBSIZE. It is exact up to [`KEYS_AT_ONCE`]. Under hash placement the rest is extrapolated,
+    /// since keys are spread evenly. Under slot placement their owners count them.
+    pub async fn count(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let mut count = 0;
+        while self.next < Position::END {
+            let round = self.advance(steps).await?;
+            count += round.keys.len() + round.count;
+            match (count < KEYS_AT_ONCE, self.goal) {
+                // The range was sized from all databases, and this one has fewer keys.
+                (true, _) => self.partitions = PARTITION_COUNT.min(2 * self.partitions),
+                (false, Goal::All) => break,
+                (false, _) => self.goal = Goal::Count,
+            }
+        }
+        let keys = count * PARTITION_COUNT / self.next.partition_index();
+        push_integer(&mut steps.pipeline.responses.bytes, keys as i64);
+        Ok(())
+    }
+
+    /// RANDOMKEY: searches from a random partition on, and then from the start.
+    pub async fn any(
+        mut self,
+        random: u64,
+        resp: Resp,
+        steps: &mut Steps<'_>,
+    ) -> Result<(), Error> {
+        let mut has_wrapped = false;
+        let key = loop {
+            match self.pick(random, steps).await? {
+                Some(key) if self.next.offset() == 0 => break Some(key),
+                // It is from the start of a large partition, so try a random place in that.
+                Some(key) => {
+                    self.next = self.next.at_offset((random >> 32) as u32);
+                    break self.pick(random, steps).await?.or(Some(key));
+                }
+                None if self.next < Position::END => {}
+                None if has_wrapped => break None,
+                None => (self.next, has_wrapped) = (Position::START, true),
+            }
+        };
+        match key {
+            Some(key) => push_bulk(&mut steps.pipeline.responses.bytes, &key),
+            None => push_null(&mut steps.pipeline.responses.bytes, resp),
+        }
+        Ok(())
+    }
+
+    /// One key of the next round, which may leave keys out. Later rounds cover all partitions.
+    async fn pick(
         &mut self,
-        pipeline: &mut Pipeline<RedisFormat>,
-        answer: Option<Answer>,
-        context: &Context<'_>,
-    ) -> Result<Step, Error> {
-        if let Some(Answer::Keys(found)) = answer
-            && !self.take(found, pipeline, context)?
-        {
-            return Ok(Step::Done);
+        random: u64,
+        steps: &mut Steps<'_>,
+    ) -> Result<Option<Box<[u8]>>, Error> {
+        let mut round = self.round(steps).await?;
+        (self.next, self.partitions) = (round.reach, PARTITION_COUNT);
+        let at = (random as usize / PARTITION_COUNT).checked_rem(round.keys.len());
+        Ok(at.map(|at| round.keys.swap_remove(at)))
+    }
+
+    /// The next round that leaves no key out.
+    async fn advance(&mut self, steps: &mut Steps<'_>) -> Result<Round, Error> {
+        loop {
+            let round = self.round(steps).await?;
+            if !round.is_truncated {
+                self.next = round.reach;
+                return Ok(round);
+            }
+            if self.partitions == 1 {
+                return Err(Error::new("there are too many keys to list them"));
+            }
+            // Retry with half the range, so that no key is skipped.
+            self.partitions /= 2;
         }
-        Ok(Step::Keys(self.request()))
+    }
+
+    async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
+        let request = self.request();
+        let (scans, silent) = steps.list(&request, Awaited::Quorum).await;
+        // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
+        let owners = steps.core.context().view.owners(PartitionId::FIRST).len();
+        if silent.len() >= Consistency::Quorum.needed(owners) {
+            return Err(Error::coded(
+                "NOREPLICAS",
+                format!("cannot list keys: {} nodes did not respond", silent.len()),
+            ));
+        }
+        let (reach, count) = (request.reach(&scans), scan::Request::count(&scans));
+        let (keys, is_truncated) = request.merge(scans);
+        Ok(Round {
+            keys,
+            is_truncated,
+            reach,
+            count,
+        })
     }
 
     /// The partitions in scope, from the one of `next` on.
@@ -198,79 +248,8 @@ impl Work {
         let end = end.map_or(PARTITION_COUNT, PartitionId::index);
         let mut request = scan::Request::of_partitions(self.next, end, &self.pattern);
         (request.scope, request.goal) = (self.scope.clone(), self.goal);
-        if let Wanted::Some(only) = self.wanted {
-            request.type_name = only;
-        }
+        request.type_name = self.type_name;
         request.within(self.database)
-    }
-
-    /// Processes the keys of one round. Returns whether another round is needed.
-    fn take(
-        &mut self,
-        found: Keys,
-        pipeline: &mut Pipeline<RedisFormat>,
-        context: &Context<'_>,
-    ) -> Result<bool, Error> {
-        // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
-        let owners = context.view.owners(PartitionId::FIRST).len();
-        if found.silent >= Consistency::Quorum.needed(owners) {
-            return Err(Error::coded(
-                "NOREPLICAS",
-                format!("cannot list keys: {} nodes did not respond", found.silent),
-            ));
-        }
-        if found.truncated && !matches!(self.wanted, Wanted::Any(_)) {
-            if self.partitions == 1 {
-                return Err(Error::new("there are too many keys to list them"));
-            }
-            // Retry with half the range, so that no key is skipped.
-            self.partitions /= 2;
-            return Ok(true);
-        }
-        self.next = found.reach;
-        let is_last = self.next == Position::END;
-        let responses = &mut pipeline.responses;
-        match &mut self.wanted {
-            Wanted::Some(_) => push_page(&mut responses.bytes, self.next, &found.keys),
-            Wanted::All(replies, count) => {
-                *count += found.keys.len();
-                for key in &found.keys {
-                    push_bulk(replies, key);
-                }
-                // The budget counts these bytes already, but they are copied into the response.
-                if !responses.has_room_for(replies.len()) {
-                    return Err(Error::new("too many matching keys for one reply; use SCAN"));
-                }
-                if !is_last {
-                    return Ok(true);
-                }
-                push_array(&mut responses.bytes, *count);
-                responses.bytes.append(replies);
-            }
-            Wanted::Count(count) => {
-                *count += found.keys.len() + found.count;
-                if *count < KEYS_AT_ONCE && !is_last {
-                    // The range was sized from all databases, and this one has fewer keys.
-                    self.partitions = PARTITION_COUNT.min(2 * self.partitions);
-                    return Ok(true);
-                }
-                if self.goal != Goal::All && !is_last {
-                    self.goal = Goal::Count;
-                    return Ok(true);
-                }
-                let keys = *count * PARTITION_COUNT / self.next.partition_index();
-                push_integer(&mut responses.bytes, keys as i64);
-            }
-            Wanted::Any(pick) => match pick.take(found.keys, self.next) {
-                Break(Some(key)) => push_bulk(&mut responses.bytes, &key),
-                Break(None) => push_null(&mut responses.bytes, self.resp),
-                Continue(next) => {
-                    (self.next, self.partitions) = (next, PARTITION_COUNT);
-                    return Ok(true);
-                }
-            },
-        }
-        Ok(false)
     }
 }
 
@@ -281,23 +260,21 @@ mod tests {
     #[test]
     fn rounds_count_only_partitions_in_scope() {
         let scope = [5, 900, 901, 3000].into_iter().filter_map(PartitionId::new);
-        let mut work = Work {
-            wanted: Wanted::Some(None),
+        let mut listing = Listing {
             database: Namespace::DEFAULT,
             pattern: Box::from(*b"*"),
             scope: Some(Arc::new(scope.collect())),
             goal: Goal::Page(100),
             next: Position::START,
             partitions: 2,
-            resp: Resp::default(),
-            weight: 0,
+            type_name: None,
         };
         let mut cursors = Vec::new();
-        while work.next < Position::END {
-            let request = work.request();
-            assert_eq!(request.scope, work.scope);
-            work.next = request.reach(&[]);
-            cursors.push(work.next.cursor());
+        while listing.next < Position::END {
+            let request = listing.request();
+            assert_eq!(request.scope, listing.scope);
+            listing.next = request.reach(&[]);
+            cursors.push(listing.next.cursor());
         }
         assert_eq!(cursors, [Some(901), None]);
     }

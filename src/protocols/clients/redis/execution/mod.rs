@@ -13,9 +13,6 @@
 //! | [`transaction`] | MULTI and EXEC |
 //! | [`script`] | runs and stores scripts |
 //! | [`listing`], [`flush`] | requests on all keys |
-//! | [`connections`] | requests on the node's connections |
-//! | [`pubsub`] | requests on the subscribers of all nodes |
-//! | [`job`] | requests that take several steps |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
@@ -23,22 +20,18 @@ pub mod acknowledged;
 pub mod across;
 pub mod call;
 pub mod command;
-pub mod connections;
 pub mod draft;
 pub mod effect;
 pub mod flush;
-pub mod job;
 pub mod listing;
 pub mod multi_key;
 pub mod plan;
-pub mod pubsub;
 pub mod query;
 pub mod script;
 pub mod session;
 pub mod transaction;
 
-pub use call::{Call, Called};
+pub use call::{Call, Called, Job, Steps, job};
 pub use command::{Command, Table};
 pub use effect::{Decision, Effect, Lookup, Translated};
-pub use job::Job;
 pub use session::Session;

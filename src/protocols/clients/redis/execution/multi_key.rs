@@ -1,7 +1,7 @@
 //! Requests on several keys.
 //!
 //! A request that returns an array runs as a sequence of commands. One with a combined reply is
-//! [`Work`]: its keys are processed concurrently and the outcomes counted. This is not atomic, so a
+//! a job: its keys are processed concurrently and the outcomes counted. This is not atomic, so a
 //! failed request may have changed some keys.
 //!
 //! Both go in steps, so the number of keys is limited only by the memory for the request itself.
@@ -11,17 +11,17 @@ use std::borrow::Cow;
 
 use super::command::{Combine, Run};
 use super::effect::Translate;
-use super::{Call, Called, Command, Effect, Job};
+use super::{Call, Called, Effect, job};
+use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_null};
 use crate::clients::redis::time::Moment;
-use crate::clients::service::Step;
 use crate::clients::{execute, expect};
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command as KeyCommand, CommandId, Consistency, Outcome};
+use crate::commands::{Action, Command as KeyCommand, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::{ApiError, Context, Pipeline};
@@ -165,109 +165,54 @@ impl ArrayRest {
 
 /// Runs the command on each key, and replies once.
 pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
-    let count = call.command.key_count(call.args)?;
-    if matches!(call.command.run, Run::OnEachKey(_, Combine::AllOk)) {
-        for key in call.command.concerns(call.args) {
-            keys::check(&call.session.database, key)?;
+    let (command, database, moment) = (call.command, call.session.database, call.moment());
+    let count = command.key_count(call.args)?;
+    let (kind, level) = match command.run {
+        Run::OnEachKey(_, Combine::AllOk) => (Kind::Put, call.write_level()),
+        _ if command.writes() => (Kind::Delete, call.write_level()),
+        _ => (Kind::Get, call.read_level()),
+    };
+    if kind == Kind::Put {
+        for key in command.concerns(call.args) {
+            keys::check(&database, key)?;
         }
     }
     // Ask before the arguments are copied.
     if !call.budget.may_grow(call.args.held()) {
         return Err(ApiError::over_budget().into());
     }
-    let work = Work {
-        keys: count,
-        step_keys: call.context.settings.batch_limit.min(STEP_KEYS_MAX),
-        next: 0,
-        existing: 0,
-        command: call.command,
-        translate,
-        args: OwnedArgs::new(call.args),
-        moment: call.moment(),
-        database: call.session.database,
-        consistency: match call.command.writes() {
-            true => call.write_level(),
-            false => call.read_level(),
-        },
-        asked: Vec::new(),
-    };
-    Ok(Some(Job::Several(work)))
-}
-
-/// A multi-key request in progress.
-#[derive(Debug)]
-pub struct Work {
-    command: &'static Command,
-    translate: Translate,
-    args: OwnedArgs,
-    keys: usize,
-    step_keys: usize,
-    /// The first key of the next step.
-    next: usize,
-    /// How many keys existed so far.
-    existing: i64,
-    moment: Moment,
-    database: Namespace,
-    consistency: Consistency,
-    asked: Vec<CommandId>,
-}
-
-impl Work {
-    pub fn kind(&self) -> Kind {
-        match self.command.run {
-            Run::OnEachKey(_, Combine::AllOk) => Kind::Put,
-            _ if self.command.writes() => Kind::Delete,
-            _ => Kind::Get,
-        }
-    }
-
-    /// Estimated memory use: the request, and the copies and overhead of one step.
-    pub fn weight(&self) -> usize {
-        let request = self.args.held();
-        request + request.min(2 * STEP_BYTES) + self.keys.min(self.step_keys) * ITEM_BYTES
-    }
-
-    /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Result<Step, Error> {
-        let kind = self.kind();
-        for asked in self.asked.drain(..) {
-            let Some((_, outcome)) = pipeline.fanout.outcome(asked) else {
-                continue;
-            };
-            match Error::of(&outcome, kind == Kind::Put) {
-                Some(error) if kind == Kind::Get => return Err(error),
-                Some(error) => return Err(error.of_some_keys()),
-                None => {}
+    let request = OwnedArgs::new(call.args);
+    let step_keys = count.min(call.context.settings.batch_limit.min(STEP_KEYS_MAX));
+    // The request, and the copies and overhead of one step.
+    let weight = request.held() + request.held().min(2 * STEP_BYTES) + step_keys * ITEM_BYTES;
+    job(kind.operation(), weight, async move |steps| {
+        let (mut next, mut existing, mut asked) = (0, 0, Vec::with_capacity(step_keys));
+        while next < count {
+            let (fanout, end, mut bytes) = (steps.fanout(), count.min(next + step_keys), 0);
+            while next < end && bytes < STEP_BYTES {
+                let args = command.for_key(request.get(), next);
+                next += 1;
+                bytes += args.from(1).map(<[u8]>::len).sum::<usize>();
+                if let Ok(key) = keys::stored(&database, args.get(1)) {
+                    let (action, _) = action(translate, args, &moment)?;
+                    asked.push(fanout.ask(KeyCommand::new(&key, action, level)));
+                }
             }
-            self.existing +=
-                i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
+            steps.run(IfOverBudget::Retry).await;
+            for outcome in asked.drain(..).map(|asked| steps.outcome(asked)) {
+                match Error::of(&outcome, kind == Kind::Put) {
+                    Some(error) if kind == Kind::Get => return Err(error),
+                    Some(error) => return Err(error.of_some_keys()),
+                    None => {}
+                }
+                existing += i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
+            }
         }
-        if self.next < self.keys {
-            pipeline.fanout.reset();
-            self.ask(pipeline)?;
-            return Ok(Step::Commands);
-        }
+        let out = &mut steps.pipeline.responses.bytes;
         match kind {
-            Kind::Put => pipeline.responses.bytes.extend_from_slice(OK),
-            Kind::Get | Kind::Delete => push_integer(&mut pipeline.responses.bytes, self.existing),
-        }
-        Ok(Step::Done)
-    }
-
-    /// Adds the commands of the next step.
-    fn ask(&mut self, pipeline: &mut Pipeline<RedisFormat>) -> Result<(), Error> {
-        let end = self.keys.min(self.next + self.step_keys);
-        let mut bytes = 0;
-        while self.next < end && bytes < STEP_BYTES {
-            let args = self.command.for_key(self.args.get(), self.next);
-            self.next += 1;
-            bytes += args.from(1).map(<[u8]>::len).sum::<usize>();
-            if let Ok(key) = keys::stored(&self.database, args.get(1)) {
-                let (action, _) = action(self.translate, args, &self.moment)?;
-                let command = KeyCommand::new(&key, action, self.consistency);
-                self.asked.push(pipeline.fanout.ask(command));
-            }
+            Kind::Put => out.extend_from_slice(OK),
+            Kind::Get | Kind::Delete => push_integer(out, existing),
         }
         Ok(())
-    }
+    })
 }

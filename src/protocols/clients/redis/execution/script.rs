@@ -29,9 +29,8 @@ pub use invocation::{Request, fresh_seed};
 pub use recent::Recent;
 
 use self::invocation::Invocation;
-use self::recent::Note;
 use super::command::Run;
-use super::{Call, Called, Command as Row, Job, Table};
+use super::{Call, Called, Command as Row, Job, Steps, Table, job};
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{self, Script};
 pub use crate::clients::redis::lua::{HASH_DIGITS, hash_of};
@@ -40,15 +39,14 @@ use crate::clients::redis::parser::{Args, OwnedArgs, integer};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp, push_bulk};
 use crate::clients::redis::time::Moment;
-use crate::clients::service::Step;
-use crate::clients::update::{self, Update};
+use crate::clients::update;
 use crate::cluster::pubsub::Messages;
-use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
+use crate::commands::{Action, Command, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
-use crate::server::{Context, Pipeline};
 use crate::settings::Scripts;
-use crate::store::{Attributes, ValueIn, ValueView};
+use crate::store::{Attributes, ValueIn};
+use crate::telemetry::latency::Operation;
 
 /// The stored key of the script with this SHA-1.
 pub fn script_key(hash: &[u8]) -> Vec<u8> {
@@ -112,43 +110,6 @@ pub fn may_span_keys(command: &Row, args: Args<'_>, moment: &Moment) -> bool {
         && declared_keys(args).is_ok_and(|keys| keys.len() > 1)
 }
 
-/// An EVAL, EVALSHA or SCRIPT LOAD in progress.
-#[derive(Debug)]
-pub struct Work {
-    stage: Stage,
-    /// The pending command that reads or stores the script's text.
-    asked: Option<CommandId>,
-}
-
-#[derive(Debug)]
-enum Stage {
-    /// Fetching the text at this level. Scripts are content-addressed, so any one replica will do.
-    LooksUp(Consistency, Box<Pending>),
-    /// Storing the text that came with EVAL.
-    Stores(Arc<Script>, Box<Pending>),
-    /// SCRIPT LOAD
-    Loads(Arc<Script>),
-    /// Running on the first key. If the script wants the others too, it goes on with them.
-    Runs(Update<Invocation>, Option<several_keys::Keys>),
-    RunsOnAll(Box<several_keys::Work>),
-    RunsWithoutKeys(Box<Invocation>),
-    /// It has replied in the pipeline, and may have messages.
-    Replied(Arc<Invocation>),
-    /// It is committed and has replied. Its messages are sent last.
-    Publishes(Messages),
-    Done,
-}
-
-/// A request that waits for its script to be found or stored.
-#[derive(Debug)]
-struct Pending {
-    hash: Box<[u8]>,
-    /// The script, if its text came with the request.
-    script: Option<Arc<Script>>,
-    to_run: ToRun,
-    note: Note,
-}
-
 /// All that a run needs besides its script.
 #[derive(Debug)]
 struct ToRun {
@@ -174,36 +135,84 @@ pub fn begin(call: Call<'_, '_>, source: Source<'_>) -> Called {
     if let Some(script) = call.session.scripts.find(source, call.context) {
         return to_run.start(script, call);
     }
-    let (hash, script) = match source {
+    match source {
         Source::Text(text) => {
             let script = parse(text, &moment)?;
-            (script.hash.into(), Some(script))
+            let note = call.session.scripts.note(call.context);
+            job(Operation::Put, to_run.weight(), async move |steps| {
+                // It runs even if its text cannot be looked up or stored.
+                if store(&script, steps).await {
+                    note.is_stored(&script);
+                }
+                to_run.run(script, steps).await
+            })
         }
-        Source::Hash(hash) if hash.len() == HASH_DIGITS => (hash.into(), None),
-        Source::Hash(_) => return Err(no_script()),
-    };
-    let pending = Pending {
-        hash,
-        script,
-        to_run,
-        note: call.session.scripts.note(call.context),
-    };
-    Ok(job(Stage::LooksUp(Consistency::One, Box::new(pending))))
+        Source::Hash(hash) if hash.len() == HASH_DIGITS => {
+            let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
+            job(Operation::Put, to_run.weight(), async move |steps| {
+                let script = fetch(&key, &to_run.moment, steps).await?;
+                note.is_stored(&script);
+                to_run.run(script, steps).await
+            })
+        }
+        Source::Hash(_) => Err(no_script()),
+    }
+}
+
+/// Stores the text that came with EVAL if it is missing. Returns whether it is now stored.
+async fn store(script: &Script, steps: &mut Steps<'_>) -> bool {
+    let key = script_key(&script.hash);
+    let mut outcome = (steps.ask(Command::new(&key, Action::Get, Consistency::One))).await;
+    if matches!(outcome, Outcome::Missing) {
+        let put = put_if_missing(&script.text);
+        outcome = (steps.ask(Command::new(&key, put, Consistency::Quorum))).await;
+    }
+    Error::of(&outcome, true).is_none()
+}
+
+/// Compiles a stored script. Scripts are content-addressed, so any one replica that has it will do.
+async fn fetch(key: &[u8], moment: &Moment, steps: &mut Steps<'_>) -> Result<Arc<Script>, Error> {
+    for level in [Consistency::One, Consistency::Quorum] {
+        match steps.ask(Command::new(key, Action::Get, level)).await {
+            Outcome::Found(found) => return parse(found.value.bytes(), moment),
+            other => Error::of(&other, true).map_or(Ok(()), Err)?,
+        }
+    }
+    Err(no_script())
 }
 
 /// Stores a script, if it compiles.
 pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
-    Ok(job(Stage::Loads(parse(text, &call.moment())?)))
+    let script = parse(text, &call.moment())?;
+    job(Operation::Put, 2 * text.len(), async move |steps| {
+        let kept = Some(ValueIn::Bytes(Attributes::KEPT.bytes()));
+        let put = Action::put_if(Condition::Any, value_in(&script.text), kept, None);
+        let key = script_key(&script.hash);
+        let outcome = (steps.ask(Command::new(&key, put, Consistency::Quorum))).await;
+        Error::of(&outcome, true).map_or(Ok(()), Err)?;
+        push_bulk(&mut steps.pipeline.responses.bytes, &script.hash);
+        Ok(())
+    })
 }
 
-/// The job that sends the messages of a script in a transaction.
-pub fn publish(messages: Messages) -> Job {
-    let stage = Stage::Publishes(messages);
-    Job::Script(Work { stage, asked: None })
+/// Sends a script's messages. That comes last, once it is committed and has replied.
+async fn publish(messages: Messages, steps: &mut Steps<'_>) {
+    if !messages.is_empty() {
+        steps.core.publish(Arc::new(messages)).await;
+    }
 }
 
-fn job(stage: Stage) -> Option<Job> {
-    Some(Job::Script(Work { stage, asked: None }))
+/// The job that sends the messages of a script that has replied.
+pub fn publish_job(messages: Messages) -> Job {
+    Job::new(Operation::Put, 0, async |steps| {
+        publish(messages, steps).await
+    })
+}
+
+/// What is left to do for a script that has replied, if anything.
+fn after_reply(invocation: &Invocation) -> Option<Job> {
+    let messages = invocation.take_messages();
+    (!messages.is_empty()).then(|| publish_job(messages))
 }
 
 impl ToRun {
@@ -224,6 +233,11 @@ impl ToRun {
         })
     }
 
+    /// Estimated memory use: the request, plus a value built from it.
+    fn weight(&self) -> usize {
+        2 * self.args.held()
+    }
+
     fn invocation(self, script: Arc<Script>) -> Invocation {
         let request = Request {
             script,
@@ -240,13 +254,13 @@ impl ToRun {
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
         if lua::last_cpu_time().is_some() {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
-            return self.stage(script).map(job);
+            return self.job(script);
         }
         let (pipeline, config) = (call.pipeline, call.cluster.config());
         if self.key.is_none() && self.several.is_none() {
             let invocation = self.invocation(script);
             invocation.run_without_keys(&mut pipeline.responses);
-            return Ok(Stage::after_reply(&invocation).and_then(job));
+            return Ok(after_reply(&invocation));
         }
         let is_here = |key: &mut Box<[u8]>| {
             call.context.view.solo()
@@ -255,7 +269,7 @@ impl ToRun {
                 && KeyHash::of(key).partition().core(config.cores) == config.core
         };
         let Some(key) = self.key.take_if(is_here) else {
-            return self.stage(script).map(job);
+            return self.job(script);
         };
         let format = RedisFormat {
             reply: Reply::Number,
@@ -270,160 +284,36 @@ impl ToRun {
             pipeline,
             call.context,
         );
-        Ok(match pipeline.is_waiting() {
-            true => job(Stage::Replied(invocation)),
-            false => Stage::after_reply(&invocation).and_then(job),
+        if !pipeline.is_waiting() {
+            return Ok(after_reply(&invocation));
+        }
+        // It replies in the pipeline, and only then has its messages.
+        Ok(Some(Job::new(Operation::Put, 0, async move |steps| {
+            publish(invocation.take_messages(), steps).await;
+        })))
+    }
+
+    fn job(self, script: Arc<Script>) -> Called {
+        job(Operation::Put, self.weight(), async |steps| {
+            self.run(script, steps).await
         })
     }
 
-    /// The stage that runs the script.
-    fn stage(mut self, script: Arc<Script>) -> Result<Stage, Error> {
+    /// Runs the script on its first key. If it wants the others too, it starts over with them.
+    async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
         let (key, several) = (self.key.take(), self.several.take());
-        let invocation = self.invocation(script);
-        let Some(key) = key else {
-            return match several {
-                Some(keys) => Stage::on_all(Arc::new(invocation), keys),
-                None => Ok(Stage::RunsWithoutKeys(Box::new(invocation))),
-            };
+        let invocation = Arc::new(self.invocation(script).going_on_if(several.is_some()));
+        match (&key, &several) {
+            (Some(key), _) => update::run(key, &invocation, steps).await,
+            (None, None) => invocation.run_without_keys(&mut steps.pipeline.responses),
+            (None, Some(_)) => {}
+        }
+        let messages = match several.filter(|_| key.is_none() || invocation.wants_other_keys()) {
+            // Boxed, or a script on one key would pay for its size.
+            Some(keys) => Box::pin(several_keys::run(invocation, keys, steps)).await?,
+            None => invocation.take_messages(),
         };
-        let invocation = invocation.going_on_if(several.is_some());
-        Ok(Stage::Runs(Update::new(&key, invocation), several))
+        publish(messages, steps).await;
+        Ok(())
     }
-}
-
-impl Work {
-    /// Estimated memory use in bytes.
-    pub fn weight(&self) -> usize {
-        match &self.stage {
-            Stage::LooksUp(_, pending) | Stage::Stores(_, pending) => {
-                2 * pending.to_run.args.held()
-            }
-            Stage::Runs(update, _) => update.decides.weight(),
-            Stage::RunsWithoutKeys(invocation) => invocation.weight(),
-            Stage::Loads(script) => 2 * script.text.len(),
-            Stage::RunsOnAll(_) | Stage::Replied(_) | Stage::Publishes(_) | Stage::Done => 0,
-        }
-    }
-
-    /// The size of the values that a script on several keys has read.
-    pub fn collected(&self) -> usize {
-        match &self.stage {
-            Stage::RunsOnAll(several) => several.collected(),
-            _ => 0,
-        }
-    }
-
-    /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(
-        &mut self,
-        pipeline: &mut Pipeline<RedisFormat>,
-        context: &Context<'_>,
-    ) -> Result<Step, Error> {
-        loop {
-            let stage = std::mem::replace(&mut self.stage, Stage::Done);
-            self.stage = match (stage, self.asked.take()) {
-                (Stage::Done, _) => return Ok(Step::Done),
-                (Stage::Replied(run), _) => Stage::Publishes(run.take_messages()),
-                (Stage::Publishes(messages), _) if messages.is_empty() => Stage::Done,
-                (Stage::Publishes(messages), _) => return Ok(Step::Publish(Arc::new(messages))),
-                (Stage::Runs(mut update, several), _) => match update.step(pipeline, context) {
-                    Step::Done => match several.filter(|_| update.decides.wants_other_keys()) {
-                        Some(keys) => Stage::on_all(update.decides, keys)?,
-                        None => Stage::Replied(update.decides),
-                    },
-                    step => {
-                        self.stage = Stage::Runs(update, several);
-                        return Ok(step);
-                    }
-                },
-                (Stage::RunsOnAll(mut several), _) => match several.step(pipeline, context)? {
-                    Step::Done => Stage::Publishes(several.messages),
-                    step => {
-                        self.stage = Stage::RunsOnAll(several);
-                        return Ok(step);
-                    }
-                },
-                (Stage::RunsWithoutKeys(invocation), _) => {
-                    invocation.run_without_keys(&mut pipeline.responses);
-                    Stage::Publishes(invocation.take_messages())
-                }
-                (stage, None) => {
-                    self.asked = stage.ask(&mut pipeline.fanout);
-                    self.stage = stage;
-                    return Ok(Step::Commands);
-                }
-                (stage, Some(asked)) => stage.after(asked, pipeline)?,
-            };
-        }
-    }
-}
-
-impl Stage {
-    fn on_all(invocation: Arc<Invocation>, keys: several_keys::Keys) -> Result<Self, Error> {
-        let work = several_keys::Work::new(invocation, keys)?;
-        Ok(Self::RunsOnAll(Box::new(work)))
-    }
-
-    /// What is left to do for a script that has replied, if anything.
-    fn after_reply(invocation: &Invocation) -> Option<Self> {
-        let messages = invocation.take_messages();
-        (!messages.is_empty()).then_some(Self::Publishes(messages))
-    }
-
-    /// Adds this stage's command on the item that stores the script's text.
-    fn ask(&self, fanout: &mut Fanout) -> Option<CommandId> {
-        let (hash, action, level): (&[u8], _, _) = match self {
-            Self::LooksUp(level, pending) => (&pending.hash, Action::Get, *level),
-            Self::Stores(script, _) => {
-                let put = put_if_missing(&script.text);
-                (&script.hash, put, Consistency::Quorum)
-            }
-            Self::Loads(script) => {
-                let kept = Some(ValueIn::Bytes(Attributes::KEPT.bytes()));
-                let put = Action::put_if(Condition::Any, value_in(&script.text), kept, None);
-                (&script.hash, put, Consistency::Quorum)
-            }
-            _ => return None,
-        };
-        fanout.reset();
-        Some(fanout.ask(Command::new(&script_key(hash), action, level)))
-    }
-
-    /// The stage that follows once that command has returned.
-    fn after(self, asked: CommandId, pipeline: &mut Pipeline<RedisFormat>) -> Result<Self, Error> {
-        let outcome = outcome(&pipeline.fanout, asked);
-        let failure = Error::of(&outcome, true);
-        let (script, pending) = match self {
-            Self::LooksUp(level, mut pending) => match (pending.script.take(), outcome) {
-                (Some(script), Outcome::Missing) => return Ok(Self::Stores(script, pending)),
-                // EVAL runs even if its text cannot be looked up or stored.
-                (Some(script), _) => (script, pending),
-                (None, Outcome::Found(found)) => {
-                    (parse(found.value.bytes(), &pending.to_run.moment)?, pending)
-                }
-                (None, Outcome::Missing) if level == Consistency::One => {
-                    return Ok(Self::LooksUp(Consistency::Quorum, pending));
-                }
-                (None, _) => return Err(failure.unwrap_or_else(no_script)),
-            },
-            Self::Stores(script, pending) => (script, pending),
-            Self::Loads(script) => {
-                failure.map_or(Ok(()), Err)?;
-                push_bulk(&mut pipeline.responses.bytes, &script.hash);
-                return Ok(Self::Done);
-            }
-            other => return Ok(other),
-        };
-        if failure.is_none() {
-            pending.note.is_stored(&script);
-        }
-        pending.to_run.stage(script)
-    }
-}
-
-/// The outcome of a command that has returned.
-pub fn outcome(fanout: &Fanout, asked: CommandId) -> Outcome<ValueView<'_>> {
-    let outcome = fanout.outcome(asked);
-    // A batch always returns with all its outcomes.
-    outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome)
 }

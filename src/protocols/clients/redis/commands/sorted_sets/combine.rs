@@ -133,7 +133,7 @@ impl Options {
 }
 
 /// Reads the sources, and returns the options and the encoded result.
-async fn combined(keys: &Keys, stores: bool) -> Result<(Options, Option<Vec<u8>>), Error> {
+async fn combined(keys: &mut Keys<'_>, stores: bool) -> Result<(Options, Option<Vec<u8>>), Error> {
     let arguments = source_arguments(keys.args(), 1 + usize::from(stores))?;
     let operands = match Operator::of(keys.args().get(0)) {
         Operator::Difference => Operator::Difference.operands(keys.args(), arguments.clone()),
@@ -148,9 +148,9 @@ async fn combined(keys: &Keys, stores: bool) -> Result<(Options, Option<Vec<u8>>
 }
 
 /// ZUNION, ZINTER and ZDIFF
-pub fn reply(keys: Keys) -> Running {
+pub fn reply(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let (options, value) = combined(&keys, false).await?;
+        let (options, value) = combined(&mut keys, false).await?;
         let (layout, mut out) = (Layout::of(options.with_scores, keys.resp), Vec::new());
         match (value.as_ref()).and_then(|value| Collection::parse(Kind::SortedSet, value)) {
             Some(result) => layout.push_all(&mut out, result, false, keys.resp),
@@ -161,15 +161,15 @@ pub fn reply(keys: Keys) -> Running {
 }
 
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE
-pub fn store(keys: Keys) -> Running {
+pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let (_, value) = combined(&keys, true).await?;
-        collection::store(&keys, Kind::SortedSet, value).await
+        let (_, value) = combined(&mut keys, true).await?;
+        collection::store(&mut keys, Kind::SortedSet, value).await
     })
 }
 
 /// ZINTERCARD
-pub fn zintercard(keys: Keys) -> Running {
+pub fn zintercard(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let arguments = source_arguments(keys.args(), 1)?;
         let operands = Operator::Intersection.operands(keys.args(), arguments.clone());

@@ -181,7 +181,7 @@ pub fn pop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
 }
 
 /// ZMPOP
-pub fn zmpop(keys: Keys) -> Running {
+pub fn zmpop(keys: Keys<'_>) -> Running<'_> {
     Box::pin(pop_first(keys, Kind::SortedSet, ["MIN", "MAX"]))
 }
 

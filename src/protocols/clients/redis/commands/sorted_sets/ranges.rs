@@ -196,7 +196,7 @@ pub fn range(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 }
 
 /// ZRANGESTORE
-pub fn store(keys: Keys) -> Running {
+pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let selection = Selection::parse(keys.args().get(0), keys.args().without(3))?;
         let items = keys.read(2..3).await?;
@@ -204,7 +204,7 @@ pub fn store(keys: Keys) -> Running {
         let members = selection.select(source).iter();
         let members = members.map(|member| (member.name, Value::Bytes(member.value)));
         let value = Editor::build(Kind::SortedSet, members);
-        collection::store(&keys, Kind::SortedSet, value).await
+        collection::store(&mut keys, Kind::SortedSet, value).await
     })
 }
 

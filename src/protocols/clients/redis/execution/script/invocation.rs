@@ -163,11 +163,6 @@ impl Invocation {
         matches!(*self.ended.get(), Ended::WantsOtherKeys)
     }
 
-    /// Estimated memory use: the request, plus a value built from it.
-    pub fn weight(&self) -> usize {
-        2 * self.args.held()
-    }
-
     /// Takes the messages of the last run. Call it after the reply: a failed write drops them.
     pub fn take_messages(&self) -> Messages {
         match &mut *self.ended.get() {

@@ -9,29 +9,23 @@
 //!
 //! Once a key is written the script never runs again, because that would apply it twice.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::host::Effects;
 use super::invocation::Invocation;
-use super::outcome;
 use crate::auth::Scope;
-use crate::clients::redis::execution::Call;
+use crate::clients::job::IfOverBudget;
+use crate::clients::redis::execution::across::Item;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::{Call, Steps};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clients::service::Step;
-use crate::clients::update::Shared;
-use crate::clock::{UnixMs, Version};
+use crate::clients::update::{self, Shared};
+use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
-use crate::commands::{
-    Action, Change, Command, CommandId, Condition, Consistency, Fanout, Outcome,
-};
-use crate::server::{Context, Pipeline};
-use crate::store::Attributes;
+use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome};
 
 /// How many keys such a script may declare.
 const KEYS_MAX: usize = 128;
@@ -71,26 +65,6 @@ impl Keys {
     }
 }
 
-/// An item as it was read.
-#[derive(Debug)]
-struct Snapshot {
-    version: Version,
-    value: Box<[u8]>,
-    attributes: Box<[u8]>,
-    expires_at: Option<UnixMs>,
-}
-
-impl Snapshot {
-    fn present(&self) -> Present<'_> {
-        Present {
-            version: self.version,
-            value: &self.value,
-            attributes: Attributes::of(&self.attributes),
-            expires_at: self.expires_at,
-        }
-    }
-}
-
 /// Whether a script cannot tell two states of a key apart. Versions are not compared: repairs change
 /// them, and changes that are committed together have none yet.
 fn is_same(one: Option<Present<'_>>, other: Option<Present<'_>>) -> bool {
@@ -106,7 +80,7 @@ struct Attempt {
     invocation: Arc<Invocation>,
     keys: Arc<[Key]>,
     /// By the position of their keys.
-    snapshots: Vec<Option<Snapshot>>,
+    items: Vec<Option<Item>>,
     moment: Moment,
 }
 
@@ -120,7 +94,7 @@ struct Ran {
 
 impl Attempt {
     fn present(&self, position: usize) -> Option<Present<'_>> {
-        self.snapshots[position].as_ref().map(Snapshot::present)
+        self.items[position].as_ref().map(Item::present)
     }
 
     /// Runs the script on the items that `present` gives for each position.
@@ -129,7 +103,7 @@ impl Attempt {
             let draft = Draft::new(present(position), self.moment.in_script(), Resp::V2);
             draft.with_bad_key(self.keys[position].as_ref().err().cloned())
         };
-        let mut drafts: Vec<_> = (0..self.snapshots.len()).map(draft).collect();
+        let mut drafts: Vec<_> = (0..self.items.len()).map(draft).collect();
         let (mut effects, mut reply) = (Effects::default(), Vec::new());
         let (request, args) = (&self.invocation.request, self.invocation.args.get());
         let ran = request.run_on(args, &mut drafts, &mut effects, &mut reply);
@@ -189,139 +163,30 @@ impl Decide for Write {
     }
 }
 
-/// A script on several keys in progress.
-#[derive(Debug)]
-pub struct Work {
+/// Runs the script on all its keys, and writes its reply. Returns the messages to publish.
+///
+/// # Errors
+///
+/// The script's, if it must not access all its keys, or if a write fails.
+pub async fn run(
     invocation: Arc<Invocation>,
-    keys: Arc<[Key]>,
-    stage: Stage,
-    attempts: usize,
-    /// The commands in flight: one for each key that can exist, or for each write of the stage.
-    asked: Vec<CommandId>,
-    /// The writes of the last run, its reply and its messages.
-    writes: Vec<Arc<Write>>,
-    reply: Vec<u8>,
-    pub messages: Messages,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Start,
-    Reads,
-    FirstWrite,
-    OtherWrites,
-}
-
-impl Work {
-    /// # Errors
-    ///
-    /// If the script must not access all its keys.
-    pub fn new(invocation: Arc<Invocation>, keys: Keys) -> Result<Self, Error> {
-        Ok(Self {
-            invocation,
-            keys: keys.0?,
-            stage: Stage::Start,
-            attempts: 0,
-            asked: Vec::new(),
-            writes: Vec::new(),
-            reply: Vec::new(),
-            messages: Messages::default(),
-        })
-    }
-
-    /// The size of what it has read and is going to write.
-    pub fn collected(&self) -> usize {
-        let snapshots = self.writes.first().map(|write| &write.attempt.snapshots);
-        let read = snapshots.into_iter().flatten().flatten();
-        let written = self.writes.iter().flat_map(|write| &write.made.value);
-        read.map(|snapshot| snapshot.value.len()).sum::<usize>()
-            + written
-                .map(|value: &Cow<'_, [u8]>| value.len())
-                .sum::<usize>()
-            + self.reply.len()
-    }
-
-    /// See [`Job::step`](crate::clients::service::Job::step).
-    pub fn step(
-        &mut self,
-        pipeline: &mut Pipeline<RedisFormat>,
-        context: &Context<'_>,
-    ) -> Result<Step, Error> {
-        let (fanout, asked) = (&mut pipeline.fanout, std::mem::take(&mut self.asked));
-        match self.stage {
-            Stage::Start => {
-                self.ask_to_read(fanout)?;
-                return Ok(Step::Commands);
-            }
-            Stage::Reads => {
-                self.run(&asked, fanout, Moment::of(context))?;
-                self.ask_to_write(Stage::FirstWrite, fanout);
-            }
-            Stage::FirstWrite => {
-                let outcome = outcome(fanout, asked[0]);
-                if matches!(outcome, Outcome::Unknown) && self.writes.len() > 1 {
-                    let first = self.writes[0].position + 1;
-                    return Err(Error::coded(
-                        "UNKNOWN",
-                        format!(
-                            "the script's result may be partial: KEYS[{first}] may have been written, and its other keys were not"
-                        ),
-                    ));
-                }
-                Error::of(&outcome, false).map_or(Ok(()), Err)?;
-                let verdict = self.writes[0].verdict.get().clone();
-                match verdict {
-                    Verdict::Unchanged => self.ask_to_write(Stage::OtherWrites, fanout),
-                    Verdict::RanAgain(reply) => (self.reply, self.messages) = reply?,
-                    Verdict::Conflict => self.ask_to_read(fanout)?,
-                }
-            }
-            Stage::OtherWrites => self.check_other_writes(&asked, fanout)?,
-        }
-        if !self.asked.is_empty() {
-            return Ok(Step::Commands);
-        }
-        pipeline.responses.bytes.extend_from_slice(&self.reply);
-        Ok(Step::Done)
-    }
-
-    fn ask_to_read(&mut self, fanout: &mut Fanout) -> Result<(), Error> {
-        if self.attempts == ATTEMPTS_MAX {
-            return Err(Error::coded(
-                "TRYAGAIN",
-                "other clients keep changing the script's keys; nothing was changed",
-            ));
-        }
-        self.attempts += 1;
-        self.stage = Stage::Reads;
-        self.writes.clear();
-        fanout.reset();
-        let read = |key| Command::new(key, Action::Get, Consistency::Linearizable);
-        let keys = self.keys.iter().flatten();
-        self.asked = keys.map(|key| fanout.ask(read(key))).collect();
-        Ok(())
-    }
-
-    /// Runs the script on what was read.
-    fn run(&mut self, asked: &[CommandId], fanout: &Fanout, moment: Moment) -> Result<(), Error> {
-        let mut outcomes = asked.iter().map(|&read| outcome(fanout, read));
-        let mut outcome_of = |key: &Key| key.as_ref().ok().and_then(|_| outcomes.next());
-        let snapshot = |key| match outcome_of(key).unwrap_or(Outcome::Missing) {
-            Outcome::Found(found) => Ok(Some(Snapshot {
-                version: found.version,
-                value: found.value.bytes().into(),
-                attributes: found.attributes().bytes().into(),
-                expires_at: found.expires_at,
-            })),
-            other => Error::of(&other, false).map_or(Ok(None), Err),
-        };
+    keys: Keys,
+    steps: &mut Steps<'_>,
+) -> Result<Messages, Error> {
+    let keys = keys.0?;
+    for _ in 0..ATTEMPTS_MAX {
         let attempt = Arc::new(Attempt {
-            invocation: Arc::clone(&self.invocation),
-            keys: Arc::clone(&self.keys),
-            snapshots: self.keys.iter().map(snapshot).collect::<Result<_, _>>()?,
-            moment,
+            invocation: Arc::clone(&invocation),
+            keys: Arc::clone(&keys),
+            items: read(&keys, steps).await?,
+            moment: Moment::of(&steps.core.context()),
         });
         let Ran { reply, writes } = attempt.run(|position| attempt.present(position));
+        let (mut reply, mut messages) = reply?;
+        let read = (attempt.items.iter().flatten()).map(|item| item.present().value);
+        let written = writes.iter().filter_map(|(_, made)| made.value.as_deref());
+        let mut memory = steps.memory();
+        memory.hold(read.chain(written).map(<[u8]>::len).sum::<usize>() + reply.len());
         let is_alone = writes.len() == 1;
         let write = |(position, made)| Write {
             attempt: Arc::clone(&attempt),
@@ -330,48 +195,76 @@ impl Work {
             is_alone,
             verdict: Verdict::Conflict.into(),
         };
-        (self.reply, self.messages) = reply?;
-        self.writes = writes.into_iter().map(write).map(Arc::new).collect();
-        Ok(())
-    }
-
-    fn ask_to_write(&mut self, stage: Stage, fanout: &mut Fanout) {
-        let (first, others) = self.writes.split_at(self.writes.len().min(1));
-        let writes = match stage {
-            Stage::FirstWrite => first,
-            _ => others,
-        };
-        self.stage = stage;
-        fanout.reset();
-        for write in writes {
-            let change = Change::Decided(Arc::clone(write) as Arc<dyn Decide>);
-            let action = Action::Change(Condition::Any, change);
-            // The draft of a key that cannot exist has no write.
-            let Ok(key) = &self.keys[write.position] else {
-                continue;
-            };
-            let command = Command::new(key, action, Consistency::Linearizable);
-            self.asked.push(fanout.ask(command));
+        let writes: Vec<_> = writes.into_iter().map(write).map(Arc::new).collect();
+        if let [first, others @ ..] = &writes[..] {
+            match write_first(first, steps).await? {
+                Verdict::Unchanged if is_alone => {}
+                Verdict::Unchanged => write_others(others, steps).await?,
+                Verdict::RanAgain(replied) => (reply, messages) = replied?,
+                Verdict::Conflict => continue,
+            }
         }
+        steps.pipeline.responses.bytes.extend_from_slice(&reply);
+        return Ok(messages);
     }
+    Err(Error::coded(
+        "TRYAGAIN",
+        "other clients keep changing the script's keys; nothing was changed",
+    ))
+}
 
-    fn check_other_writes(&self, asked: &[CommandId], fanout: &Fanout) -> Result<(), Error> {
-        let failure = |(write, &asked): (&Arc<Write>, _)| {
-            let why = match (outcome(fanout, asked), &*write.verdict.get()) {
-                (Outcome::Unknown, _) => "may not have been written",
-                (failed, _) if Error::of(&failed, false).is_some() => "could not be written",
-                (_, Verdict::Conflict) => "was not written because another client changed it",
-                _ => return None,
-            };
-            Some(format!("KEYS[{}] {why}", write.position + 1))
-        };
-        let failures = self.writes[1..].iter().zip(asked).filter_map(failure);
-        let failures = failures.collect::<Vec<_>>().join(", ");
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(Error::new(format!(
-                "the script's result is partial: {failures}; its other writes were committed"
-            ))),
+async fn read(keys: &[Key], steps: &mut Steps<'_>) -> Result<Vec<Option<Item>>, Error> {
+    let fanout = steps.fanout();
+    let mut read = |key| fanout.ask(Command::new(key, Action::Get, Consistency::Linearizable));
+    let keys = keys.iter().map(|key| key.as_deref().ok());
+    let asked: Vec<_> = keys.map(|key| key.map(&mut read)).collect();
+    steps.run(IfOverBudget::Retry).await;
+    let item = |asked| Item::read(steps.outcome(asked));
+    asked.into_iter().map(item).collect()
+}
+
+fn ask(write: &Arc<Write>, fanout: &mut Fanout) -> Option<CommandId> {
+    // The draft of a key that cannot exist has no write.
+    let key = write.attempt.keys[write.position].as_ref().ok()?;
+    Some(fanout.ask(update::command(key, Arc::clone(write) as _)))
+}
+
+async fn write_first(write: &Arc<Write>, steps: &mut Steps<'_>) -> Result<Verdict, Error> {
+    let asked = ask(write, steps.fanout());
+    steps.run(IfOverBudget::Retry).await;
+    match steps.outcome(asked) {
+        Outcome::Unknown if !write.is_alone => {
+            let first = write.position + 1;
+            Err(Error::coded(
+                "UNKNOWN",
+                format!(
+                    "the script's result may be partial: KEYS[{first}] may have been written, and its other keys were not"
+                ),
+            ))
         }
+        outcome => Error::of(&outcome, false).map_or_else(|| Ok(write.verdict.get().clone()), Err),
+    }
+}
+
+async fn write_others(writes: &[Arc<Write>], steps: &mut Steps<'_>) -> Result<(), Error> {
+    let fanout = steps.fanout();
+    let asked: Vec<_> = writes.iter().map(|write| ask(write, fanout)).collect();
+    steps.run(IfOverBudget::Retry).await;
+    let failure = |(write, asked): (&Arc<Write>, _)| {
+        let why = match (steps.outcome(asked), &*write.verdict.get()) {
+            (Outcome::Unknown, _) => "may not have been written",
+            (failed, _) if Error::of(&failed, false).is_some() => "could not be written",
+            (_, Verdict::Conflict) => "was not written because another client changed it",
+            _ => return None,
+        };
+        Some(format!("KEYS[{}] {why}", write.position + 1))
+    };
+    let failures = writes.iter().zip(asked).filter_map(failure);
+    let failures = failures.collect::<Vec<_>>().join(", ");
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(Error::new(format!(
+            "the script's result is partial: {failures}; its other writes were committed"
+        ))),
     }
 }

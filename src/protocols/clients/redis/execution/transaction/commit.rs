@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::group::{Access, Common, Group};
+use crate::clients::job::IfOverBudget;
 use crate::clients::redis::execution::call::read_level;
 use crate::clients::redis::execution::script::{self, script_key};
-use crate::clients::redis::render::RedisFormat;
+use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::reply::Error;
-use crate::clients::service::Step;
+use crate::clients::update;
 use crate::commands::change::{Decide, Present};
-use crate::commands::{
-    Action, Change, Command, CommandId, Condition, Consistency, Fanout, Outcome,
-};
-use crate::server::{Context, Pipeline};
+use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::telemetry::latency::Operation;
 
 /// The limit on the replies of the groups that run ahead of their turn.
 const SPARE_BYTES_MAX: usize = 16 << 20;
@@ -24,67 +23,32 @@ pub type Called = (Vec<u8>, Option<Arc<[u8]>>);
 /// Runs groups concurrently. The client waits for the first; the others run ahead.
 #[derive(Debug)]
 pub struct Commit {
-    common: Arc<Common>,
-    groups: Vec<Arc<Group>>,
-    scripts: Vec<Called>,
-    /// Whether the client may cache what it reads.
-    pub is_tracked: bool,
-    stage: Stage,
-    /// The commands in flight, each with the index of its group or script.
-    asked: Vec<(usize, CommandId)>,
-}
-
-/// Reads and changes do not share a stage: a fanout whose reads find no memory is run again.
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Start,
-    Scripts,
-    Reads,
-    Changes,
+    pub(super) common: Arc<Common>,
+    pub(super) groups: Vec<Arc<Group>>,
+    pub(super) scripts: Vec<Called>,
 }
 
 impl Commit {
-    pub(super) fn new(common: &Arc<Common>, groups: Vec<Arc<Group>>, scripts: Vec<Called>) -> Self {
-        Self {
-            common: Arc::clone(common),
-            groups,
-            scripts,
-            is_tracked: false,
-            stage: Stage::Start,
-            asked: Vec::new(),
-        }
-    }
-
-    /// See [`Job::step`](crate::clients::service::Job::step). The replies go to the groups.
-    pub fn step(&mut self, pipeline: &mut Pipeline<RedisFormat>, context: &Context<'_>) -> Step {
-        let fanout = &mut pipeline.fanout;
-        loop {
-            let asked = std::mem::take(&mut self.asked);
-            match self.stage {
-                Stage::Start => {
-                    self.begin(pipeline.responses.room);
-                    self.ask_for_scripts(fanout);
-                    self.stage = Stage::Scripts;
-                }
-                Stage::Scripts => {
-                    self.keep_scripts(&asked, fanout);
-                    self.ask_to_read(read_level(context.settings, self.is_tracked), fanout);
-                    self.stage = Stage::Reads;
-                }
-                Stage::Reads => {
-                    self.end_groups(&asked, fanout);
-                    self.ask_to_change(fanout);
-                    self.stage = Stage::Changes;
-                }
-                Stage::Changes => {
-                    self.end_groups(&asked, fanout);
-                    return Step::Done;
-                }
+    /// The replies go to the groups. `is_tracked` if the client may cache what it reads.
+    pub fn job(self, is_tracked: bool) -> Job {
+        Job::new(Operation::Put, 0, async move |steps| {
+            self.begin(steps.pipeline.responses.room);
+            self.fetch_scripts(steps).await;
+            for group in self.groups.iter().filter(|it| it.access == Access::None) {
+                end_read(group, None);
             }
-            if !self.asked.is_empty() {
-                return Step::Commands;
-            }
-        }
+            // Reads and changes do not share a step: one whose reads find no memory is run again.
+            let level = read_level(steps.core.context().settings, is_tracked);
+            self.run_groups(steps, |group| {
+                (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
+            })
+            .await;
+            self.run_groups(steps, |group| {
+                let changes = matches!(group.access, Access::Change | Access::Watched(_));
+                changes.then(|| update::command(&group.key, Arc::clone(group) as _))
+            })
+            .await;
+        })
     }
 
     fn begin(&self, room: usize) {
@@ -96,20 +60,19 @@ impl Commit {
     }
 
     /// Stores the scripts that came as text, and fetches the others.
-    fn ask_for_scripts(&mut self, fanout: &mut Fanout) {
-        fanout.reset();
-        for (index, (hash, text)) in self.scripts.iter().enumerate() {
-            let action = text.as_deref().map_or(Action::Get, script::put_if_missing);
-            let key = script_key(hash);
-            let command = Command::new(&key, action, Consistency::Quorum);
-            self.asked.push((index, fanout.ask(command)));
+    async fn fetch_scripts(&self, steps: &mut Steps<'_>) {
+        if self.scripts.is_empty() {
+            return;
         }
-    }
-
-    fn keep_scripts(&self, asked: &[(usize, CommandId)], fanout: &Fanout) {
-        for &(index, command) in asked {
-            let (hash, text) = self.scripts[index].clone();
-            let text = match (text, script::outcome(fanout, command)) {
+        let fanout = steps.fanout();
+        let ask = |(hash, text): &Called| {
+            let action = text.as_deref().map_or(Action::Get, script::put_if_missing);
+            fanout.ask(Command::new(&script_key(hash), action, Consistency::Quorum))
+        };
+        let asked: Vec<_> = self.scripts.iter().map(ask).collect();
+        steps.run(IfOverBudget::Retry).await;
+        for ((hash, text), asked) in self.scripts.iter().cloned().zip(asked) {
+            let text = match (text, steps.outcome(asked)) {
                 (Some(text), _) => Ok(text),
                 (None, Outcome::Found(found)) => Ok(found.value.bytes().into()),
                 (None, failed) => Err(Error::of(&failed, false).unwrap_or_else(script::no_script)),
@@ -118,36 +81,21 @@ impl Commit {
         }
     }
 
-    fn ask_to_read(&mut self, level: Consistency, fanout: &mut Fanout) {
-        fanout.reset();
-        for (index, group) in self.groups.iter().enumerate() {
-            match group.access {
-                Access::None => end_read(group, None),
-                Access::Read => {
-                    let command = Command::new(&group.key, Action::Get, level);
-                    self.asked.push((index, fanout.ask(command)));
-                }
-                Access::Change | Access::Watched(_) => {}
-            }
+    /// Runs the groups for which there is a `command`, and ends them.
+    async fn run_groups(
+        &self,
+        steps: &mut Steps<'_>,
+        command: impl Fn(&Arc<Group>) -> Option<Command<'_>>,
+    ) {
+        let fanout = steps.fanout();
+        let ask = |(index, group)| Some((index, fanout.ask(command(group)?)));
+        let asked: Vec<_> = self.groups.iter().enumerate().filter_map(ask).collect();
+        if !asked.is_empty() {
+            steps.run(IfOverBudget::Retry).await;
         }
-    }
-
-    fn ask_to_change(&mut self, fanout: &mut Fanout) {
-        fanout.reset();
-        for (index, group) in self.groups.iter().enumerate() {
-            if let Access::Change | Access::Watched(_) = group.access {
-                let change = Change::Decided(Arc::clone(group) as Arc<dyn Decide>);
-                let action = Action::Change(Condition::Any, change);
-                let command = Command::new(&group.key, action, Consistency::Linearizable);
-                self.asked.push((index, fanout.ask(command)));
-            }
-        }
-    }
-
-    fn end_groups(&self, asked: &[(usize, CommandId)], fanout: &Fanout) {
-        for &(index, command) in asked {
+        for (index, asked) in asked {
             let group = &self.groups[index];
-            match script::outcome(fanout, command) {
+            match steps.outcome(asked) {
                 Outcome::Found(found) => end_read(group, Some(found.present())),
                 Outcome::Missing => end_read(group, None),
                 // It ran ahead, and reads again in its turn.

@@ -431,6 +431,10 @@ impl Segment {
             .chain(later)
             .cloned()
             .collect();
-        Commit::new(&self.common, groups, std::mem::take(&mut self.scripts))
+        Commit {
+            common: Arc::clone(&self.common),
+            groups,
+            scripts: std::mem::take(&mut self.scripts),
+        }
     }
 }

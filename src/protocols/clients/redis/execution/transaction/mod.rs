@@ -26,6 +26,5 @@ mod exec;
 mod group;
 mod queue;
 
-pub use commit::Commit;
 pub use exec::{Exec, Turn};
 pub use queue::{Queue, Requests, Watched};

@@ -1,0 +1,247 @@
+//! A core that serves clients of protocols other than HTTP: alone, in memory, and at one moment.
+//!
+//! The benchmarks include this file too, and count its instructions.
+
+use std::cell::RefCell;
+use std::future::ready;
+use std::marker::PhantomData;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hypercache::auth::{Identity, Scope};
+use hypercache::budget::{Budget, CoreBudget};
+use hypercache::clients::connected::{Query, Selected};
+use hypercache::clients::expect_keys;
+use hypercache::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
+use hypercache::clients::keyspace::scan::{self, KeyScan};
+use hypercache::clients::service::KeyService;
+use hypercache::clock::{UnixMs, Version};
+use hypercache::cluster::pubsub::{Census, Counts, Messages, Question};
+use hypercache::cluster::{Coordinator, View};
+use hypercache::commands::{Fanout, NotCleared, ReplyTo, Via};
+use hypercache::hash::{CoreCount, CoreId, KeyHash};
+use hypercache::namespace::Namespace;
+use hypercache::server::connection::{Next, Service};
+use hypercache::server::pipeline::Format;
+use hypercache::server::{ApiError, Calendar, Context, Pipeline};
+use hypercache::settings::Settings;
+use hypercache::store::Name;
+use hypercache::telemetry::counters::CoreCounters;
+
+pub const NOW: UnixMs = UnixMs(1_800_000_000_000);
+
+/// How many steps a job may take.
+const STEPS_MAX: usize = 10_000;
+
+/// What a core checks of its client. `()` checks nothing.
+pub trait Checks {
+    /// See [`KeyService::admit`].
+    fn admit<J>(&self, _: Option<&[u8]>, _: Option<Scope>) -> Result<Option<Next<J>>, ApiError> {
+        Ok(None)
+    }
+
+    fn verify(&self, _credentials: Vec<u8>) {}
+
+    /// Called before a request reaches the store.
+    fn serve(&self) {}
+
+    fn prefetch<'k>(keys: impl Iterator<Item = &'k [u8]>, cluster: &Coordinator, to: &mut Fanout) {
+        expect_keys(keys, cluster, to);
+    }
+}
+
+impl Checks for () {}
+
+/// See the module's comment.
+pub struct FakeCore<F, C> {
+    cluster: RefCell<Coordinator>,
+    settings: Rc<Settings>,
+    view: Arc<View>,
+    calendar: Calendar,
+    counters: [Arc<CoreCounters>; 1],
+    checks: C,
+    protocol: PhantomData<F>,
+}
+
+impl<F, C> FakeCore<F, C> {
+    /// `wall` is the wall clock at [`NOW`].
+    pub fn new(
+        cluster: Coordinator,
+        view: Arc<View>,
+        settings: Rc<Settings>,
+        wall: UnixMs,
+        checks: C,
+    ) -> Self {
+        Self {
+            cluster: RefCell::new(cluster),
+            settings,
+            view,
+            calendar: Calendar::new(wall, NOW),
+            counters: Default::default(),
+            checks,
+            protocol: PhantomData,
+        }
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context {
+            settings: &self.settings,
+            view: &self.view,
+            now: NOW,
+            calendar: &self.calendar,
+            draining: false,
+            caller: None,
+        }
+    }
+
+    fn run_all(&self, fanout: &mut Fanout) {
+        let core = CoreId::new(0);
+        let reply_to = ReplyTo {
+            core,
+            reply: 0,
+            served_by: core,
+        };
+        for slot in 0..fanout.batch_count() {
+            let Some(batch) = fanout.take(slot) else {
+                continue;
+            };
+            match self.cluster.borrow_mut().run(batch, reply_to, NOW) {
+                Some(batch) => fanout.put_back(batch),
+                None => unreachable!("nobody else is asked"),
+            }
+        }
+    }
+}
+
+impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
+    type State = ();
+    type Format = F;
+    type Job = Job<F>;
+
+    fn pipeline(&self) -> Pipeline<F> {
+        Pipeline::new(Fanout::new(CoreCount::ONE))
+    }
+
+    async fn authenticate(&self, (): &(), credentials: Vec<u8>) {
+        self.checks.verify(credentials);
+    }
+
+    async fn complete(&self, (): &(), pipeline: &mut Pipeline<F>) {
+        self.run_all(&mut pipeline.fanout);
+        pipeline.complete(CoreId::new(0), &self.context());
+    }
+
+    async fn run(&self, (): &(), job: Job<F>, pipeline: &mut Pipeline<F>) {
+        let (core, budget) = (self, Rc::new(CoreBudget::new(Budget::unlimited())));
+        let mut runner = Runner { core, steps: 0 };
+        job.run(&mut runner, &budget, pipeline).await;
+    }
+}
+
+impl<F: Format + 'static, C: Checks> KeyService for FakeCore<F, C> {
+    fn admit(
+        &self,
+        (): &(),
+        shown: Option<&[u8]>,
+        scope: Option<Scope>,
+        _: impl FnOnce(&Identity, Scope) -> bool,
+    ) -> Result<Option<Next<Job<F>>>, ApiError> {
+        self.checks.admit(shown, scope)
+    }
+
+    #[inline]
+    fn with_cluster<R>(
+        &self,
+        (): &(),
+        pipeline: &mut Pipeline<F>,
+        handle: impl FnOnce(&mut Coordinator, &mut Pipeline<F>, &Context<'_>) -> R,
+    ) -> R {
+        self.checks.serve();
+        self.counters[0].requests.add(1);
+        let context = self.context();
+        handle(&mut self.cluster.borrow_mut(), pipeline, &context)
+    }
+
+    fn closes_connections(&self) -> bool {
+        false
+    }
+
+    fn uptime(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn counters(&self) -> &[Arc<CoreCounters>] {
+        &self.counters
+    }
+
+    fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
+        C::prefetch(keys, &self.cluster.borrow(), &mut pipeline.fanout);
+    }
+}
+
+/// The core, while it runs one job.
+struct Runner<'a, F, C> {
+    core: &'a FakeCore<F, C>,
+    steps: usize,
+}
+
+impl<F, C> Runner<'_, F, C> {
+    fn step<T: 'static>(&mut self, result: T) -> Boxed<'static, T> {
+        self.steps += 1;
+        assert!(self.steps < STEPS_MAX, "a job without end");
+        Box::pin(ready(result))
+    }
+}
+
+impl<F, C> JobService for Runner<'_, F, C> {
+    fn context(&mut self) -> Context<'_> {
+        self.core.context()
+    }
+
+    fn run(&mut self, fanout: &mut Fanout, _: IfOverBudget) -> Boxed<'_, Via> {
+        self.core.run_all(fanout);
+        self.step(Via::Local)
+    }
+
+    fn list(&mut self, what: &scan::Request, _: Awaited) -> Boxed<'_, (Vec<KeyScan>, Vec<String>)> {
+        let (mut scan, cluster) = (what.scan(), self.core.cluster.borrow());
+        while scan.step(cluster.local().shard(), CoreId::new(0), CoreCount::ONE, NOW) {}
+        self.step((vec![scan], Vec::new()))
+    }
+
+    /// The threads of a node do that.
+    fn clear(&mut self, _: Option<Namespace>) -> Boxed<'_, Result<Version, NotCleared>> {
+        self.step(Err(NotCleared::Busy))
+    }
+
+    fn invalidate(
+        &mut self,
+        _: Namespace,
+        _: Vec<Name>,
+    ) -> Boxed<'_, Result<(Version, bool), NotCleared>> {
+        self.step(Err(NotCleared::Busy))
+    }
+
+    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts> {
+        self.step(Counts::zeros(messages.len()))
+    }
+
+    fn census(&mut self, _: Arc<Question>) -> Boxed<'_, Census> {
+        self.step(Census::default())
+    }
+
+    fn track(&mut self) -> Boxed<'_, ()> {
+        self.step(())
+    }
+
+    fn connections(&mut self, _: &Query) -> Boxed<'_, Vec<Selected>> {
+        self.step(Vec::new())
+    }
+
+    fn wait_for_value(&mut self, _: KeyHash, _: UnixMs, _: bool) -> Boxed<'_, bool> {
+        self.step(false)
+    }
+
+    fn wake_waiting(&mut self, _: KeyHash) {}
+}

@@ -1,0 +1,175 @@
+//! Runs the jobs of clients: the core's side of [`clients::job`](crate::clients::job).
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::meter::Piece;
+use super::other_cores::ConnectionState;
+use super::{Core, LocalView};
+use crate::clients::connected::{Query, Selected};
+use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
+use crate::clients::keyspace::scan::{self, KeyScan};
+use crate::clock::{UnixMs, Version};
+use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::{Fanout, NotCleared, Via};
+use crate::hash::KeyHash;
+use crate::namespace::Namespace;
+use crate::runtime;
+use crate::server::pipeline::Format;
+use crate::server::{Calendar, Context, Pipeline};
+use crate::store::Name;
+use crate::telemetry::work::Work;
+
+/// After so many steps, a job lets the core's other tasks run after each further one.
+const STEPS_PER_TURN: u64 = 2;
+
+/// The core, while it runs one job.
+struct Runner<'a> {
+    core: &'a Rc<Core>,
+    state: &'a ConnectionState,
+    steps: u64,
+    /// Where the job's latency counts from.
+    started: Instant,
+    /// The job's own work since its last step.
+    piece: Piece,
+    /// `None` after a step, until the job asks for it.
+    now: Option<UnixMs>,
+    /// What the last context refers to.
+    lent: Option<(LocalView, Calendar)>,
+}
+
+/// Runs a job of the connection to its end, and records it.
+pub(super) async fn run<F: Format + 'static>(
+    job: Job<F>,
+    state: &ConnectionState,
+    pipeline: &mut Pipeline<F>,
+) {
+    let core = &state.core;
+    pipeline.measured.subject = None;
+    if let Some(recording) = &mut pipeline.measured.recording {
+        recording.response_at = pipeline.responses.bytes.len();
+        pipeline.fanout.context = Some(recording.begun.context);
+    }
+    let (started, now) = core.meter.now();
+    let mut runner = Runner {
+        core,
+        state,
+        steps: 0,
+        started,
+        piece: core.meter.begin_lightly(Work::Jobs),
+        now: Some(now),
+        lent: None,
+    };
+    let (operation, via) = job.run(&mut runner, &core.clients.budget, pipeline).await;
+    core.meter.end(runner.piece);
+    if let Some(operation) = operation {
+        core.meter.done(pipeline, operation, via, runner.started);
+    }
+    pipeline.fanout.context = None;
+    core.end_recording(pipeline, via);
+}
+
+impl Runner<'_> {
+    /// Waits for a step, which is not the job's own work. `begin` makes the future here, so that it
+    /// is not stored twice.
+    async fn step<S: Future>(&mut self, begin: impl FnOnce() -> S) -> S::Output {
+        self.core.meter.end(self.piece);
+        let result = begin().await;
+        self.steps += 1;
+        if self.steps > STEPS_PER_TURN {
+            // Steps on this core alone never wait.
+            runtime::yield_to_io().await;
+        }
+        (self.piece, self.now) = (self.core.meter.begin_lightly(Work::Jobs), None);
+        result
+    }
+}
+
+impl JobService for Runner<'_> {
+    fn context(&mut self) -> Context<'_> {
+        let core = self.core;
+        let (view, calendar) = &*self.lent.insert((core.view(), core.calendar.get()));
+        core.context(view, calendar, *self.now.get_or_insert_with(|| core.now()))
+    }
+
+    fn run<'a>(&'a mut self, fanout: &'a mut Fanout, over_budget: IfOverBudget) -> Boxed<'a, Via> {
+        let Self { core, state, .. } = *self;
+        Box::pin(self.step(move || async move {
+            match over_budget {
+                IfOverBudget::Retry => core.run_job(state, fanout).await,
+                IfOverBudget::Fail => core.run_all(state, fanout).await,
+            }
+            fanout.furthest(core.id)
+        }))
+    }
+
+    fn list<'a>(
+        &'a mut self,
+        request: &'a scan::Request,
+        awaited: Awaited,
+    ) -> Boxed<'a, (Vec<KeyScan>, Vec<String>)> {
+        let Self { core, state, .. } = *self;
+        Box::pin(async move {
+            let listed = (self.step(|| core.list_everywhere(state, request, awaited))).await;
+            // Merging the scans is long work.
+            self.piece = core.meter.begin(Work::Jobs);
+            listed
+        })
+    }
+
+    fn clear(&mut self, namespace: Option<Namespace>) -> Boxed<'_, Result<Version, NotCleared>> {
+        let core = self.core;
+        Box::pin(self.step(move || core.clear(namespace)))
+    }
+
+    fn invalidate(
+        &mut self,
+        namespace: Namespace,
+        names: Vec<Name>,
+    ) -> Boxed<'_, Result<(Version, bool), NotCleared>> {
+        let core = self.core;
+        Box::pin(self.step(move || async move {
+            let cleared = core.forget(namespace, Some(names)).await?;
+            Ok((cleared.version, cleared.everywhere))
+        }))
+    }
+
+    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts> {
+        let Self { core, state, .. } = *self;
+        Box::pin(self.step(|| core.publish_messages(state, messages)))
+    }
+
+    fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census> {
+        let Self { core, state, .. } = *self;
+        Box::pin(self.step(|| core.census(state, question)))
+    }
+
+    fn track(&mut self) -> Boxed<'_, ()> {
+        let core = self.core;
+        Box::pin(self.step(|| core.start_polling()))
+    }
+
+    fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>> {
+        let Self { core, state, .. } = *self;
+        Box::pin(self.step(|| core.query_clients(state, query)))
+    }
+
+    fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool> {
+        let Self { core, state, .. } = *self;
+        Box::pin(async move {
+            if core.deadlines.stopping() {
+                return false;
+            }
+            (self.step(|| core.wait_for_value(state, hash, until, again))).await;
+            // The time that another client took to compute the value does not count.
+            self.started = Instant::now();
+            true
+        })
+    }
+
+    fn wake_waiting(&mut self, hash: KeyHash) {
+        self.core.cluster.borrow_mut().leases_mut().wake_all(hash);
+        self.core.after_cluster();
+    }
+}

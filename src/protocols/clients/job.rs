@@ -1,0 +1,207 @@
+//! Requests of several steps, in any protocol.
+//!
+//! A [`Job`] is one `async` function that reads from top to bottom, and ends by writing its
+//! response. Each of its steps waits for the core, through [`JobService`].
+//!
+//! A job begins once the connection's earlier requests have their outcomes, and the next request
+//! waits for its end. It runs to that end even if its client has gone.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::connected::{Query, Selected};
+use super::keyspace::scan::{self, KeyScan};
+use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::clock::{UnixMs, Version};
+use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
+use crate::hash::KeyHash;
+use crate::namespace::Namespace;
+use crate::server::{Context, Pipeline};
+use crate::store::{Name, ValueView};
+use crate::telemetry::latency::Operation;
+
+/// A future behind a trait object or a function pointer.
+pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
+/// What a core does for a job.
+pub trait JobService {
+    /// What responses depend on. Its time is that of the job's start, or follows its last step.
+    fn context(&mut self) -> Context<'_>;
+
+    /// Runs the commands in the fanout, and tells how far they went.
+    fn run<'a>(&'a mut self, fanout: &'a mut Fanout, over_budget: IfOverBudget) -> Boxed<'a, Via>;
+
+    /// The scans of all cores and nodes, and the ids of the nodes that are dead or have failed to
+    /// answer.
+    fn list<'a>(
+        &'a mut self,
+        request: &'a scan::Request,
+        awaited: Awaited,
+    ) -> Boxed<'a, (Vec<KeyScan>, Vec<String>)>;
+
+    /// Clears one namespace on all nodes, or everything (`None`).
+    fn clear(&mut self, namespace: Option<Namespace>) -> Boxed<'_, Result<Version, NotCleared>>;
+
+    /// Invalidates tags, prefixes or namespaces. Also tells whether every node has acknowledged it.
+    fn invalidate(
+        &mut self,
+        namespace: Namespace,
+        names: Vec<Name>,
+    ) -> Boxed<'_, Result<(Version, bool), NotCleared>>;
+
+    /// Delivers messages to the subscribers of all nodes.
+    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts>;
+
+    /// Counts the subscribers of all nodes.
+    fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census>;
+
+    /// Waits for the first news of changes from all nodes, for a client that has turned tracking on.
+    fn track(&mut self) -> Boxed<'_, ()>;
+
+    /// The connections of this node that a query selects, in the order of their ids.
+    fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>>;
+
+    /// Waits until a leased key may have a value, and no longer than `until`. `again` if the job has
+    /// waited for it before. Returns false, at once, if the node is stopping.
+    fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool>;
+
+    /// Ends the wait of all other requests for this key's value.
+    fn wake_waiting(&mut self, hash: KeyHash);
+}
+
+/// What happens to commands whose values find no memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum IfOverBudget {
+    /// All commands of the step run again, a few times.
+    Retry,
+    Fail,
+}
+
+/// The nodes that a listing waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Awaited {
+    /// All that are not dead. HTTP listings name each node that has not answered, and programs
+    /// take that for a failure.
+    All,
+    /// Enough to include a quorum of every key's owners.
+    Quorum,
+}
+
+/// A request of several steps that has yet to begin.
+pub struct Job<F> {
+    /// Its memory use in bytes, without its commands and what it [collects](Steps::memory).
+    pub weight: usize,
+    operation: Operation,
+    function: Box<Function<F>>,
+}
+
+type Function<F> = dyn for<'a> FnOnce(&'a mut Steps<'_, F>) -> Boxed<'a, ()>;
+
+impl<F: 'static> Job<F> {
+    /// `operation` is the label for latency metrics.
+    #[inline(never)]
+    pub fn new(
+        operation: Operation,
+        weight: usize,
+        function: impl AsyncFnOnce(&mut Steps<'_, F>) + 'static,
+    ) -> Self {
+        Self {
+            weight,
+            operation,
+            function: Box::new(|steps| Box::pin(function(steps))),
+        }
+    }
+
+    /// Runs the job to its end. Returns its [operation](Steps::operation) and how far it went.
+    pub async fn run(
+        self,
+        core: &mut dyn JobService,
+        budget: &Rc<CoreBudget>,
+        pipeline: &mut Pipeline<F>,
+    ) -> (Option<Operation>, Via) {
+        let mut steps = Steps {
+            core,
+            pipeline,
+            operation: Some(self.operation),
+            via: Via::Local,
+            budget,
+        };
+        steps.update_room();
+        (self.function)(&mut steps).await;
+        steps.pipeline.fanout.reset();
+        (steps.operation, steps.via)
+    }
+}
+
+/// What a running job works with.
+pub struct Steps<'a, F> {
+    pub core: &'a mut dyn JobService,
+    /// Where the response goes.
+    pub pipeline: &'a mut Pipeline<F>,
+    /// `None` leaves the job out of the latency metrics.
+    pub operation: Option<Operation>,
+    /// How far the job has gone, for metrics and traces.
+    pub via: Via,
+    budget: &'a Rc<CoreBudget>,
+}
+
+impl<F> Steps<'_, F> {
+    /// Takes the commands of the next step, and forgets the outcomes of the last one.
+    pub fn fanout(&mut self) -> &mut Fanout {
+        self.pipeline.fanout.reset();
+        &mut self.pipeline.fanout
+    }
+
+    /// Runs the commands in the [fanout](Self::fanout) concurrently.
+    pub async fn run(&mut self, over_budget: IfOverBudget) {
+        let via = self.core.run(&mut self.pipeline.fanout, over_budget).await;
+        self.via = self.via.max(via);
+        self.update_room();
+    }
+
+    /// The outcome of a command of the last step. A key that cannot exist has no command, and is
+    /// missing.
+    #[inline]
+    pub fn outcome(&self, asked: impl Into<Option<CommandId>>) -> Outcome<ValueView<'_>> {
+        let fanout = &self.pipeline.fanout;
+        (asked.into()).map_or(Outcome::Missing, |asked| outcome(fanout, asked))
+    }
+
+    /// Runs one command as a step.
+    pub async fn ask(&mut self, command: Command<'_>) -> Outcome<ValueView<'_>> {
+        let asked = self.fanout().ask(command);
+        self.run(IfOverBudget::Retry).await;
+        self.outcome(asked)
+    }
+
+    /// See [`JobService::list`].
+    pub async fn list(
+        &mut self,
+        request: &scan::Request,
+        awaited: Awaited,
+    ) -> (Vec<KeyScan>, Vec<String>) {
+        let listed = self.core.list(request, awaited).await;
+        self.update_room();
+        listed
+    }
+
+    /// An account for the memory that the job collects beyond its weight, until it is dropped.
+    pub fn memory(&self) -> ConnectionBudget {
+        ConnectionBudget::new(Rc::clone(self.budget))
+    }
+
+    /// Other connections take and return memory while the job waits.
+    fn update_room(&mut self) {
+        self.pipeline.responses.room = self.budget.response_room();
+    }
+}
+
+/// The outcome of a command that has returned.
+#[inline]
+pub fn outcome(fanout: &Fanout, asked: CommandId) -> Outcome<ValueView<'_>> {
+    let outcome = fanout.outcome(asked);
+    // A batch always returns with all its outcomes.
+    outcome.map_or(Outcome::Unknown, |(_, outcome)| outcome)
+}
