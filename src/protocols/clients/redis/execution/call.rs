@@ -102,8 +102,8 @@ impl Call<'_, '_> {
             }
             Run::Across(procedure) => across::begin(&self, procedure),
             Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
-            Run::OnEachKey(translate, _) if !self.command.has_one_key(self.args) => {
-                multi_key::combined(self, translate)
+            Run::OnEachKey(translate, combine) if !self.command.has_one_key(self.args) => {
+                multi_key::combined(self, translate, combine)
             }
             Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
                 match translate(self.args, &self.moment()) {

@@ -3,7 +3,7 @@
 //! The total work is limited, because it blocks the key's core.
 
 use super::across::{self, Item};
-use super::command::Run;
+use super::command::{Combine, Run};
 use super::{Command, Effect, Lookup};
 use crate::clients::collections::Entry;
 use crate::clients::redis::parser::Args;
@@ -199,6 +199,26 @@ impl<'a> Draft<'a> {
             Effect::Queried(query) => query(&self.lookup(args), reply).map(|()| None)?,
         };
         self.adopt(made, reply.len() - before)
+    }
+
+    /// Applies a command on each of several keys to this one, and returns whether it existed. Only an
+    /// element of an array is appended: [`Combined`](super::combined::Combined) writes the rest.
+    ///
+    /// # Errors
+    ///
+    /// As [`Draft::request`].
+    pub fn request_for_key(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<bool, Error> {
+        let (existed, start) = (self.present().is_some(), reply.len());
+        self.request(command, args, reply)?;
+        if !matches!(command.run, Run::OnEachKey(_, Combine::Array)) {
+            reply.truncate(start);
+        }
+        Ok(existed)
     }
 
     /// A copy of the item as modified so far.

@@ -8,7 +8,7 @@
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`draft`], [`plan`] | atomic execution on one key |
 //! | [`query`] | reads of a part of a collection |
-//! | [`multi_key`] | requests on each of several keys |
+//! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
 //! | [`across`] | requests that carry data between keys |
 //! | [`transaction`] | MULTI and EXEC |
 //! | [`script`] | runs and stores scripts |
@@ -19,6 +19,7 @@
 pub mod acknowledged;
 pub mod across;
 pub mod call;
+pub mod combined;
 pub mod command;
 pub mod draft;
 pub mod effect;

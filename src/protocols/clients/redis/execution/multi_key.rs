@@ -9,7 +9,8 @@
 
 use std::borrow::Cow;
 
-use super::command::{Combine, Run};
+use super::combined::Combined;
+use super::command::Combine;
 use super::effect::Translate;
 use super::{Call, Called, Effect, job};
 use crate::clients::job::IfOverBudget;
@@ -17,7 +18,7 @@ use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_null};
+use crate::clients::redis::reply::{Error, push_array, push_null};
 use crate::clients::redis::time::Moment;
 use crate::clients::{execute, expect};
 use crate::cluster::Coordinator;
@@ -164,11 +165,11 @@ impl ArrayRest {
 }
 
 /// Runs the command on each key, and replies once.
-pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
+pub fn combined(call: Call<'_, '_>, translate: Translate, combine: Combine) -> Called {
     let (command, database, moment) = (call.command, call.session.database, call.moment());
     let count = command.key_count(call.args)?;
-    let (kind, level) = match command.run {
-        Run::OnEachKey(_, Combine::AllOk) => (Kind::Put, call.write_level()),
+    let (kind, level) = match combine {
+        Combine::AllOk => (Kind::Put, call.write_level()),
         _ if command.writes() => (Kind::Delete, call.write_level()),
         _ => (Kind::Get, call.read_level()),
     };
@@ -186,8 +187,9 @@ pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
     // The request, and the copies and overhead of one step.
     let weight = request.held() + request.held().min(2 * STEP_BYTES) + step_keys * ITEM_BYTES;
     job(kind.operation(), weight, async move |steps| {
-        let (mut next, mut existing, mut asked) = (0, 0, Vec::with_capacity(step_keys));
-        while next < count {
+        let mut combined = Combined::begin(combine, count, &mut steps.pipeline.responses.bytes);
+        let (mut next, mut asked) = (0, Vec::with_capacity(step_keys));
+        while next < count && !combined.has_failed() {
             let (fanout, end, mut bytes) = (steps.fanout(), count.min(next + step_keys), 0);
             while next < end && bytes < STEP_BYTES {
                 let args = command.for_key(request.get(), next);
@@ -199,20 +201,15 @@ pub fn combined(call: Call<'_, '_>, translate: Translate) -> Called {
                 }
             }
             steps.run(IfOverBudget::Retry).await;
-            for outcome in asked.drain(..).map(|asked| steps.outcome(asked)) {
+            for asked in asked.drain(..) {
+                let outcome = steps.outcome(asked);
+                let existed = !matches!(outcome, Outcome::Missing | Outcome::Unmet { .. });
                 match Error::of(&outcome, kind == Kind::Put) {
-                    Some(error) if kind == Kind::Get => return Err(error),
-                    Some(error) => return Err(error.of_some_keys()),
-                    None => {}
+                    None => combined.add(existed),
+                    Some(error) => combined.fail(error, &mut steps.pipeline.responses.bytes),
                 }
-                existing += i64::from(!matches!(outcome, Outcome::Missing | Outcome::Unmet { .. }));
             }
         }
-        let out = &mut steps.pipeline.responses.bytes;
-        match kind {
-            Kind::Put => out.extend_from_slice(OK),
-            Kind::Get | Kind::Delete => push_integer(out, existing),
-        }
-        Ok(())
+        combined.end(command, request.get(), &mut steps.pipeline.responses.bytes)
     })
 }

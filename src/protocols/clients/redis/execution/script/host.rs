@@ -1,15 +1,14 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
 use crate::clients::redis::execution::across::{self, Drafts, Procedure};
+use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::Host;
 use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::reply::{
-    Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
-};
+use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::{Moment, push_time};
 use crate::cluster::pubsub::Messages;
 use crate::runtime::wall_micros;
@@ -130,7 +129,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         match command.run {
             Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
             Run::Across(procedure) => self.run_across(command, procedure, args, resp, reply),
-            _ => self.run_on_key(command, args, resp, reply),
+            _ => self.run_on_key(command, args, resp, |it| it.request(command, args, reply)),
         }
     }
 
@@ -190,24 +189,13 @@ impl<'a, 'd> Commands<'a, 'd> {
         resp: Resp,
         reply: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        let (keys, start) = (command.key_count(args)?, reply.len());
-        if combine == Combine::Array {
-            push_array(reply, keys);
+        let keys = command.key_count(args)?;
+        let mut combined = Combined::begin(combine, keys, reply);
+        for args in (0..keys).map(|index| command.for_key(args, index)) {
+            let apply = |draft: &mut Draft<'d>| draft.request_for_key(command, args, reply);
+            combined.add(self.run_on_key(command, args, resp, apply)?);
         }
-        let mut count = 0;
-        for index in 0..keys {
-            self.run_on_key(command, command.for_key(args, index), resp, reply)?;
-            if combine != Combine::Array {
-                count += i64::from(reply[start..] == *b":1\r\n");
-                reply.truncate(start);
-            }
-        }
-        match combine {
-            Combine::Array => {}
-            Combine::Count => push_integer(reply, count),
-            Combine::AllOk => reply.extend_from_slice(OK),
-        }
-        Ok(())
+        Ok(combined.end(command, args, reply)?)
     }
 
     fn run_across(
@@ -235,20 +223,20 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
-    fn run_on_key(
+    fn run_on_key<T>(
         &mut self,
         command: &Command,
         args: Args<'_>,
         resp: Resp,
-        reply: &mut Vec<u8>,
-    ) -> Result<(), Failure> {
+        apply: impl FnOnce(&mut Draft<'d>) -> Result<T, Error>,
+    ) -> Result<T, Failure> {
         let draft = self.draft_of(command.key(args))?;
         draft.set_resp(resp);
-        draft.request(command, args, reply)?;
+        let applied = apply(draft)?;
         if command.writes() && draft.is_changed() {
             self.effects.first_written.get_or_insert(self.current);
         }
-        Ok(())
+        Ok(applied)
     }
 
     /// Makes a key's draft the current one.

@@ -7,16 +7,17 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Requests;
 use super::commit::{Called, Commit};
-use super::group::{Aborted, Access, Common, Group, Part, PartReply};
+use super::group::{Aborted, Access, Common, Group, Part};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_integer, push_no_array};
+use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::clock::Version;
 use crate::cluster::pubsub::Messages;
@@ -45,7 +46,7 @@ pub struct Exec {
     end: usize,
     segment: Option<Segment>,
     /// What the keys of the next request have replied so far, if it has several.
-    combined: Option<Result<i64, Error>>,
+    combined: Option<Combined>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,32 +206,29 @@ impl Exec {
             return Turn::Request(next);
         };
         let (command, args) = self.requests.get(next);
-        let combine = match command.run {
-            Run::OnEachKey(_, combine) => Some(combine),
-            _ => None,
-        };
+        if let (Run::OnEachKey(_, combine), None) = (command.run, &self.combined) {
+            let keys = keys_of(command, args).count();
+            self.combined = Some(Combined::begin(combine, keys, out));
+        }
         let mut messages = None;
-        while let Some((part, group)) = segment.due(next) {
+        while let Some(group) = segment.due(next) {
             let Some(reply) = segment.groups[group].take_reply() else {
                 return Turn::Run(segment.run(group));
             };
             segment.parts.pop_front();
             messages = segment.groups[group].take_messages(next);
-            if combine == Some(Combine::Array) && part.key == 0 {
-                push_array(out, keys_of(command, args).count());
+            if let Ok(applied) = &reply {
+                out.extend_from_slice(&applied.reply);
             }
-            match (combine, reply) {
-                (None | Some(Combine::Array), Ok(reply)) => out.extend_from_slice(&reply),
-                (None | Some(Combine::Array), Err(error)) => error.write(out),
-                (_, reply) => self.combined = Some(add(self.combined.take(), reply)),
+            match (&mut self.combined, reply) {
+                (Some(combined), Ok(applied)) => combined.add(applied.existed),
+                (Some(combined), Err(error)) => combined.fail(error, out),
+                (None, Ok(_)) => {}
+                (None, Err(error)) => error.write(out),
             }
         }
-        match self.combined.take() {
-            None => {}
-            Some(Ok(_)) if combine == Some(Combine::AllOk) => out.extend_from_slice(OK),
-            Some(Ok(count)) => push_integer(out, count),
-            Some(Err(error)) if command.has_one_key(args) || !command.writes() => error.write(out),
-            Some(Err(error)) => error.of_some_keys().write(out),
+        if let Some(Err(error)) = self.combined.take().map(|it| it.end(command, args, out)) {
+            error.write(out);
         }
         self.advance();
         messages.map_or(Turn::Replied, Turn::Publish)
@@ -321,11 +319,6 @@ impl Exec {
     }
 }
 
-/// Adds the reply for one key to a count. The first error wins.
-fn add(before: Option<Result<i64, Error>>, reply: PartReply) -> Result<i64, Error> {
-    Ok(before.unwrap_or(Ok(0))? + i64::from(reply? == b":1\r\n"))
-}
-
 /// Sorts requests into groups. Also returns all their parts in order, each with its group.
 fn group_by_key(
     common: &Arc<Common>,
@@ -407,12 +400,10 @@ fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<
 }
 
 impl Segment {
-    /// The next part and its group, if the part belongs to `request`.
-    fn due(&self, request: usize) -> Option<(Part, usize)> {
-        self.parts
-            .front()
-            .copied()
-            .filter(|(part, _)| part.request == request)
+    /// The group of the next part, if that belongs to `request`.
+    fn due(&self, request: usize) -> Option<usize> {
+        let (part, group) = self.parts.front()?;
+        (part.request == request).then_some(*group)
     }
 
     /// The job that runs the group `due`, and the groups after it that may run ahead.

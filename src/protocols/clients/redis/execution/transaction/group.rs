@@ -75,7 +75,15 @@ pub struct Group {
 }
 
 /// The reply to a [`Part`].
-pub type PartReply = Result<Vec<u8>, Error>;
+pub type PartReply = Result<Applied, Error>;
+
+/// What a [`Part`] adds to the reply to its request.
+#[derive(Clone, Debug)]
+pub struct Applied {
+    pub reply: Vec<u8>,
+    /// For a command on each of several keys: whether this one existed.
+    pub existed: bool,
+}
 
 /// Why a transaction on a watched key did nothing, or may have done nothing.
 #[derive(Debug)]
@@ -106,7 +114,7 @@ struct Progress {
 }
 
 fn size_of_reply(reply: &PartReply) -> usize {
-    size_of::<PartReply>() + reply.as_ref().map_or(0, Vec::len)
+    size_of::<PartReply>() + reply.as_ref().map_or(0, |it| it.reply.len())
 }
 
 impl Group {
@@ -180,10 +188,11 @@ impl Group {
     fn apply(&self, part: Part, draft: &mut Draft<'_>, progress: &mut Progress) -> PartReply {
         let Common { table, resp, .. } = *self.common;
         let (command, args) = self.common.requests.get(part.request);
-        let mut reply = Vec::new();
+        let (mut reply, mut existed) = (Vec::new(), false);
         match command.run {
             Run::OnEachKey(..) => {
-                draft.request(command, command.for_key(args, part.key), &mut reply)?
+                let args = command.for_key(args, part.key);
+                existed = draft.request_for_key(command, args, &mut reply)?;
             }
             Run::Script(source) => {
                 script::check_enabled(&self.common.moment)?;
@@ -226,7 +235,7 @@ impl Group {
             }
             _ => draft.request(command, args, &mut reply)?,
         }
-        Ok(reply)
+        Ok(Applied { reply, existed })
     }
 
     /// Applies the parts that are left, as far as the draft's budget goes.
@@ -257,7 +266,7 @@ impl Group {
     fn reserve(&self, progress: &mut Progress) -> bool {
         let replies = progress.decided.iter().flatten();
         let bytes = replies
-            .map(Vec::len)
+            .map(|it| it.reply.len())
             .sum::<usize>()
             .saturating_sub(RESPONSE_BYTES_ALWAYS);
         if let Some(room) = progress.room {
