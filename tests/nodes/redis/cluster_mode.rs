@@ -207,6 +207,39 @@ fn the_shards_list_each_key_once() {
 }
 
 #[test]
+fn a_scan_by_a_stale_map_misses_no_key() {
+    let scan = |client: &mut Client| {
+        let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
+        loop {
+            let reply = client.ask(&format!("SCAN {cursor} COUNT 1000"));
+            let mut words = reply.split(['[', ']', ' ']).filter(|it| !it.is_empty());
+            cursor = words.next().unwrap().to_owned();
+            keys.extend(words.map(str::to_owned));
+            if cursor == "0" {
+                return keys;
+            }
+        }
+    };
+    let cluster = start(3, &[]);
+    let whole = Map::with_shards(cluster.node(0), 6);
+    whole.expect(100, |key| format!("SET {key} v"), "OK");
+    cluster.node(2).signal(libc::SIGSTOP);
+    let stale = Map::with_shards(cluster.node(0), 4);
+    Map::with_shards(cluster.node(1), 4);
+    let mut clients = Vec::from_iter(stale.shards().into_iter().map(Client::at));
+    clients
+        .iter_mut()
+        .for_each(|it| assert_eq!(it.ask("PING"), "PONG"));
+    cluster.node(2).signal(libc::SIGCONT);
+    until("new connections scan each key once", || {
+        let shards = whole.shards().into_iter();
+        shards.flat_map(|it| scan(&mut Client::at(it))).count() == 100
+    });
+    let found = BTreeSet::from_iter(clients.iter_mut().flat_map(scan));
+    assert_eq!(found.len(), 100);
+}
+
+#[test]
 fn a_large_cluster_has_one_shard_per_node() {
     let cluster = start(3, &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "5")]);
     let map = Map::with_shards(cluster.node(1), 3);

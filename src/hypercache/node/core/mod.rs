@@ -442,7 +442,7 @@ impl Core {
         if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port)
             && !view.differs_only_in_marks(&old)
         {
-            current.set(SlotMap::of(&view, own, &self.node.settings));
+            current.set(SlotMap::of(&view, own, &self.node.settings), self.now());
         }
         self.publish();
         self.meter.end(piece);

@@ -18,12 +18,16 @@ use super::SlotMap;
 use super::map::Shard;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::reply::Error;
+use crate::clock::UnixMs;
 use crate::hash::{CoreCount, CoreId, PartitionId, Placement};
 use crate::slot::slot_of;
 use crate::telemetry::protocols::Route;
 
 /// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
 const PATIENCE_HEARTBEATS: u32 = 2;
+
+/// For how long SCAN allows for a client that has not refreshed its map.
+const STALE_MAP_MS: u64 = 300_000;
 
 /// A core's slot map, which its connections share.
 #[derive(Debug)]
@@ -33,6 +37,23 @@ pub struct CurrentMap {
     patience: Duration,
     /// With the number of times that it has changed.
     map: RefCell<(SlotMap, u64)>,
+    /// The latest changes that took partitions from this node's listings, oldest first.
+    unlisted: RefCell<Vec<Unlisted>>,
+}
+
+/// The partitions that one change of the map took from this node's listings.
+#[derive(Debug)]
+struct Unlisted {
+    /// The number of changes before it.
+    changes: u64,
+    at: UnixMs,
+    partitions: PartitionSet,
+}
+
+impl Unlisted {
+    fn is_recent(&self, now: UnixMs) -> bool {
+        now.0.saturating_sub(self.at.0) < STALE_MAP_MS
+    }
 }
 
 impl CurrentMap {
@@ -42,14 +63,24 @@ impl CurrentMap {
             cores,
             patience: heartbeat * PATIENCE_HEARTBEATS,
             map: RefCell::new((map, 0)),
+            unlisted: RefCell::default(),
         })
     }
 
-    pub fn set(&self, new: SlotMap) {
+    pub fn set(&self, new: SlotMap, now: UnixMs) {
         let (map, changes) = &mut *self.map.borrow_mut();
-        if *map != new {
-            (*map, *changes) = (new, *changes + 1);
+        if *map == new {
+            return;
         }
+        let is_lost = |&it: &PartitionId| map.entry(it).0.is_listed && !new.entry(it).0.is_listed;
+        let mut unlisted = self.unlisted.borrow_mut();
+        unlisted.push(Unlisted {
+            changes: *changes,
+            at: now,
+            partitions: PartitionId::all().filter(is_lost).collect(),
+        });
+        unlisted.retain(|it| it.is_recent(now) && it.partitions != PartitionSet::EMPTY);
+        (*map, *changes) = (new, *changes + 1);
     }
 }
 
@@ -59,6 +90,8 @@ pub struct Routing {
     current: Rc<CurrentMap>,
     /// Whether the client has connected to the port of one core, and not to the seed.
     is_of_core: bool,
+    /// How often the map had changed when the client connected.
+    changes_before: u64,
     stale: Option<Box<Stale>>,
 }
 
@@ -84,9 +117,11 @@ pub enum Company {
 
 impl Routing {
     pub fn new(current: Rc<CurrentMap>, is_of_core: bool) -> Self {
+        let changes_before = current.map.borrow().1;
         Self {
             current,
             is_of_core,
+            changes_before,
             stale: None,
         }
     }
@@ -106,11 +141,24 @@ impl Routing {
     /// The partitions that listings cover on this connection; `None` for all. Clients list every
     /// shard, and would otherwise find each key once per shard.
     pub fn listed(&self) -> Option<PartitionSet> {
+        self.listed_or(|_| false)
+    }
+
+    /// The partitions that SCAN covers. It may repeat keys but must miss none, and the client may still
+    /// have any map since it connected. So the partitions that this shard has lately lost count too.
+    pub fn scanned(&self, now: UnixMs) -> Option<PartitionSet> {
+        let unlisted = self.current.unlisted.borrow();
+        let matters = |it: &&Unlisted| it.changes >= self.changes_before && it.is_recent(now);
+        let lost = Vec::from_iter(unlisted.iter().filter(matters));
+        self.listed_or(|partition| lost.iter().any(|it| it.partitions.contains(partition)))
+    }
+
+    fn listed_or(&self, is_added: impl Fn(PartitionId) -> bool) -> Option<PartitionSet> {
         let CurrentMap { core, cores, .. } = *self.current;
         self.with_map(|map, own| {
             let is_shard = self.is_of_core || own.is_some_and(|shard| shard.core.is_none());
             let is_listed = |&partition: &PartitionId| {
-                map.entry(partition).0.is_listed
+                (map.entry(partition).0.is_listed || is_added(partition))
                     && (!self.is_of_core || partition.core(cores) == core)
             };
             (map.routes && is_shard).then(|| PartitionId::all().filter(is_listed).collect())

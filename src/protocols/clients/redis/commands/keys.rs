@@ -126,7 +126,9 @@ pub fn scan(call: Call<'_, '_>) -> Called {
             ));
         }
     };
+    let routing = call.session.routing.as_ref();
+    let scope = routing.and_then(|it| it.scanned(call.context.now));
     listing::start(&call, pattern, next, count, async move |it, steps| {
-        it.page(only, steps).await
+        it.page(scope, only, steps).await
     })
 }

@@ -104,13 +104,14 @@ pub fn start(
 }
 
 impl Listing {
-    /// SCAN: one page and the next cursor, perhaps only of one type.
+    /// SCAN: one page and the next cursor, perhaps only of one type. It has a `scope` of its own.
     pub async fn page(
         mut self,
+        scope: Option<PartitionSet>,
         only: Option<&'static str>,
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
-        self.type_name = only;
+        (self.scope, self.type_name) = (scope.map(Arc::new), only);
         let round = self.advance(steps).await?;
         push_page(&mut steps.pipeline.responses.bytes, self.next, &round.keys);
         Ok(())
