@@ -124,6 +124,17 @@ pub fn stopped_scripts() -> u64 {
     STOPPED_SCRIPTS.load(Ordering::Relaxed)
 }
 
+static SPLIT_TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
+
+/// Returns how many there have been.
+pub fn count_split_transaction() -> u64 {
+    SPLIT_TRANSACTIONS.fetch_add(1, Ordering::Relaxed) + 1
+}
+
+pub fn split_transactions() -> u64 {
+    SPLIT_TRANSACTIONS.load(Ordering::Relaxed)
+}
+
 /// The requests of one command.
 #[derive(Debug, Default)]
 pub struct CommandCounters {

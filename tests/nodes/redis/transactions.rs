@@ -141,6 +141,9 @@ fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
     let reply = client.transaction(&["INCR n", &too_large, "GET n"]);
     assert!(reply.starts_with("[3001 -ERR 2001 bytes, at most 2000 fit"));
     assert!(reply.ends_with(" 3001]"), "{reply}");
+
+    assert!(node.has_logged_soon("too large to be atomic"));
+    assert_eq!(node.metric("redis_split_transactions_total"), 1);
 }
 
 #[test]
@@ -187,4 +190,30 @@ fn a_transaction_replies_and_leaves_what_its_commands_do_one_by_one() {
         Ok(())
     });
     result.unwrap();
+}
+
+#[test]
+fn a_list_rebuilt_by_two_clients_is_one_writers() {
+    let cluster = cluster();
+    let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
+    let mut reader = Client::of(cluster.node(2));
+    let rows = ["a", "b"].map(|letter| letter.repeat(100));
+    for _ in 0..3 {
+        for (client, row) in clients.iter_mut().zip(&rows) {
+            let mut lines = vec![format!("RPUSH rows {row}"); 1000];
+            lines.insert(0, "DEL rows".into());
+            client.queue(&lines);
+        }
+        clients
+            .iter_mut()
+            .for_each(|client| client.send("EXEC\r\n"));
+        assert!(matches!(&*reader.ask("LLEN rows"), "0" | "1000"));
+        for client in &mut clients {
+            assert!(client.reply().ends_with(" 999 1000]"));
+        }
+        // A write, so that it sees the last one.
+        let removed = reader.ask(&format!("LREM rows 0 {}", rows[0]));
+        let left = reader.ask(&format!("LREM rows 0 {}", rows[1]));
+        assert!(matches!([&*removed, &*left], ["1000", "0"] | ["0", "1000"]));
+    }
 }

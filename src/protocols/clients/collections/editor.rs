@@ -1,6 +1,7 @@
 //! Makes a collection's next value: the runs between the edits are copied as they are.
 
-use super::packed::{HEAD_BYTES_MAX, Position, length_of};
+use super::packed::{Packed, Position, Shape, push_length};
+use super::patch::{self, Splice};
 use super::{Collection, Element, Kind, Score};
 
 /// What a new element has beside its name.
@@ -34,6 +35,15 @@ struct Edit<'a> {
     new: Option<(&'a [u8], Value<'a>)>,
 }
 
+impl Edit<'_> {
+    fn splice(&self) -> Splice<'_> {
+        Splice {
+            removed: self.from.index..self.to.index,
+            new: (self.new.as_ref()).map(|(name, value)| (*name, value.bytes())),
+        }
+    }
+}
+
 /// Collects edits to a whole collection, in any order. No element may be removed twice.
 #[derive(Debug)]
 pub struct Editor<'a> {
@@ -60,7 +70,7 @@ impl<'a> Editor<'a> {
     }
 
     pub fn kind(&self) -> Kind {
-        self.base.kind
+        self.base.kind()
     }
 
     pub fn has_edits(&self) -> bool {
@@ -100,78 +110,69 @@ impl<'a> Editor<'a> {
         self.edits.push(Edit { from, to, new });
     }
 
-    /// The new value, or `None` if no element is left.
+    /// The new value, or `None` if no element is left. Of a rope it is only a [`patch`].
     pub fn finish(mut self) -> Option<Vec<u8>> {
         self.edits
             .sort_by_key(|edit| (edit.from.index, edit.to.index));
-        let base = self.base;
-        let (mut len, mut bytes, mut longest) = (base.len(), base.data.len(), 0);
-        for Edit { from, to, new } in &self.edits {
-            len -= to.index - from.index;
-            bytes -= to.offset - from.offset;
-            if let Some((name, value)) = new {
-                len += 1;
-                bytes += name.len() + value.bytes().len();
-                longest = name.len().max(value.bytes().len()).max(longest);
-            }
-        }
-        if len == 0 {
+        let shape = self.shape();
+        if shape.end.index == 0 {
             return None;
         }
-        let width = base.width.max(match longest {
-            ..=0xff => 1,
-            0x100..=0xffff => 2,
-            _ => 4,
-        });
-        let parts = 1 + usize::from(base.kind.has_values());
-        let mut out = Vec::with_capacity(HEAD_BYTES_MAX + len * parts * width + bytes);
-        push_head(&mut out, len << 2 | width.ilog2() as usize);
-        self.push_lengths(&mut out, width);
-        self.push_data(&mut out);
+        let Collection::Packed(base) = self.base else {
+            return Some(patch::encode(shape, self.edits.iter().map(Edit::splice)));
+        };
+        let mut out = shape.begin();
+        self.push_lengths(base, &mut out, shape.width);
+        self.push_data(base, &mut out);
         Some(out)
     }
 
-    fn push_lengths(&self, out: &mut Vec<u8>, width: usize) {
-        let (base, stride) = (&self.base, self.base.stride());
-        let push = |out: &mut Vec<u8>, length: usize| {
-            out.extend_from_slice(&length.to_le_bytes()[..width]);
+    fn shape(&self) -> Shape {
+        let mut shape = match self.base {
+            Collection::Packed(base) => base.shape(),
+            Collection::Rope(base) => base.shape(),
         };
-        let copy = |out: &mut Vec<u8>, lengths: &[u8]| match width == base.width {
-            true => out.extend_from_slice(lengths),
-            false => (lengths.chunks(base.width)).for_each(|old| push(out, length_of(old))),
-        };
+        for Edit { from, to, new } in &self.edits {
+            shape.end.index -= to.index - from.index;
+            shape.end.offset -= to.offset - from.offset;
+            if let Some((name, value)) = new {
+                shape.end.index += 1;
+                shape.end.offset += name.len() + value.bytes().len();
+                shape.width = shape.width.max(match name.len().max(value.bytes().len()) {
+                    ..=0xff => 1,
+                    0x100..=0xffff => 2,
+                    _ => 4,
+                });
+            }
+        }
+        shape
+    }
+
+    fn push_lengths(&self, base: Packed<'_>, out: &mut Vec<u8>, width: usize) {
         let mut next = 0;
         for Edit { from, to, new } in &self.edits {
-            copy(out, &base.lengths[next * stride..from.index * stride]);
+            base.push_lengths(out, next..from.index, width);
             if let Some((name, value)) = new {
-                push(out, name.len());
+                push_length(out, name.len(), width);
                 if base.kind.has_values() {
-                    push(out, value.bytes().len());
+                    push_length(out, value.bytes().len(), width);
                 }
             }
             next = to.index;
         }
-        copy(out, &base.lengths[next * stride..]);
+        base.push_lengths(out, next..base.len(), width);
     }
 
-    fn push_data(&self, out: &mut Vec<u8>) {
+    fn push_data(&self, base: Packed<'_>, out: &mut Vec<u8>) {
         let mut next = 0;
         for Edit { from, to, new } in &self.edits {
-            out.extend_from_slice(&self.base.data[next..from.offset]);
+            out.extend_from_slice(&base.data[next..from.offset]);
             if let Some((name, value)) = new {
                 out.extend_from_slice(name);
                 out.extend_from_slice(value.bytes());
             }
             next = to.offset;
         }
-        out.extend_from_slice(&self.base.data[next..]);
+        out.extend_from_slice(&base.data[next..]);
     }
-}
-
-fn push_head(out: &mut Vec<u8>, mut head: usize) {
-    while head >= 0x80 {
-        out.push(head as u8 | 0x80);
-        head >>= 7;
-    }
-    out.push(head as u8);
 }

@@ -5,19 +5,27 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`packed`] | the encoding, and reading it in place |
+//! | [`collection`] | reads either form |
+//! | [`packed`] | the flat form, which is stored |
+//! | [`rope`] | the form for many commands in one write |
 //! | [`editor`] | makes the next value from the current one |
+//! | [`patch`] | what it makes of a rope instead |
 //! | [`score`] | the scores of sorted sets |
 //! | [`entry`] | the hashes of .NET's cache, which are stored as strings |
 
+pub mod collection;
 pub mod editor;
 pub mod entry;
 pub mod packed;
+pub mod patch;
+pub mod rope;
 pub mod score;
 
+pub use collection::Collection;
 pub use editor::{Editor, Value};
 pub use entry::Entry;
-pub use packed::{Collection, Element};
+pub use packed::Element;
+pub use rope::Rope;
 pub use score::Score;
 
 use crate::store::Attributes;

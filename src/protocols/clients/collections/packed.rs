@@ -12,16 +12,12 @@
 //! The lengths stand together, so that one vectorised sum validates a value or finds the element at
 //! an index, and a search reads only the names of the right length.
 
-use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 
 use super::{Kind, Score};
 
-/// Up to this many names are searched one by one. For more, one pass with a hash table is faster.
-const SEARCHES_MAX: usize = 16;
-
 /// The longest head.
-pub(super) const HEAD_BYTES_MAX: usize = 5;
+const HEAD_BYTES_MAX: usize = 5;
 
 /// A place between two elements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,21 +54,13 @@ impl Element<'_> {
     }
 }
 
-/// What [`Collection::locate`] found for one name.
-#[derive(Clone, Copy, Debug)]
-pub struct Located<'a> {
-    pub element: Option<Element<'a>>,
-    /// Where this name first occurs among those that were asked for.
-    pub first: usize,
-}
-
 /// An encoded collection or a run of its elements. The lengths add up to the size of `data`.
 #[derive(Clone, Copy, Debug)]
-pub struct Collection<'a> {
+pub struct Packed<'a> {
     pub(super) kind: Kind,
     /// The size of one length.
-    pub(super) width: usize,
-    pub(super) lengths: &'a [u8],
+    width: usize,
+    lengths: &'a [u8],
     pub(super) data: &'a [u8],
     len: usize,
     start: Position,
@@ -80,12 +68,49 @@ pub struct Collection<'a> {
 
 /// Reads a little-endian length.
 #[inline]
-pub(super) fn length_of(bytes: &[u8]) -> usize {
+fn length_of(bytes: &[u8]) -> usize {
     match *bytes {
         [a] => a.into(),
         [a, b] => u16::from_le_bytes([a, b]).into(),
         [a, b, c, d] => u32::from_le_bytes([a, b, c, d]) as usize,
         _ => 0,
+    }
+}
+
+pub(super) fn push_length(out: &mut Vec<u8>, length: usize, width: usize) {
+    out.extend_from_slice(&length.to_le_bytes()[..width]);
+}
+
+/// What decides the head and the size of an encoding.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    pub kind: Kind,
+    /// The size of one length.
+    pub width: usize,
+    /// The number of elements, and the size of their names and values.
+    pub end: Position,
+}
+
+impl Shape {
+    fn head(self) -> usize {
+        self.end.index << 2 | self.width.ilog2() as usize
+    }
+
+    /// The size of the encoding.
+    pub fn size(self) -> usize {
+        let stride = self.width << usize::from(self.kind.has_values());
+        (self.head() | 1).ilog2() as usize / 7 + 1 + self.end.index * stride + self.end.offset
+    }
+
+    /// The head of an encoding, with room for the rest.
+    pub fn begin(self) -> Vec<u8> {
+        let (mut out, mut head) = (Vec::with_capacity(self.size()), self.head());
+        while head >= 0x80 {
+            out.push(head as u8 | 0x80);
+            head >>= 7;
+        }
+        out.push(head as u8);
+        out
     }
 }
 
@@ -99,7 +124,7 @@ fn sum(lengths: &[u8], width: usize) -> usize {
     }
 }
 
-impl<'a> Collection<'a> {
+impl<'a> Packed<'a> {
     /// What a missing key holds.
     pub fn empty(kind: Kind) -> Self {
         Self {
@@ -133,29 +158,6 @@ impl<'a> Collection<'a> {
         })
     }
 
-    /// Whether the contents of a value from outside are valid too: no name is repeated, and the
-    /// scores are numbers in ascending order.
-    pub fn is_consistent(&self) -> bool {
-        let is_unique = || {
-            let mut names = HashSet::with_capacity(self.len);
-            self.iter().all(|element| names.insert(element.name))
-        };
-        let is_sorted = || {
-            let order = |element: Element<'a>| (element.score(), element.name);
-            self.iter().all(|element| Score::is_valid(element.value))
-                && self.iter().map(order).is_sorted()
-        };
-        match self.kind {
-            Kind::List => true,
-            Kind::Hash | Kind::Set => is_unique(),
-            Kind::SortedSet => is_sorted() && is_unique(),
-        }
-    }
-
-    pub fn kind(&self) -> Kind {
-        self.kind
-    }
-
     /// The number of elements.
     #[inline]
     pub fn len(&self) -> usize {
@@ -167,9 +169,27 @@ impl<'a> Collection<'a> {
         self.len == 0
     }
 
-    /// The size of all names and values.
-    pub fn bytes(&self) -> usize {
-        self.data.len()
+    pub(super) fn shape(&self) -> Shape {
+        let (kind, width) = (self.kind, self.width);
+        let (index, offset) = (self.len, self.data.len());
+        let end = Position { index, offset };
+        Shape { kind, width, end }
+    }
+
+    /// The same elements, as a part of a larger collection that begins with others.
+    pub(super) fn placed_at(self, start: Position) -> Self {
+        Self { start, ..self }
+    }
+
+    /// Appends the lengths, each in `width` bytes.
+    pub(super) fn push_lengths(&self, out: &mut Vec<u8>, elements: Range<usize>, width: usize) {
+        let lengths = &self.lengths[elements.start * self.stride()..elements.end * self.stride()];
+        match width == self.width {
+            true => out.extend_from_slice(lengths),
+            false => {
+                (lengths.chunks(self.width)).for_each(|it| push_length(out, length_of(it), width))
+            }
+        }
     }
 
     /// The place before the first element.
@@ -187,7 +207,7 @@ impl<'a> Collection<'a> {
 
     /// The size of one element's lengths.
     #[inline]
-    pub(super) fn stride(&self) -> usize {
+    fn stride(&self) -> usize {
         self.width << usize::from(self.kind.has_values())
     }
 
@@ -216,49 +236,9 @@ impl<'a> Collection<'a> {
         (front, back)
     }
 
-    /// The elements in `range`, as far as they exist.
-    pub fn slice(&self, range: Range<usize>) -> Self {
-        self.split_at(range.end).0.split_at(range.start).1
-    }
-
-    /// The first `count` elements, or the last.
-    pub fn take(&self, count: usize, from_back: bool) -> Self {
-        match from_back {
-            true => self.split_at(self.len.saturating_sub(count)).1,
-            false => self.split_at(count).0,
-        }
-    }
-
-    pub fn get(&self, index: usize) -> Option<Element<'a>> {
-        self.split_at(index).1.iter().next()
-    }
-
-    /// How many elements satisfy `is_before`, given that they all come first.
-    pub fn partition_point(&self, is_before: impl Fn(&Element<'a>) -> bool) -> usize {
-        let mut open = *self;
-        while !open.is_empty() {
-            let (front, back) = open.split_at(open.len / 2);
-            let mut back = back.iter();
-            open = match back.next() {
-                Some(middle) if is_before(&middle) => back.0,
-                _ => front,
-            };
-        }
-        open.start.index - self.start.index
-    }
-
     #[inline]
     pub fn iter(&self) -> Elements<'a> {
         Elements(*self)
-    }
-
-    /// The elements from the front or from the back.
-    pub fn iter_from(&self, from_back: bool) -> impl Iterator<Item = Element<'a>> + use<'a> {
-        let mut elements = self.iter();
-        std::iter::from_fn(move || match from_back {
-            true => elements.next_back(),
-            false => elements.next(),
-        })
     }
 
     /// The first element with this name.
@@ -293,32 +273,6 @@ impl<'a> Collection<'a> {
         }
         None
     }
-
-    /// Finds several names, in linear time. The result is in their order.
-    pub fn locate<'n>(&self, names: impl Iterator<Item = &'n [u8]> + Clone) -> Vec<Located<'a>> {
-        if names.clone().nth(SEARCHES_MAX).is_none() {
-            let locate = |name| Located {
-                element: self.find(name),
-                first: names.clone().take_while(|&other| other != name).count(),
-            };
-            return names.clone().map(locate).collect();
-        }
-        let mut firsts: HashMap<&[u8], usize> = HashMap::new();
-        let unfound = |(index, name)| Located {
-            element: None,
-            first: *firsts.entry(name).or_insert(index),
-        };
-        let mut located: Vec<Located<'a>> = names.enumerate().map(unfound).collect();
-        for element in self.iter() {
-            if let Some(&first) = firsts.get(element.name) {
-                located[first].element = Some(element);
-            }
-        }
-        for index in 0..located.len() {
-            located[index].element = located[located[index].first].element;
-        }
-        located
-    }
 }
 
 /// Compares names of one length. Most differ near their ends, which saves a call to `memcmp`.
@@ -331,9 +285,18 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     ends_alike && one == other
 }
 
-/// The elements of a [`Collection`], in order.
+/// The elements of a [`Packed`], in order.
 #[derive(Clone, Debug)]
-pub struct Elements<'a>(Collection<'a>);
+pub struct Elements<'a>(Packed<'a>);
+
+impl<'a> IntoIterator for Packed<'a> {
+    type Item = Element<'a>;
+    type IntoIter = Elements<'a>;
+
+    fn into_iter(self) -> Elements<'a> {
+        self.iter()
+    }
+}
 
 impl<'a> Iterator for Elements<'a> {
     type Item = Element<'a>;

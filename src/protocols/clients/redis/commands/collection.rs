@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::ops::Range;
 
-use crate::clients::collections::{Collection, Editor, Element, Kind, score};
+use crate::clients::collections::{Collection, Editor, Element, Kind, Rope, patch, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
 use crate::clients::redis::execution::across::Keys;
@@ -38,6 +38,16 @@ pub fn open(present: Option<Present<'_>>, kind: Kind) -> Result<Collection<'_>, 
     }
 }
 
+/// The collection in a command's key.
+#[inline]
+pub fn open_key<'a>(lookup: &Lookup<'a>, kind: Kind) -> Result<Collection<'a>, Error> {
+    match lookup.rope.map(Rope::whole) {
+        None => open(lookup.present, kind),
+        Some(whole) if whole.kind() == kind => Ok(whole),
+        Some(_) => Err(Error::wrong_type()),
+    }
+}
+
 /// The write that applies the edits. The key keeps its expiry, and goes with its last element.
 pub fn edited(lookup: &Lookup<'_>, editor: Editor<'_>) -> Changed {
     match editor.has_edits() {
@@ -56,7 +66,8 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
             "hashes, lists, sets and sorted sets cannot be written while a node runs an older release",
         ));
     }
-    let (bytes, limit) = (value.len(), lookup.moment.value_bytes_max);
+    let bytes = lookup.rope.and_then(|_| patch::result_size(&value));
+    let (bytes, limit) = (bytes.unwrap_or(value.len()), lookup.moment.value_bytes_max);
     if bytes as u64 > limit {
         return Err(Error::new(format!(
             "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_VALUE_LIMIT",
@@ -436,7 +447,7 @@ pub async fn pop_first(mut keys: Keys<'_>, kind: Kind, ends: [&str; 2]) -> Resul
     }
     for argument in distinct(args, 2..end) {
         let pop = move |lookup: &Lookup<'_>| {
-            let collection = open(lookup.present, kind)?;
+            let collection = open_key(lookup, kind)?;
             let (mut editor, mut reply) = (Editor::new(collection), Vec::new());
             let popped = collection.take(count, from_back);
             push_array(&mut reply, 2);

@@ -1,8 +1,8 @@
 //! Commands on hashes. An [`Entry`] of .NET's cache stays in its own form while its fields fit.
 
 use super::collection::{
-    self, Changed, Draw, Layout, Replied, edited, holding, integer, open, push_count, push_each,
-    push_optional, wrong_arity,
+    self, Changed, Draw, Layout, Replied, edited, holding, integer, open_key, push_count,
+    push_each, push_optional, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Entry, Kind, Value};
 use crate::clients::redis::decimal::{Decimal, NotDecimal};
@@ -23,7 +23,7 @@ fn with_hash<T>(
     run: impl FnOnce(Collection<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let Some(entry) = entry(lookup) else {
-        return run(open(lookup.present, Kind::Hash)?);
+        return run(open_key(lookup, Kind::Hash)?);
     };
     let fields = entry.fields().map(|(name, it)| (name, Value::Bytes(it)));
     let value = Editor::build(Kind::Hash, fields).unwrap_or_default();
@@ -57,7 +57,7 @@ fn field<'a>(lookup: &Lookup<'a>) -> Result<Option<&'a [u8]>, Error> {
     let name = lookup.args.get(2);
     Ok(match entry(lookup) {
         Some(entry) => field_of(entry, name),
-        None => (open(lookup.present, Kind::Hash)?.find(name)).map(|field| field.value),
+        None => (open_key(lookup, Kind::Hash)?.find(name)).map(|field| field.value),
     })
 }
 

@@ -1,8 +1,8 @@
 //! Commands on lists.
 
 use super::collection::{
-    Changed, Layout, Replied, at_least, edited, either, indexes, integer, is, open, pop_count,
-    pop_first, push_count, push_optional, signed_count, wrong_arity,
+    Changed, Layout, Replied, at_least, edited, either, indexes, integer, is, open, open_key,
+    pop_count, pop_first, push_count, push_optional, signed_count, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value};
 use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
@@ -14,7 +14,7 @@ use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_no_
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
 fn list<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
-    open(lookup.present, Kind::List)
+    open_key(lookup, Kind::List)
 }
 
 /// Whether the command works on the back of the list, as RPUSH and RPOP do.

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use super::collection::{
-    self, Changed, Draw, Replied, at_least, count_reply, distinct, edited, is, open, pop_count,
-    push_count, push_each, push_optional, push_set, sample,
+    self, Changed, Draw, Replied, at_least, count_reply, distinct, edited, is, open, open_key,
+    pop_count, push_count, push_each, push_optional, push_set, sample,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
 use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
@@ -14,7 +14,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_bulk, push_integer};
 
 fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
-    open(lookup.present, Kind::Set)
+    open_key(lookup, Kind::Set)
 }
 
 /// SADD

@@ -190,6 +190,7 @@ where
         let lookup = Lookup {
             args: self.args.get(),
             present,
+            rope: None,
             moment: self.moment,
             resp: self.resp,
             seed: self.moment.now.0,

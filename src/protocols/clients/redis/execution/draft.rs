@@ -1,11 +1,13 @@
 //! Applies several commands to a working copy of one key, so that they commit as one write.
 //!
-//! The total work is limited, because it blocks the key's core.
+//! The total work is limited, because it blocks the key's core. Each command on a flat collection
+//! searches or copies all of it. Once that has cost as much as another copy, the draft holds the
+//! collection as a [`Rope`].
 
 use super::across::{self, Item};
 use super::command::{Combine, Run};
 use super::{Command, Effect, Lookup};
-use crate::clients::collections::Entry;
+use crate::clients::collections::{Entry, Kind, Rope};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
@@ -20,12 +22,22 @@ use crate::store::{Attributes, TooLarge, ValueView};
 /// The fixed cost charged per request, even if it fails.
 const REQUEST_BYTES: usize = 1 << 10;
 
+/// Commands on a collection may search and copy this much before it becomes a rope, however small.
+const FLAT_BYTES_MIN: usize = 16 << 10;
+
+/// A search reads a collection's lengths and some of its names, so it is charged this part of it.
+const SEARCH_DIVISOR: usize = 8;
+
 /// A working copy of a key. Nothing is committed until all requests have run.
 pub struct Draft<'a> {
     /// The stored item.
     present: Option<Present<'a>>,
     /// The pending write, if a request has changed the key.
     made: Option<Made<'static>>,
+    /// The item's collection. If it has changed, `made` has an empty value in its place.
+    rope: Option<Box<Rope>>,
+    /// What commands were charged for the flat collection, since there last was a rope.
+    flat_bytes: usize,
     /// Why the key cannot exist. It is then missing, and takes no value.
     bad_key: Option<Error>,
     /// How many bytes may still be copied.
@@ -41,6 +53,8 @@ impl<'a> Draft<'a> {
             // The core that found it may have read the clock a little earlier.
             present: present.filter(|known| known.expires_at.is_none_or(|at| at > moment.now)),
             made: None,
+            rope: None,
+            flat_bytes: 0,
             bad_key: None,
             bytes_left: moment.work_bytes_max(),
             moment,
@@ -54,12 +68,44 @@ impl<'a> Draft<'a> {
         Self { bad_key, ..self }
     }
 
-    /// The item as modified so far.
+    /// The item as modified so far. Its value is empty while there is a rope.
     fn present(&self) -> Option<Present<'_>> {
-        match &self.made {
+        let present = match &self.made {
             // The version is a placeholder: no reply includes it.
             Some(made) => made.present(Version::ZERO, self.moment.now),
             None => self.present,
+        }?;
+        let value = if self.rope.is_some() {
+            &[]
+        } else {
+            present.value
+        };
+        Some(Present { value, ..present })
+    }
+
+    /// Turns the collection into a rope if that pays. The commands before have paid for making it,
+    /// and for flattening it.
+    fn make_rope(&mut self) {
+        let paid = self.flat_bytes;
+        let present = self.present().filter(|known| paid >= known.value.len());
+        let rope = present.and_then(|known| {
+            Rope::of(
+                Kind::of_number(known.attributes.collection()?)?,
+                known.value,
+            )
+        });
+        if let Some(rope) = rope {
+            (self.rope, self.flat_bytes) = (Some(Box::new(rope)), 0);
+        }
+    }
+
+    /// Gives the item its flat value back.
+    fn flatten(&mut self) {
+        let value = self.made.as_mut().and_then(|made| made.value.as_mut());
+        if let (Some(rope), Some(value)) = (self.rope.take(), value)
+            && value.is_empty()
+        {
+            *value = rope.flatten().into();
         }
     }
 
@@ -86,7 +132,8 @@ impl<'a> Draft<'a> {
     }
 
     /// The write to commit, or `None` if the key is unchanged.
-    pub fn finish(self) -> Option<Made<'static>> {
+    pub fn finish(mut self) -> Option<Made<'static>> {
+        self.flatten();
         self.made
     }
 
@@ -127,15 +174,20 @@ impl<'a> Draft<'a> {
     /// Protects a script's result from eviction if it looks like a lock: it is short and expires. No
     /// single command can tell, as a lock may get its expiry from a second one.
     pub fn protect_lock(&mut self) {
+        if (self.rope.as_ref()).is_some_and(|rope| rope.size() <= LOCK_BYTES_MAX) {
+            self.flatten();
+        }
         let Some(made) = &mut self.made else { return };
         let is_lock = |value: &[u8], expires_at: Option<UnixMs>| {
             // Entries of .NET's cache are written by scripts too.
             expires_at.is_some() && value.len() <= LOCK_BYTES_MAX && Entry::of(value).is_none()
         };
-        let is = (made.value.as_ref()).is_some_and(|value| is_lock(value, made.expires_at));
+        let value = made.value.as_deref();
+        let is_long = self.rope.is_some() || value.is_some_and(|it| it.len() > LOCK_BYTES_MAX);
+        let is = !is_long && value.is_some_and(|value| is_lock(value, made.expires_at));
         let was = (self.present).is_some_and(|known| is_lock(known.value, known.expires_at));
         // A sliding window starts as small as a lock, and must not take their room once it has grown.
-        let has_grown = was && (made.value.as_ref()).is_some_and(|it| it.len() > LOCK_BYTES_MAX);
+        let has_grown = was && is_long;
         let attributes = Attributes::of(&made.attributes);
         if (is || has_grown) && attributes.is_kept() != is {
             made.attributes = attributes.with_kept(is).into();
@@ -152,8 +204,10 @@ impl<'a> Draft<'a> {
         run: impl FnOnce(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let value = self.made.as_ref().and_then(|made| made.value.as_ref());
-        self.charge(value.map_or(0, |value| value.len()))?;
+        let leaves_bytes = (self.rope.as_ref()).map_or(0, |rope| rope.leaves().clone_bytes());
+        self.charge(value.map_or(0, |value| value.len()) + leaves_bytes)?;
         let before = self.made.clone();
+        let leaves = self.rope.as_ref().map(|rope| rope.leaves().clone());
         // Scripts read replies in RESP2, whatever their client speaks.
         let resp = std::mem::replace(&mut self.resp, Resp::V2);
         let moment = self.moment;
@@ -162,6 +216,7 @@ impl<'a> Draft<'a> {
         (self.resp, self.moment) = (resp, moment);
         if result.is_err() {
             self.made = before;
+            self.rope = leaves.map(|leaves| Box::new(leaves.into()));
         }
         result
     }
@@ -189,10 +244,19 @@ impl<'a> Draft<'a> {
             reply.extend_from_slice(&written);
             return Ok(());
         }
-        self.charge(REQUEST_BYTES + self.searched_bytes())?;
+        if self.flat_bytes >= FLAT_BYTES_MIN {
+            self.make_rope();
+        }
+        let searched = self.flat_collection_bytes() / SEARCH_DIVISOR;
+        self.charge(REQUEST_BYTES + searched)?;
+        self.flat_bytes += searched;
         let before = reply.len();
         let made = match command.part(args, &self.moment)? {
             Effect::Action(action, returns) => {
+                // MEMORY USAGE is the only action that looks at the value of a collection.
+                if returns == Reply::Memory {
+                    self.flatten();
+                }
                 self.act(action, returns, command.key(args), reply)?
             }
             Effect::Decided(decide) => decide(&self.lookup(args), reply)?.map(Made::into_owned),
@@ -227,6 +291,7 @@ impl<'a> Draft<'a> {
     ///
     /// If it exceeds the copy budget.
     pub fn copy(&mut self) -> Result<Option<Item>, Error> {
+        self.flatten();
         let bytes = self.present().map_or(0, |known| known.value.len());
         self.charge(REQUEST_BYTES + bytes)?;
         Ok(self.present().map(Item::of))
@@ -239,6 +304,7 @@ impl<'a> Draft<'a> {
     /// As [`Draft::request`].
     pub fn change(&mut self, change: &dyn Decide) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
+        self.flatten();
         self.adopt(change.decide(self.present(), self.moment.now).ok(), 0)
     }
 
@@ -247,6 +313,7 @@ impl<'a> Draft<'a> {
         Lookup {
             args,
             present: self.present(),
+            rope: self.rope.as_deref(),
             moment: self.moment,
             resp: self.resp,
             // The version differs after each write, and the budget after each request.
@@ -254,14 +321,51 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// What a search of the item is charged: it reads a collection's lengths and some of its names.
-    fn searched_bytes(&self) -> usize {
+    /// The size of the item, if it is a flat collection.
+    fn flat_collection_bytes(&self) -> usize {
         let collection = self.present().filter(|it| it.attributes.is_collection());
-        collection.map_or(0, |known| known.value.len() / 8)
+        collection.map_or(0, |known| known.value.len())
     }
 
     /// Makes a request's write, if it has one, the state of the draft.
     fn adopt(&mut self, made: Option<Made<'static>>, reply_bytes: usize) -> Result<(), Error> {
+        match self.rope {
+            Some(_) => self.adopt_into_rope(made, reply_bytes),
+            None => self.adopt_flat(made, reply_bytes),
+        }
+    }
+
+    /// A collection that a command makes of a rope is a [patch](crate::clients::collections::patch).
+    fn adopt_into_rope(
+        &mut self,
+        made: Option<Made<'static>>,
+        reply_bytes: usize,
+    ) -> Result<(), Error> {
+        let scanned = self
+            .rope
+            .as_ref()
+            .map_or(0, |rope| rope.take_scanned_bytes());
+        let bytes = reply_bytes + scanned / SEARCH_DIVISOR;
+        let Some(mut made) = made else {
+            return self.charge(bytes);
+        };
+        let is_patch = Attributes::of(&made.attributes).is_collection();
+        let Some(patch) = made.value.as_mut().filter(|_| is_patch).map(std::mem::take) else {
+            self.adopt_flat(Some(made), bytes)?;
+            self.rope = None;
+            return Ok(());
+        };
+        self.charge(bytes + (self.rope.as_ref()).map_or(0, |rope| rope.bytes_to_apply(&patch)))?;
+        self.rope.iter_mut().for_each(|rope| rope.apply(&patch));
+        self.made = Some(made);
+        // It has expired, so the next command begins a new collection.
+        if self.present().is_none() {
+            self.flatten();
+        }
+        Ok(())
+    }
+
+    fn adopt_flat(&mut self, made: Option<Made<'static>>, reply_bytes: usize) -> Result<(), Error> {
         let value = made.as_ref().and_then(|made| made.value.as_ref());
         if let Some(bad_key) = &self.bad_key {
             return match value {
@@ -280,7 +384,11 @@ impl<'a> Draft<'a> {
             );
         }
         self.charge(reply_bytes + bytes)?;
-        self.made = made.or(self.made.take());
+        if let Some(made) = made {
+            self.flat_bytes +=
+                bytes * usize::from(Attributes::of(&made.attributes).is_collection());
+            self.made = Some(made);
+        }
         Ok(())
     }
 
@@ -341,3 +449,6 @@ fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
         expires_at: present.expires_at,
     })
 }
+
+#[cfg(test)]
+mod tests;

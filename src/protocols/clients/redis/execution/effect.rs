@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use crate::clients::collections::Rope;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_null};
@@ -43,6 +44,8 @@ pub struct Lookup<'a> {
     pub args: Args<'a>,
     /// The current item, if any.
     pub present: Option<Present<'a>>,
+    /// The item's collection, if a draft holds it in this form. The item's value is then empty.
+    pub rope: Option<&'a Rope>,
     pub moment: Moment,
     /// The client's protocol version.
     pub resp: Resp,

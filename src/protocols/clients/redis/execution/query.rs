@@ -69,6 +69,7 @@ impl Question {
         let lookup = Lookup {
             args,
             present,
+            rope: None,
             moment: self.moment,
             resp: self.resp,
             seed: self.seed,

@@ -5,7 +5,7 @@ pub mod combine;
 pub mod ranges;
 
 use super::collection::{
-    self, Changed, Draw, Layout, Replied, edited, is, open, pop_count, pop_first, push_count,
+    self, Changed, Draw, Layout, Replied, edited, is, open_key, pop_count, pop_first, push_count,
     push_each, push_score, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value, score};
@@ -15,7 +15,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array, push_null};
 
 fn sorted_set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
-    open(lookup.present, Kind::SortedSet)
+    open_key(lookup, Kind::SortedSet)
 }
 
 fn push_optional_score(out: &mut Vec<u8>, score: Option<f64>, resp: Resp) {

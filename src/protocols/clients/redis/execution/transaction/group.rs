@@ -19,6 +19,7 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::ApiError;
+use crate::telemetry::protocols;
 
 /// What the groups of one segment have in common.
 #[derive(Debug)]
@@ -117,6 +118,20 @@ fn size_of_reply(reply: &PartReply) -> usize {
     size_of::<PartReply>() + reply.as_ref().map_or(0, |it| it.reply.len())
 }
 
+/// Tells the operator of a transaction that is not atomic. The log gets the 1st, 2nd, 4th, 8th…
+#[cold]
+fn note_split(commands: usize, in_first_write: usize) {
+    let so_far = protocols::count_split_transaction();
+    if so_far.is_power_of_two() {
+        tracing::warn!(
+            commands,
+            in_first_write,
+            so_far,
+            "a transaction is too large to be atomic, and was split into several writes"
+        );
+    }
+}
+
 impl Group {
     pub fn new(key: &[u8], access: Access, common: &Arc<Common>) -> Self {
         Self {
@@ -160,6 +175,10 @@ impl Group {
         }
         let bytes = replies.iter().map(size_of_reply).sum();
         self.common.waiting_bytes.fetch_add(bytes, Relaxed);
+        let is_split = progress.done == 0 && (1..self.parts.len()).contains(&replies.len());
+        if is_split && self.access != Access::None {
+            note_split(self.parts.len(), replies.len());
+        }
         progress.done += replies.len();
         progress.replies.extend(replies);
     }
