@@ -323,3 +323,25 @@ fn a_repeated_set_counts_once() {
     let weighted = client.ask("ZUNION 2 small small WEIGHTS 2 3 WITHSCORES");
     assert_eq!(weighted, "[a 5]");
 }
+
+#[test]
+fn a_union_into_one_of_its_sources_loses_no_members() {
+    let cluster = cluster();
+    let mut clients = [0, 1, 2, 0].map(|node| Client::of(cluster.node(node)));
+    for round in 0..10 {
+        for (own, client) in clients.iter_mut().enumerate() {
+            client.ask(&format!("SADD own{own} {own}.{round}"));
+        }
+        for union in ["SUNIONSTORE set set", "ZUNIONSTORE sorted 2 sorted"] {
+            for (own, client) in clients.iter_mut().enumerate() {
+                client.send(format!("{union} own{own}\r\n"));
+            }
+            // Each has added one member to what the one before it left.
+            let mut sizes = clients
+                .each_mut()
+                .map(|it| it.reply().parse::<u32>().unwrap());
+            sizes.sort_unstable();
+            assert_eq!(sizes, [1, 2, 3, 4].map(|added| 4 * round + added));
+        }
+    }
+}

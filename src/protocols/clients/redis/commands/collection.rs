@@ -7,7 +7,7 @@ use std::ops::Range;
 use crate::clients::collections::{Collection, Editor, Element, Kind, Rope, patch, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
-use crate::clients::redis::execution::across::Keys;
+use crate::clients::redis::execution::across::{Item, Keys};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::{self, Args};
 use crate::clients::redis::reply::{
@@ -90,26 +90,57 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
     }))
 }
 
-/// Replaces whatever the first key holds by a result, and returns the reply: its number of elements.
-pub async fn store(
+/// What the sources of a command hold.
+pub type Sources<'a> = [Option<Present<'a>>];
+
+/// Reads the keys in the arguments `sources`, and calls `run` with them.
+pub async fn with_sources<T>(
+    keys: &mut Keys<'_>,
+    sources: Vec<usize>,
+    run: impl FnOnce(&Sources<'_>) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let items = keys.read(sources).await?;
+    run(&Vec::from_iter(
+        items.iter().map(|it| it.as_ref().map(Item::present)),
+    ))
+}
+
+/// Replaces whatever the first key holds by what `combine` makes of the keys in the arguments
+/// `sources`. Returns the reply: the result's number of elements.
+pub async fn store<F>(
     keys: &mut Keys<'_>,
     kind: Kind,
-    value: Option<Vec<u8>>,
-) -> Result<Vec<u8>, Error> {
-    let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
-    let reply = count_reply(result.map_or(0, |result| result.len()));
-    let replace = move |lookup: &Lookup<'_>| {
+    sources: Vec<usize>,
+    combine: F,
+) -> Result<Vec<u8>, Error>
+where
+    F: Fn(Args<'_>, &Sources<'_>) -> Result<Option<Vec<u8>>, Error> + Send + Sync + 'static,
+{
+    let replace = move |lookup: &Lookup<'_>, value: Option<Vec<u8>>| {
+        let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
+        let reply = count_reply(result.map_or(0, |result| result.len()));
         if value.is_none() && lookup.present.is_none() {
-            return Ok((None, ()));
+            return Ok((None, reply));
         }
         let present = None;
-        Ok((
-            holding(&Lookup { present, ..*lookup }, kind, value.clone())?,
-            (),
-        ))
+        Ok((holding(&Lookup { present, ..*lookup }, kind, value)?, reply))
     };
-    keys.change(1, replace).await?;
-    Ok(reply)
+    let args = keys.args();
+    let is_destination = Vec::from_iter(sources.iter().map(|&it| args.get(it) == args.get(1)));
+    if !is_destination.contains(&true) {
+        let value = with_sources(keys, sources, |sources| combine(args, sources)).await?;
+        return keys.change(1, move |it| replace(it, value.clone())).await;
+    }
+    // The destination counts as it is when it is written, or a write in between would be lost.
+    let items = keys.read(sources).await?;
+    let recombine = move |lookup: &Lookup<'_>| {
+        let sources = items.iter().zip(&is_destination).map(|it| match it {
+            (_, true) => lookup.present,
+            (item, false) => item.as_ref().map(Item::present),
+        });
+        replace(lookup, combine(lookup.args, &Vec::from_iter(sources))?)
+    };
+    keys.change(1, recombine).await
 }
 
 /// Parses an integer. Like Redis, it refuses leading zeros.

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use super::collection::{
-    self, Changed, Draw, Replied, at_least, count_reply, distinct, edited, is, open, open_key,
-    pop_count, push_count, push_each, push_optional, push_set, sample,
+    self, Changed, Draw, Replied, Sources, at_least, count_reply, distinct, edited, is, open,
+    open_key, pop_count, push_count, push_each, push_optional, push_set, sample, with_sources,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
 use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
@@ -96,7 +96,8 @@ pub fn smove(mut keys: Keys<'_>) -> Running<'_> {
         if items[0].is_none() {
             return Ok(count_reply(0));
         }
-        let is_member = sets(&items)?[0].find(args.get(3)).is_some();
+        let sources = [0, 1].map(|it| items[it].as_ref().map(Item::present));
+        let is_member = sets(&sources)?[0].find(args.get(3)).is_some();
         if !is_member || args.get(1) == args.get(2) {
             return Ok(count_reply(is_member.into()));
         }
@@ -182,9 +183,8 @@ impl Operator {
     }
 }
 
-fn sets(items: &[Option<Item>]) -> Result<Vec<Collection<'_>>, Error> {
-    let presents = items.iter().map(|item| item.as_ref().map(Item::present));
-    presents.map(|present| open(present, Kind::Set)).collect()
+fn sets<'a>(sources: &Sources<'a>) -> Result<Vec<Collection<'a>>, Error> {
+    sources.iter().map(|&it| open(it, Kind::Set)).collect()
 }
 
 /// Reads the sets in `sources`, and calls `run` with the members of the command's result.
@@ -194,8 +194,8 @@ async fn combined<T>(
     run: impl FnOnce(Vec<&[u8]>) -> T,
 ) -> Result<T, Error> {
     let operator = Operator::of(keys.args().get(0));
-    let items = keys.read(operator.operands(keys.args(), sources)).await?;
-    Ok(run(operator.members(&sets(&items)?)))
+    let operands = operator.operands(keys.args(), sources);
+    with_sources(keys, operands, |it| Ok(run(operator.members(&sets(it)?)))).await
 }
 
 /// SUNION, SINTER and SDIFF
@@ -215,12 +215,16 @@ pub fn combine(mut keys: Keys<'_>) -> Running<'_> {
 /// SUNIONSTORE, SINTERSTORE and SDIFFSTORE
 pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let encode = |members: Vec<&[u8]>| {
-            Editor::build(Kind::Set, members.iter().map(|&name| (name, Value::None)))
+        let (args, operator) = (keys.args(), Operator::of(keys.args().get(0)));
+        let operands = operator.operands(args, 2..args.len());
+        let encode = move |_: Args<'_>, sources: &Sources<'_>| {
+            let members = operator.members(&sets(sources)?).into_iter();
+            Ok(Editor::build(
+                Kind::Set,
+                members.map(|it| (it, Value::None)),
+            ))
         };
-        let sources = 2..keys.args().len();
-        let value = combined(&mut keys, sources, encode).await?;
-        collection::store(&mut keys, Kind::Set, value).await
+        collection::store(&mut keys, Kind::Set, operands, encode).await
     })
 }
 

@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use crate::clients::collections::{Collection, Editor, Kind, Value, score};
-use crate::clients::redis::commands::collection::{self, Layout, count_reply, integer, is, open};
+use crate::clients::redis::commands::collection::{
+    self, Layout, Sources, count_reply, integer, is, open, with_sources,
+};
 use crate::clients::redis::commands::sets::{Operator, cardinality_limit};
-use crate::clients::redis::execution::across::{Item, Keys, Running};
+use crate::clients::redis::execution::across::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array};
 
@@ -26,10 +28,9 @@ fn source_arguments(args: Args<'_>, counter: usize) -> Result<Range<usize>, Erro
     }
 }
 
-fn sources(items: &[Option<Item>]) -> Result<Vec<Collection<'_>>, Error> {
-    let presents = items.iter().map(|item| item.as_ref().map(Item::present));
-    let either = |present| open(present, Kind::SortedSet).or_else(|_| open(present, Kind::Set));
-    presents.map(either).collect()
+fn sets<'a>(sources: &Sources<'a>) -> Result<Vec<Collection<'a>>, Error> {
+    let either = |&present| open(present, Kind::SortedSet).or_else(|_| open(present, Kind::Set));
+    sources.iter().map(either).collect()
 }
 
 /// How the scores of one member become one.
@@ -132,25 +133,35 @@ impl Options {
     }
 }
 
-/// Reads the sources, and returns the options and the encoded result.
-async fn combined(keys: &mut Keys<'_>, stores: bool) -> Result<(Options, Option<Vec<u8>>), Error> {
-    let arguments = source_arguments(keys.args(), 1 + usize::from(stores))?;
-    let operands = match Operator::of(keys.args().get(0)) {
-        Operator::Difference => Operator::Difference.operands(keys.args(), arguments.clone()),
+/// The arguments whose keys are read.
+fn operands(args: Args<'_>, stores: bool) -> Result<Vec<usize>, Error> {
+    let arguments = source_arguments(args, 1 + usize::from(stores))?;
+    Ok(match Operator::of(args.get(0)) {
+        Operator::Difference => Operator::Difference.operands(args, arguments),
         // Each mention of a key adds to the scores.
-        _ => arguments.clone().collect(),
-    };
-    let items = keys.read(operands).await?;
-    let sources = sources(&items)?;
-    let options = Options::parse(keys.args(), &arguments, stores)?;
-    let value = options.apply(&sources);
+        _ => arguments.collect(),
+    })
+}
+
+/// The options, and the encoded result.
+fn combined(
+    args: Args<'_>,
+    sources: &Sources<'_>,
+    stores: bool,
+) -> Result<(Options, Option<Vec<u8>>), Error> {
+    let sets = sets(sources)?;
+    let arguments = source_arguments(args, 1 + usize::from(stores))?;
+    let options = Options::parse(args, &arguments, stores)?;
+    let value = options.apply(&sets);
     Ok((options, value))
 }
 
 /// ZUNION, ZINTER and ZDIFF
 pub fn reply(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let (options, value) = combined(&mut keys, false).await?;
+        let args = keys.args();
+        let combine = |sources: &Sources<'_>| combined(args, sources, false);
+        let (options, value) = with_sources(&mut keys, operands(args, false)?, combine).await?;
         let (layout, mut out) = (Layout::of(options.with_scores, keys.resp), Vec::new());
         match (value.as_ref()).and_then(|value| Collection::parse(Kind::SortedSet, value)) {
             Some(result) => layout.push_all(&mut out, result, false, keys.resp),
@@ -163,8 +174,9 @@ pub fn reply(mut keys: Keys<'_>) -> Running<'_> {
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE
 pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let (_, value) = combined(&mut keys, true).await?;
-        collection::store(&mut keys, Kind::SortedSet, value).await
+        let operands = operands(keys.args(), true)?;
+        let combine = |args: Args<'_>, sources: &Sources<'_>| Ok(combined(args, sources, true)?.1);
+        collection::store(&mut keys, Kind::SortedSet, operands, combine).await
     })
 }
 
@@ -173,10 +185,9 @@ pub fn zintercard(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let arguments = source_arguments(keys.args(), 1)?;
         let operands = Operator::Intersection.operands(keys.args(), arguments.clone());
-        let items = keys.read(operands).await?;
-        let sources = sources(&items)?;
+        let count = |it: &Sources<'_>| Ok(Operator::Intersection.members(&sets(it)?).len());
+        let count = with_sources(&mut keys, operands, count).await?;
         let limit = cardinality_limit(keys.args().from(arguments.end))?;
-        let count = Operator::Intersection.members(&sources).len();
         Ok(count_reply(count.min(limit)))
     })
 }

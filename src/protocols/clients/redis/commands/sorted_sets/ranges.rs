@@ -3,10 +3,10 @@
 use super::sorted_set;
 use crate::clients::collections::{Collection, Editor, Kind, Value, score};
 use crate::clients::redis::commands::collection::{
-    self, Changed, Layout, Replied, edited, indexes, integer, is, open, push_count,
+    self, Changed, Layout, Replied, Sources, edited, indexes, integer, is, open, push_count,
 };
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Item, Keys, Running};
+use crate::clients::redis::execution::across::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 
@@ -198,13 +198,14 @@ pub fn range(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 /// ZRANGESTORE
 pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let selection = Selection::parse(keys.args().get(0), keys.args().without(3))?;
-        let items = keys.read(2..3).await?;
-        let source = open(items[0].as_ref().map(Item::present), Kind::SortedSet)?;
-        let members = selection.select(source).iter();
-        let members = members.map(|member| (member.name, Value::Bytes(member.value)));
-        let value = Editor::build(Kind::SortedSet, members);
-        collection::store(&mut keys, Kind::SortedSet, value).await
+        Selection::parse(keys.args().get(0), keys.args().without(3))?;
+        let select = |args: Args<'_>, sources: &Sources<'_>| {
+            let selection = Selection::parse(args.get(0), args.without(3))?;
+            let members = selection.select(open(sources[0], Kind::SortedSet)?).iter();
+            let members = members.map(|member| (member.name, Value::Bytes(member.value)));
+            Ok(Editor::build(Kind::SortedSet, members))
+        };
+        collection::store(&mut keys, Kind::SortedSet, vec![2], select).await
     })
 }
 
