@@ -400,7 +400,7 @@ impl Admin {
             self.control.view(),
             Figures::of(&self.node, self.is_draining()),
         );
-        let status = self.members.status(&view, own, self.control.dialing());
+        let status = self.members.status(&view, own, self.control.report_calls());
         Ok(json!(status.await?))
     }
 

@@ -20,7 +20,6 @@ use crate::cluster::view::Node;
 use crate::node::control::Control;
 use crate::node::core::peer_links::address_of;
 use crate::node::figures::{KNOWS_FIGURES, Topic};
-use crate::peers::client::Client;
 use crate::runtime::{self, oneshot};
 
 /// How long after a member was asked a response still waits for it.
@@ -49,8 +48,6 @@ enum Reporting {
 /// The requests to one member on one topic.
 #[derive(Default)]
 struct Source {
-    /// Kept between requests.
-    client: Cell<Option<Client>>,
     asked_at: Cell<Option<Instant>>,
     /// `Some` while a request is in flight. Dropping the senders wakes those who wait for it.
     waiting: RefCell<Option<Vec<oneshot::Sender<()>>>>,
@@ -133,28 +130,13 @@ impl Source {
         runtime::spawn(async move {
             let report = match is_own {
                 true => control.report(topic).await,
-                false => source.ask_peer(&control, &node, topic).await,
+                false => ask_peer(&control, &node, topic).await,
             };
             if let Some(report) = report {
                 source.report.replace(Some((Instant::now(), report)));
             }
             source.waiting.take();
         });
-    }
-
-    async fn ask_peer(&self, control: &Control, node: &Node, topic: Topic) -> Option<Value> {
-        let address = address_of(node);
-        let connect = || Client::new(control.dialing().clone(), address.clone(), None);
-        let mut client = self.client.take().unwrap_or_else(connect);
-        client.set_address(&address);
-        let body = client.exchange(client.head("GET", topic.path(), 0)).await;
-        let mut report: Option<Value> = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
-        // An address may lead to another node by now.
-        if report.take_if(|it| it["node"] != *node.id).is_some() {
-            client.try_other_address();
-        }
-        self.client.set(Some(client));
-        report
     }
 
     /// Waits for the request in flight, unless it is overdue.
@@ -178,4 +160,16 @@ impl Source {
             _ => (Reporting::Silent, Value::Null),
         }
     }
+}
+
+async fn ask_peer(control: &Control, node: &Node, topic: Topic) -> Option<Value> {
+    let mut call = control.report_calls().begin(&address_of(node));
+    let body = call.send("GET", topic.path(), &[]).await;
+    let mut report: Option<Value> = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
+    // An address may lead to another node by now.
+    if report.take_if(|it| it["node"] != *node.id).is_some() {
+        call.client.try_other_address();
+    }
+    call.end();
+    report
 }

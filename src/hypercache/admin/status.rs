@@ -11,7 +11,7 @@ use crate::hash::PartitionId;
 use crate::node::core::peer_links::address_of;
 use crate::node::figures::{Figures, KNOWS_FIGURES};
 use crate::peers::FIGURES_PATH;
-use crate::peers::client::{Client, Dialing};
+use crate::peers::calls::{Call, PeerCalls};
 use crate::runtime::{self, oneshot};
 use crate::server::ApiError;
 
@@ -54,7 +54,7 @@ impl Collector {
         &self,
         view: &View,
         own: Figures,
-        dialing: &Dialing,
+        calls: &PeerCalls,
     ) -> Result<Status, ApiError> {
         let permit = Rc::clone(&self.0);
         if Rc::strong_count(&permit) > REQUESTS_MAX + 1 {
@@ -66,8 +66,7 @@ impl Collector {
         for node in view.members() {
             let answers =
                 *node.id != own.node && node.state != State::Dead && node.protocol >= KNOWS_FIGURES;
-            let client = || Client::new(dialing.clone(), address_of(node), None);
-            asked.push((node, answers.then(|| ask(client()))));
+            asked.push((node, answers.then(|| ask(calls.begin(&address_of(node))))));
         }
         let mut members = Vec::new();
         for (node, answer) in asked {
@@ -100,11 +99,10 @@ impl Collector {
 }
 
 /// Asks a peer for its figures. The receiver fails if the peer does not tell them in time.
-fn ask(mut client: Client) -> oneshot::Receiver<Figures> {
+fn ask(mut call: Call) -> oneshot::Receiver<Figures> {
     let (reply, answer) = oneshot::channel();
     runtime::spawn(async move {
-        let head = client.head("GET", FIGURES_PATH, 0);
-        if let Ok(body) = client.exchange(head).await
+        if let Ok(body) = call.send("GET", FIGURES_PATH, &[]).await
             && let Ok(figures) = serde_json::from_slice(&body)
         {
             let _ = reply.send(figures);

@@ -164,6 +164,11 @@ impl Client {
         self.prefers_advertised = false;
     }
 
+    /// Lets resolving and connecting take at least this long.
+    pub fn extend_timeout(&mut self, timeout: Duration) {
+        self.dialing.timeout = self.dialing.timeout.max(timeout);
+    }
+
     /// Another node has answered than was meant: tries the peer's other address next.
     pub fn try_other_address(&mut self) {
         self.open = None;

@@ -2,6 +2,7 @@
 //!
 //! * [`address`]: where a peer is reached.
 //! * [`client`]: one keep-alive connection to one peer, one request at a time.
+//! * [`calls`]: lends those connections to every request but the coordinator's frames.
 //! * [`answer`]: the heads of the answers it gets.
 //!
 //! This module is only the transport. [`cluster::message`](crate::cluster::message) and
@@ -26,6 +27,7 @@
 
 pub mod address;
 pub mod answer;
+pub mod calls;
 pub mod client;
 pub mod keys;
 pub mod token;

@@ -20,13 +20,14 @@ use clearing::Clearing;
 pub use clearing::{Clear, Cleared};
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use super::access::AccessControl;
 use super::core::dialing;
+use super::figures::Topic;
 use super::messages::{ControlMessage, CoreMessage, Event};
 use super::newest::Newest;
 use super::security::Security;
@@ -35,10 +36,10 @@ use crate::cluster::View;
 use crate::cluster::membership::{Action, CoresKnow, Counters, Membership, Message as Gossip};
 use crate::cluster::rng::Rng;
 use crate::cluster::view::{Placements, Views};
-use crate::peers::client::{Client, Dialing};
+use crate::peers::calls::PeerCalls;
+use crate::peers::client::Dialing;
 use crate::runtime::{self, Alarm, Deadlines, Receiver, boot_ms, wall_time};
 use crate::telemetry::cluster::SharedCounts;
-use sending::Contacts;
 
 /// Views that may wait in the mailbox of one core: the rest of its room belongs to the holders of
 /// credits.
@@ -80,7 +81,9 @@ pub struct Control {
     rng: RefCell<Rng>,
     access: AccessControl,
     dialing: Dialing,
-    contacts: RefCell<Contacts<Client>>,
+    gossip: PeerCalls,
+    /// Apart, so that a report never takes the connection of a heartbeat.
+    report_calls: PeerCalls,
     /// Why addresses did not answer, while this node knows no cluster.
     failures: RefCell<BTreeMap<Arc<str>, String>>,
 
@@ -125,6 +128,7 @@ impl Control {
         let heartbeat = node.settings.heartbeat;
         let connect = heartbeat.max(TIMEOUT_MIN);
         let exchange = connect * EXCHANGE_HEARTBEATS;
+        let dialing = dialing(connect, exchange, &security);
         let mut placements = Placements::default();
         let view = views.of(&membership, &mut placements);
         let mut cores = Newest::new(node.mailboxes.len(), VIEWS_WAITING_MAX);
@@ -132,10 +136,11 @@ impl Control {
         Rc::new(Self {
             membership: RefCell::new(membership),
             rng: RefCell::new(Rng::new(runtime::random())),
-            dialing: dialing(connect, exchange, &security),
+            gossip: PeerCalls::new(&dialing, None, sending::SENDS_MAX),
+            report_calls: PeerCalls::new(&dialing, None, Topic::ALL.len()),
+            dialing,
             access: AccessControl::new(security, node.verifiers.clone(), wall_time()),
             reporter: reports::Reporter::default(),
-            contacts: RefCell::default(),
             failures: RefCell::default(),
 
             views: RefCell::new(views),
@@ -170,8 +175,8 @@ impl Control {
         self.membership.borrow().wall_offset_ms()
     }
 
-    pub fn dialing(&self) -> &Dialing {
-        &self.dialing
+    pub fn report_calls(&self) -> &PeerCalls {
+        &self.report_calls
     }
 
     pub fn access(&self) -> &AccessControl {
@@ -324,7 +329,7 @@ impl Control {
     /// Tells the main thread once no message is in flight, or after a heartbeat.
     async fn tell_when_sent(self: Rc<Self>, told: mpsc::Sender<()>) {
         let (begun, longest) = (Instant::now(), self.answer_within());
-        while self.contacts.borrow().sending() && begun.elapsed() < longest {
+        while self.gossip.in_flight() > 0 && begun.elapsed() < longest {
             runtime::sleep(TICK_MIN).await;
         }
         let _ = told.send(());
@@ -515,10 +520,8 @@ impl Control {
         let mut views = self.views.borrow_mut();
         let new = Arc::new(views.of(&membership, &mut self.placements.borrow_mut()));
         let old = self.view.replace(Arc::clone(&new));
-        let mut contacts = self.contacts.borrow_mut();
-        let members = new.nodes().map(|(_, node)| &*node.peer_address);
-        let members: BTreeSet<&str> = members.collect();
-        contacts.retain(|address| members.contains(address));
+        self.gossip.follow(&new);
+        self.report_calls.follow(&new);
         log::changes(&old, &new);
         self.cores.borrow_mut().replaced();
         for watcher in self.watchers.borrow().iter().filter_map(Weak::upgrade) {

@@ -4,19 +4,22 @@
 //! minority of them. Redis listings use that to go on without slow nodes.
 
 use std::cell::RefCell;
+use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Core;
 use super::other_cores::ConnectionState;
-use super::peer_links::{address_of, keys_of};
+use super::peer_links::address_of;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Request};
+use crate::clock::NodeHash;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
-use crate::hash::PartitionId;
-use crate::peers::keys;
+use crate::hash::{CoreCount, PartitionId};
+use crate::peers::calls::Call;
+use crate::peers::{KEYS_PATH, KEYS_RECEIVER, keys};
 use crate::runtime::{self, Alarm};
 
 /// The least time that the last nodes get after the others have answered.
@@ -119,12 +122,12 @@ impl Core {
             return;
         };
         gathered.open.borrow_mut().push(ix);
-        let (id, address, gathered) = (node.id.to_string(), address_of(node), Rc::clone(gathered));
-        let (dialing, mut request) = (self.bulk_dialing.clone(), request.clone());
+        let (id, gathered, mut request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
+        let call = self.listing_calls.begin(&address_of(node));
         request.format = keys::Format::of_protocol(view.protocol());
         let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
         runtime::spawn(async move {
-            match keys_of(dialing, address, receiver, &request).await {
+            match keys_of(call, receiver, &request).await {
                 Some(scan) => gathered.scans.borrow_mut().push(scan),
                 None => gathered.silent.borrow_mut().push(id),
             }
@@ -132,6 +135,19 @@ impl Core {
             gathered.answered.ring();
         });
     }
+}
+
+/// The keys of one node; `None` when it does not answer. With `receiver`, no other node answers
+/// in its place.
+async fn keys_of(mut call: Call, receiver: Option<NodeHash>, request: &Request) -> Option<KeyScan> {
+    let receiver = receiver.map_or_else(String::new, |hash| format!("{KEYS_RECEIVER}{hash}&"));
+    let target = format!("{KEYS_PATH}?{receiver}{}", request.query());
+    let body = match call.send("GET", &target, &[]).await {
+        // Another node has answered, so the client now tries the peer's other address.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => call.send("GET", &target, &[]).await,
+        answered => answered,
+    };
+    request.found_elsewhere(&body.ok()?).ok()
 }
 
 /// How many nodes a listing can do without: none while owners change or a node copies its data.

@@ -10,7 +10,6 @@
 //! | [`jobs`] | runs their requests of several steps |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
-//! | [`peer_calls`] | other requests to them |
 //! | [`pubsub`] | takes published messages to subscribers |
 //! | [`tracking`] | polls all nodes for changes to keys that clients cache |
 //! | [`peer_service`] | serves other nodes |
@@ -46,7 +45,6 @@ mod listing;
 pub mod memory_limit;
 mod meter;
 mod other_cores;
-mod peer_calls;
 pub mod peer_links;
 pub mod peer_service;
 mod prefetch;
@@ -83,6 +81,7 @@ use crate::cluster::membership::Checkpoint;
 use crate::cluster::{Coordinator, NodeIx, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::{CoreCount, CoreId};
+use crate::peers::calls::PeerCalls;
 use crate::peers::client::Dialing;
 use crate::runtime::{self, Aborter, Alarm, Deadlines, Listener, Receiver, Timeouts};
 use crate::server::connection::Shared;
@@ -106,6 +105,9 @@ use tracking::Polling;
 
 /// Hints, repair and listings may take so many times as long as requests of clients.
 const BULK_TIMEOUTS: u32 = 5;
+
+/// How many idle connections to each node are kept for calls.
+const IDLE_CALLS_MAX: usize = 2;
 
 /// A TLS handshake with a peer may take this long, even if requests may not. It waits for its turn
 /// there; nodes under load that gave up early would begin again and again, and lose each other.
@@ -173,6 +175,10 @@ pub struct Core {
     dialing: Dialing,
     /// With the timeouts of bulk requests.
     bulk_dialing: Dialing,
+    calls: PeerCalls,
+    bulk_calls: PeerCalls,
+    /// Keeps no connections: a new one tells sooner that a machine is gone.
+    listing_calls: PeerCalls,
     peers: Rc<Shared<NoFormat>>,
     peer_connections: Rc<Deadlines>,
     /// Apart, so that clients cannot keep peers out.
@@ -208,16 +214,9 @@ impl Core {
         let handshakes_max = settings.handshakes.div_ceil(cores.get());
         let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, &security);
         let dialing = dialing(timeout, timeout, &security);
-        let dialings = [&dialing, &bulk_dialing];
-        let pubsub = PubSub::new(
-            (id, cores),
-            &view,
-            settings,
-            dialings,
-            &client_budget,
-            &counters,
-        );
-        let polling = Polling::new(&node, &view, &dialing, &client_budget, &counters);
+        let steering = Some(peer_links::steering(id, cores));
+        let pubsub = PubSub::new((id, cores), &view, settings, &client_budget, &counters);
+        let polling = Polling::new(&node, &view, &client_budget, &counters);
         (cluster.local_mut().shard_mut()).log_changes(&node.change_logs[id.index()]);
         let slot_map = node.cluster_port.as_ref();
         let slot_map = slot_map.map(|own| {
@@ -269,6 +268,9 @@ impl Core {
 
             peer_links: PeerLinks::default(),
             dirty: Cell::default(),
+            calls: PeerCalls::new(&dialing, steering, IDLE_CALLS_MAX),
+            bulk_calls: PeerCalls::new(&bulk_dialing, steering, IDLE_CALLS_MAX),
+            listing_calls: PeerCalls::new(&bulk_dialing, None, 0),
             dialing,
             bulk_dialing,
             peers: Shared::new(
@@ -438,6 +440,9 @@ impl Core {
             .borrow_mut()
             .set_view(Arc::clone(&view), self.now());
         self.peer_links.follow(self, &view);
+        for calls in [&self.calls, &self.bulk_calls, &self.listing_calls] {
+            calls.follow(&view);
+        }
         self.follow_subscribers(&view);
         if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port)
             && !view.differs_only_in_marks(&old)

@@ -2,23 +2,25 @@
 //!
 //! For each node and [`Lane`] there is one task, which takes the next frame from the coordinator,
 //! sends it, and hands back the answer or the failure. It owns its connection; nothing else waits for
-//! it. It ends when the node leaves.
+//! it. It ends when the node leaves. Other requests borrow a connection from [`PeerCalls`].
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use super::Core;
-use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
+use crate::hash::{CoreCount, CoreId};
 use crate::peers::address::PeerAddress;
-use crate::peers::client::{Client, Dialing};
-use crate::peers::{KEYS_PATH, KEYS_RECEIVER, OPERATIONS_PATH, RECEIVER, SENDER};
+use crate::peers::calls::PeerCalls;
+use crate::peers::client::Client;
+use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
 use crate::runtime::{self, Steering};
 use crate::telemetry::work::Work;
 
@@ -102,13 +104,17 @@ pub fn address_of(node: &Node) -> PeerAddress {
     }
 }
 
+/// Leads to the core of the other node that has the same number.
+pub(super) fn steering(core: CoreId, cores: CoreCount) -> Steering {
+    Steering {
+        listener: core.index() as u16,
+        listeners: cores.get() as u16,
+    }
+}
+
 /// Carries the frames of one lane to one node.
 async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, state: Rc<PeerLink>) {
     let (own, cores) = (core.id.index() as u16, core.cores.get() as u16);
-    let steering = Steering {
-        listener: own,
-        listeners: cores,
-    };
     let me = core.view().process();
     let target = format!("{OPERATIONS_PATH}{own}/{cores}?{RECEIVER}{hash}&{SENDER}{me}");
     let dialing = match lane {
@@ -116,7 +122,7 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
         Lane::Bulk => core.bulk_dialing.clone(),
     };
     let address = state.address.borrow().clone();
-    let mut client = Client::new(dialing, address, Some(steering));
+    let mut client = Client::new(dialing, address, Some(steering(core.id, core.cores)));
     loop {
         let next = poll_fn(|context| {
             if state.gone.get() {
@@ -171,22 +177,25 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
     }
 }
 
-/// The keys of one node; `None` when it does not answer. With `receiver`, no other node answers
-/// in its place.
-pub async fn keys_of(
-    dialing: Dialing,
-    address: PeerAddress,
-    receiver: Option<NodeHash>,
-    request: &scan::Request,
-) -> Option<KeyScan> {
-    let mut client = Client::new(dialing, address, None);
-    let receiver = receiver.map_or_else(String::new, |hash| format!("{KEYS_RECEIVER}{hash}&"));
-    let target = format!("{KEYS_PATH}?{receiver}{}", request.query());
-    let head = client.head("GET", &target, 0);
-    let body = match client.exchange(head.clone()).await {
-        // Another node has answered, so the client now tries the peer's other address.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => client.exchange(head).await,
-        answered => answered,
-    };
-    request.found_elsewhere(&body.ok()?).ok()
+impl Core {
+    /// Posts `body` to `path`, and returns the body of the answer. The node may get it twice.
+    pub(super) async fn post(
+        &self,
+        calls: &PeerCalls,
+        node: NodeIx,
+        path: &str,
+        body: &[u8],
+    ) -> io::Result<Vec<u8>> {
+        // An idle core would not time the request out.
+        self.note_activity();
+        let view = self.view();
+        let peer = view.node(node).ok_or(io::ErrorKind::NotFound)?;
+        let target = format!("{path}?{RECEIVER}{}&{SENDER}{}", peer.hash, view.process());
+        let mut call = calls.begin(&address_of(peer));
+        // Held for the whole call, it could be left to this core to free.
+        drop(view);
+        let answer = call.send("POST", &target, body).await;
+        call.end();
+        answer
+    }
 }

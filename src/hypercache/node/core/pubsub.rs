@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use super::Core;
 use super::other_cores::{ConnectionState, Credits};
-use super::peer_calls::PeerCalls;
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::redis::messaging::Broker;
 use crate::cluster::membership::State;
@@ -26,7 +25,6 @@ use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::node::messages::Task;
-use crate::peers::client::Dialing;
 use crate::peers::{MESSAGES_PATH, SUBSCRIPTIONS_PATH};
 use crate::runtime::{self, oneshot};
 use crate::settings::Settings;
@@ -80,8 +78,6 @@ pub(super) struct PubSub {
     sending: RefCell<HashSet<NodeIx>>,
     /// Publishers that wait for other nodes.
     waiting: RefCell<Vec<Waker>>,
-    frames: PeerCalls,
-    questions: PeerCalls,
     was_fenced: Cell<bool>,
 }
 
@@ -90,7 +86,6 @@ impl PubSub {
         (core, cores): (CoreId, CoreCount),
         view: &View,
         settings: &Settings,
-        [dialing, bulk_dialing]: [&Dialing; 2],
         budget: &Rc<CoreBudget>,
         counters: &Arc<CoreCounters>,
     ) -> Self {
@@ -110,8 +105,6 @@ impl PubSub {
             log_budget: RefCell::new(ConnectionBudget::new(Rc::clone(budget))),
             sending: RefCell::default(),
             waiting: RefCell::default(),
-            frames: PeerCalls::new(bulk_dialing),
-            questions: PeerCalls::new(dialing),
             was_fenced: Cell::new(false),
         }
     }
@@ -139,8 +132,6 @@ impl Core {
         let processes = peers(view).map(|(ix, node)| (ix, node.process));
         (pubsub.broadcast.borrow_mut()).follow(processes, self.uptime_ms());
         (pubsub.streams.borrow_mut()).retain(|process| view.knows(process));
-        pubsub.frames.follow(view);
-        pubsub.questions.follow(view);
         if !pubsub.was_fenced.replace(view.fenced()) && view.fenced() {
             // The other nodes could report the loss only once they reach this one again.
             pubsub.broker.disconnect(Duration::MAX);
@@ -210,7 +201,8 @@ impl Core {
         let Some((ticket, frame)) = polled else {
             return false;
         };
-        let answer = pubsub.frames.post(self, node, MESSAGES_PATH, &frame).await;
+        let calls = &self.bulk_calls;
+        let answer = self.post(calls, node, MESSAGES_PATH, &frame).await;
         drop(frame);
         let counts = answer.ok().and_then(|it| Counts::decode(&it).ok());
         match &counts {
@@ -239,8 +231,7 @@ impl Core {
             let (core, body) = (Rc::clone(self), Rc::clone(&body));
             let (reply, answer) = oneshot::channel();
             runtime::spawn(async move {
-                let calls = &core.pubsub.questions;
-                let _ = reply.send(calls.post(&core, node, SUBSCRIPTIONS_PATH, &body).await);
+                let _ = reply.send(core.post(&core.calls, node, SUBSCRIPTIONS_PATH, &body).await);
             });
             answer
         };

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Core;
-use super::peer_calls::PeerCalls;
 use crate::budget::CoreBudget;
 use crate::clients::redis::messaging::{Home, Invalidator};
 use crate::cluster::pubsub::KNOWS_MESSAGING;
@@ -16,7 +15,6 @@ use crate::cluster::tracking::{Changes, POLL_MS, Poll};
 use crate::cluster::{NodeIx, View};
 use crate::node::LocalNode;
 use crate::peers::CHANGES_PATH;
-use crate::peers::client::Dialing;
 use crate::runtime;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::work::Work;
@@ -36,14 +34,12 @@ pub(super) struct Polling {
     /// Since when the task runs.
     began: Cell<Option<Instant>>,
     in_flight: RefCell<HashSet<NodeIx>>,
-    calls: PeerCalls,
 }
 
 impl Polling {
     pub(super) fn new(
         node: &LocalNode,
         view: &View,
-        dialing: &Dialing,
         budget: &Rc<CoreBudget>,
         counters: &Arc<CoreCounters>,
     ) -> Self {
@@ -57,7 +53,6 @@ impl Polling {
             invalidator: Rc::new(Invalidator::new(home, bytes_max, budget, counters)),
             began: Cell::new(None),
             in_flight: RefCell::default(),
-            calls: PeerCalls::new(dialing),
         }
     }
 }
@@ -92,7 +87,6 @@ impl Core {
         let piece = self.meter.begin_lightly(Work::Housekeeping);
         let has_clients = polling.invalidator.tick(&view, now_ms);
         self.meter.end(piece);
-        polling.calls.follow(&view);
         for (node, peer) in view.nodes().filter(|(node, _)| *node != view.me()) {
             // An older release is never asked, and so counts as silent.
             if peer.protocol >= KNOWS_MESSAGING
@@ -108,7 +102,7 @@ impl Core {
 
     async fn send_poll(self: Rc<Self>, node: NodeIx, poll: Poll) {
         let (polling, body) = (&self.polling, poll.cursor.encode());
-        let answer = polling.calls.post(&self, node, CHANGES_PATH, &body).await;
+        let answer = self.post(&self.calls, node, CHANGES_PATH, &body).await;
         match answer.ok().and_then(|bytes| Changes::decode(&bytes).ok()) {
             Some(changes) => {
                 let piece = self.meter.begin_lightly(Work::PeerAnswers);
