@@ -63,6 +63,9 @@ pub const CONNECTIONS_MAX: usize = 256;
 /// What their requests and responses may take together while in flight.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
 
+/// How many status requests may be in progress. Each may wait for a member that hangs.
+const STATUS_REQUESTS_MAX: usize = 8;
+
 /// Between two heartbeat events.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -83,7 +86,8 @@ struct Admin {
     control: Rc<Control>,
     sources: Arc<Sources>,
     cores: Cores,
-    members: status::Collector,
+    /// Each status request in progress holds a reference.
+    status_permit: Rc<()>,
     reports: reports::Collector,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
@@ -101,7 +105,7 @@ pub async fn run(
     let buffers = CoreBudget::new(Budget::new(BUFFER_BYTES_MAX));
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
-        members: status::Collector::default(),
+        status_permit: Rc::default(),
         reports: reports::Collector::default(),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
@@ -234,24 +238,25 @@ impl Admin {
         )
     }
 
-    /// This node's part of `/cluster/stats` or `/cluster/debug`.
+    /// This node's part of `/cluster/status`, `/cluster/stats` or `/cluster/debug`.
     async fn report(&self, topic: Topic) -> Option<Value> {
         let node = &self.node.settings.node_id;
         Some(match topic {
+            Topic::Figures => json!(Figures::of(&self.node, self.is_draining())),
             Topic::Stats => {
                 let snapshot = self.snapshot();
                 json!({
-                                    "node": node,
-                                    "stats": self.core_stats(&snapshot),
-                                    "metrics": DistMetrics(&snapshot),
-                                    "rebalance": self.rebalance(),
-                "usage": self.usage(),
-                                })
+                    "node": node,
+                    "stats": self.core_stats(&snapshot),
+                    "metrics": DistMetrics(&snapshot),
+                    "rebalance": self.rebalance(),
+                    "usage": self.usage(),
+                })
             }
             Topic::Debug => json!({
                 "node": node,
                 "usage": self.top().await.ok()?,
-            "slow_requests": stats::slow_requests(&self.node.counters),
+                "slow_requests": stats::slow_requests(&self.node.counters),
             }),
         })
     }
@@ -396,12 +401,15 @@ impl Admin {
     }
 
     async fn status(&self) -> Result<Value, ApiError> {
-        let (view, own) = (
-            self.control.view(),
-            Figures::of(&self.node, self.is_draining()),
-        );
-        let status = self.members.status(&view, own, self.control.report_calls());
-        Ok(json!(status.await?))
+        let permit = Rc::clone(&self.status_permit);
+        if Rc::strong_count(&permit) > STATUS_REQUESTS_MAX + 1 {
+            return Err(ApiError::unavailable(
+                "too many status requests are in progress; try again",
+            ));
+        }
+        let own_id = &self.node.settings.node_id;
+        let all = self.reports.collect(&self.control, own_id, Topic::Figures);
+        Ok(json!(status::Status::of(&all.await)?))
     }
 
     /// Clears everything, or one namespace.

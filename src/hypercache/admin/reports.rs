@@ -1,9 +1,10 @@
-//! `/cluster/stats` and `/cluster/debug`: a report of every member, which this node collects over
-//! the peer port. The dashboard polls them.
+//! `/cluster/status`, `/cluster/stats` and `/cluster/debug`: a report of every member, which this
+//! node collects over the peer port.
 //!
-//! A member has at most one request in flight for each topic, however many people watch, over a
-//! connection that is kept. A response waits [`WAIT_MAX`] for it. The request then goes on, and a
-//! later response carries its result, so a slow member shows with a delay and holds nobody up.
+//! A member has at most one request in flight for each topic, however many people watch. The
+//! dashboard polls, so its responses wait only [`WAIT_MAX`]. The request then goes on, and a later
+//! response carries its result, so a slow member shows with a delay and holds nobody up.
+//! `/cluster/status` is asked once, so it asks anew and waits until each request has ended.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -14,9 +15,11 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::status::partitions_without_quorum;
+use crate::cluster::View;
 use crate::cluster::membership::{Stage, State};
 use crate::cluster::view::Node;
+use crate::commands::Consistency;
+use crate::hash::PartitionId;
 use crate::node::control::Control;
 use crate::node::core::peer_links::address_of;
 use crate::node::figures::{KNOWS_FIGURES, Topic};
@@ -78,17 +81,17 @@ impl Collector {
             }
             let mut sources = self.sources.borrow_mut();
             let source = sources.entry((Arc::clone(&node.id), topic)).or_default();
-            source.refresh(control, node, is_own, topic);
-            Ok(Rc::clone(source))
+            let asked_at = source.refresh(control, node, is_own, topic);
+            Ok((Rc::clone(source), asked_at))
         });
         // All are asked before any is waited for.
         let sources = Vec::from_iter(sources);
-        for source in sources.iter().flatten() {
-            source.answered().await;
+        for (source, asked_at) in sources.iter().flatten() {
+            source.answered(*asked_at, topic).await;
         }
         let members = members.iter().zip(&sources).map(|(node, source)| {
             let (reporting, report) = match source {
-                Ok(source) => source.latest(),
+                Ok((source, asked_at)) => source.latest(*asked_at),
                 Err(reason) => (*reason, Value::Null),
             };
             let mut member = json!({
@@ -118,13 +121,17 @@ impl Collector {
 }
 
 impl Source {
-    /// Asks for a report, unless a request is in flight or has only just been made.
-    fn refresh(self: &Rc<Self>, control: &Rc<Control>, node: &Node, is_own: bool, topic: Topic) {
-        let is_recent = |at: Instant| at.elapsed() < INTERVAL_MIN;
-        if self.waiting.borrow().is_some() || self.asked_at.get().is_some_and(is_recent) {
-            return;
+    /// Asks for a report, unless a request is in flight or has only just been made. Returns when
+    /// the request was made.
+    fn refresh(self: &Rc<Self>, control: &Rc<Control>, node: &Node, is_own: bool, topic: Topic) -> Instant {
+        let is_recent = |at: Instant| topic != Topic::Figures && at.elapsed() < INTERVAL_MIN;
+        if let Some(at) = self.asked_at.get()
+            && (self.waiting.borrow().is_some() || is_recent(at))
+        {
+            return at;
         }
-        self.asked_at.set(Some(Instant::now()));
+        let now = Instant::now();
+        self.asked_at.set(Some(now));
         self.waiting.replace(Some(Vec::new()));
         let (source, control, node) = (Rc::clone(self), Rc::clone(control), node.clone());
         runtime::spawn(async move {
@@ -137,25 +144,28 @@ impl Source {
             }
             source.waiting.take();
         });
+        now
     }
 
-    /// Waits for the request in flight, unless it is overdue.
-    async fn answered(&self) {
-        let waited = self.asked_at.get().map_or(WAIT_MAX, |at| at.elapsed());
+    /// Waits for the request of `asked_at`, unless it is overdue.
+    async fn answered(&self, asked_at: Instant, topic: Topic) {
+        let left = (topic != Topic::Figures).then(|| WAIT_MAX.saturating_sub(asked_at.elapsed()));
+        // Another response may have asked again while this one waited for other members.
+        let is_awaited = self.asked_at.get() == Some(asked_at) && left != Some(Duration::ZERO);
         let (sender, done) = oneshot::channel();
-        match (&mut *self.waiting.borrow_mut(), waited < WAIT_MAX) {
-            (Some(waiting), true) => waiting.push(sender),
+        match &mut *self.waiting.borrow_mut() {
+            Some(waiting) if is_awaited => waiting.push(sender),
             _ => return,
         }
-        runtime::timeout(WAIT_MAX - waited, done).await;
+        match left {
+            Some(left) => drop(runtime::timeout(left, done).await),
+            None => drop(done.await),
+        }
     }
 
-    fn latest(&self) -> (Reporting, Value) {
+    fn latest(&self, asked_at: Instant) -> (Reporting, Value) {
         match &*self.report.borrow() {
-            // Another response may have asked again while this one waited for other members.
-            Some((at, report)) if Some(*at) >= self.asked_at.get() || at.elapsed() < WAIT_MAX => {
-                (Reporting::Current, report.clone())
-            }
+            Some((at, report)) if *at >= asked_at => (Reporting::Current, report.clone()),
             Some((at, report)) if at.elapsed() < AGE_MAX => (Reporting::Late, report.clone()),
             _ => (Reporting::Silent, Value::Null),
         }
@@ -172,4 +182,16 @@ async fn ask_peer(control: &Control, node: &Node, topic: Topic) -> Option<Value>
     }
     call.end();
     report
+}
+
+fn partitions_without_quorum(view: &View) -> usize {
+    let partitions = PartitionId::all();
+    partitions.filter(|&one| !has_quorum(view, one)).count()
+}
+
+fn has_quorum(view: &View, partition: PartitionId) -> bool {
+    let owners = view.owners(partition);
+    let nodes = owners.iter().filter_map(|&owner| view.node(owner));
+    nodes.filter(|node| node.state != State::Dead).count()
+        >= Consistency::Quorum.needed(owners.len())
 }

@@ -10,9 +10,11 @@ use crate::telemetry::latency::{Operation, Via};
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes tell their figures.
 pub const KNOWS_FIGURES: u8 = 8;
 
-/// A report that a node makes for the dashboard, on its control thread.
+/// A report that a node makes for any member that asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Topic {
+    /// Its [`Figures`]. The other reports are for the dashboard, and need the control thread.
+    Figures,
     /// Counters, which the read scope may see.
     Stats,
     /// Keys, clients and slow requests, which only the admin scope may see.
@@ -20,11 +22,12 @@ pub enum Topic {
 }
 
 impl Topic {
-    pub const ALL: [Self; 2] = [Self::Stats, Self::Debug];
+    pub const ALL: [Self; 3] = [Self::Figures, Self::Stats, Self::Debug];
 
     /// Where peers ask for it.
     pub fn path(self) -> &'static str {
         match self {
+            Self::Figures => "/peer/v1/figures",
             Self::Stats => "/peer/v1/reports/stats",
             Self::Debug => "/peer/v1/reports/debug",
         }

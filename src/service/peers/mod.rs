@@ -58,7 +58,6 @@ pub const KEYS_PARAMETERS: &[&str] = &[
 /// The same as [`RECEIVER`] for a listing, where `to` is a partition. Nodes before protocol 8 reject it.
 pub const KEYS_RECEIVER: &str = "receiver=";
 
-pub const FIGURES_PATH: &str = "/peer/v1/figures";
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";
 pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";
 pub const CHANGES_PATH: &str = "/peer/v1/changes";

@@ -86,7 +86,6 @@ pub enum PeerRoute {
     Frame(Option<(CoreId, CoreCount)>),
     Membership,
     Keys,
-    Figures,
     Messages,
     Subscriptions,
     Changes,
@@ -252,7 +251,7 @@ impl PeerService {
                 self.respond(pipeline, request.form, |writer| writer.health(unready));
                 return Ok(None);
             }
-            PeerRoute::Figures => {
+            PeerRoute::Report(Topic::Figures) => {
                 let figures = Figures::of(&self.core.node, self.core.is_draining());
                 self.respond(pipeline, request.form, |writer| {
                     writer.json(Status::Ok, &figures)
@@ -490,7 +489,6 @@ impl HttpService for PeerService {
             (Method::Post, _) if path == CHANGES_PATH.as_bytes() => PeerRoute::Changes,
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
             (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
-            (Method::Get, _) if path == crate::peers::FIGURES_PATH.as_bytes() => PeerRoute::Figures,
             (Method::Get, _) => {
                 let mut topics = Topic::ALL.into_iter();
                 let topic = topics.find(|topic| path == topic.path().as_bytes());
