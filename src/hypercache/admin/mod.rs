@@ -17,6 +17,7 @@ pub mod routes;
 mod stats;
 pub mod status;
 mod usage;
+pub mod verdict;
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -56,6 +57,7 @@ use cluster::{DistMetrics, Pace};
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
 use stats::{Config, Stats};
+use verdict::Verdict;
 
 /// How many management connections may be open.
 pub const CONNECTIONS_MAX: usize = 256;
@@ -247,6 +249,7 @@ impl Admin {
                 let snapshot = self.snapshot();
                 json!({
                     "node": node,
+                    "unready": self.node.readiness.unready(self.is_draining()),
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),
@@ -262,13 +265,16 @@ impl Admin {
     }
 
     /// The reports of all members, and the caller's scopes: the page asks only for what it may see.
-    async fn all_reports(&self, topic: Topic, session: &Session) -> Value {
+    async fn all_reports(&self, topic: Topic, session: &Session) -> Result<Value, ApiError> {
         let scopes = session.caller().identity().map(|caller| caller.scopes);
         let scopes = scopes.iter().flat_map(|it| it.iter()).map(Scope::name);
         let own_id = &self.node.settings.node_id;
         let mut all = self.reports.collect(&self.control, own_id, topic).await;
         all["scopes"] = scopes.collect();
-        all
+        if topic == Topic::Stats {
+            all["verdict"] = json!(Verdict::of(&status::Status::of(&all)?));
+        }
+        Ok(all)
     }
 
     async fn inspect(&self, request: &inspector::Request) -> Result<Value, ApiError> {
@@ -474,7 +480,7 @@ impl Service for Admin {
         let body = match job {
             Job::Clear(namespace) => self.clear(namespace).await,
             Job::Status => self.status().await,
-            Job::Reports(topic) => Ok(self.all_reports(topic, &state.session).await),
+            Job::Reports(topic) => self.all_reports(topic, &state.session).await,
             Job::Inspect(request) => self.inspect(&request).await,
             Job::HotKeys => self.cores.hot_keys().await,
             Job::Top => self.top().await,

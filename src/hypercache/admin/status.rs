@@ -14,6 +14,7 @@ pub struct Status {
     pub replication: usize,
     pub joining: bool,
     pub fenced: bool,
+    pub majority_lost: bool,
     pub rebalancing: bool,
     /// Partitions with too many dead owners for a quorum.
     pub partitions_without_quorum: usize,
@@ -33,8 +34,22 @@ pub struct Member {
     pub figures: Option<Figures>,
 }
 
+impl Member {
+    /// Its state in one word; `alive` if all is well.
+    pub fn condition(&self) -> &str {
+        match self.figures.as_ref().and_then(|it| it.unready.as_deref()) {
+            _ if self.state != "alive" => &self.state,
+            _ if self.silent => "silent",
+            _ if self.draining => "draining",
+            Some(why) => why,
+            None => "alive",
+        }
+    }
+}
+
 impl Status {
-    /// Reads what the [collector](super::reports::Collector) returns.
+    /// Reads what the [collector](super::reports::Collector) returns. Of the figures, a report for
+    /// the dashboard has only those that the verdict needs.
     pub(super) fn of(collected: &Value) -> Result<Self, ApiError> {
         let unreadable = |_| ApiError::internal("the reports could not be read");
         let mut status = Self::deserialize(collected).map_err(unreadable)?;
@@ -43,6 +58,12 @@ impl Status {
             member.silent = matches!(entry["reporting"].as_str(), Some("late" | "silent"));
             let figures = Figures::deserialize(&entry["report"]).ok();
             member.figures = figures.filter(|_| !member.silent);
+            // Release 0.3.0 has no `unready` in its reports for the dashboard.
+            if let Some(figures) = &mut member.figures
+                && entry["report"]["stats"]["bootstrapping"] == true
+            {
+                figures.unready.get_or_insert_with(|| "bootstrapping".into());
+            }
         }
         Ok(status)
     }

@@ -14,6 +14,7 @@ use super::local::{self, Listener};
 use super::output::{self, printable};
 use super::server::Server;
 use crate::admin::status::{Member, Status};
+use crate::admin::verdict::{Cause, Health, Verdict};
 use crate::node::figures::Figures;
 
 /// Between the two readings that give the rate of requests.
@@ -32,37 +33,19 @@ const HEADINGS: [&str; 10] = [
     "P99",
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Healthy,
-    /// It serves clients, but with less than its full redundancy.
-    Degraded,
-    /// The node that was asked cannot serve quorum requests for all keys.
-    Unavailable,
-}
-
-impl Verdict {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Unavailable => "unavailable",
-        }
-    }
-}
-
 pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     let access = Access::of(&options.connection)?;
     let server = local::server(options.url(), Listener::Management, &access)?;
     let before = ask(&server)?;
     thread::sleep(SAMPLE_INTERVAL);
     let status = ask(&server)?;
-    let (verdict, problems) = judge(&status);
+    let verdict = Verdict::of(&status);
+    let (word, problems) = (word(verdict.health), problems(&status, &verdict));
     let rates = status.members.iter().map(|member| rate(&before, member));
     let members: Vec<(&Member, Option<f64>)> = status.members.iter().zip(rates).collect();
     let printed = if json {
         output::json(&json!({
-            "verdict": verdict.name(),
+            "verdict": word,
             "problems": problems,
             "node": status.node,
             "replication": status.replication,
@@ -77,14 +60,13 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             .into_iter()
             .chain(members.iter().map(row));
         output::line(&format!(
-            "{}: {reason}\n\n{}",
-            verdict.name(),
+            "{word}: {reason}\n\n{}",
             output::table(&Vec::from_iter(rows))
         ))
     };
     match printed {
         // `status | head -1` must not pass for healthy.
-        Ok(()) | Err(Failure::OutputClosed) => Ok(Answer::of(verdict == Verdict::Healthy)),
+        Ok(()) | Err(Failure::OutputClosed) => Ok(Answer::of(verdict.health == Health::Healthy)),
         Err(failure) => Err(failure),
     }
 }
@@ -146,40 +128,27 @@ fn ask_earlier_release(server: &Server) -> Result<Status, Failure> {
     })
 }
 
-/// A member's state in one word; `alive` if all is well.
-fn state(member: &Member) -> &str {
-    let unready = member
-        .figures
-        .as_ref()
-        .and_then(|figures| figures.unready.as_deref());
-    match unready {
-        _ if member.state != "alive" => &member.state,
-        _ if member.silent => "silent",
-        _ if member.draining => "draining",
-        Some(why) => why,
-        None => "alive",
+fn word(health: Health) -> &'static str {
+    match health {
+        Health::Healthy => "healthy",
+        Health::Rebalancing | Health::Draining | Health::Degraded => "degraded",
+        Health::Joining | Health::Critical => "unavailable",
     }
 }
 
-fn judge(status: &Status) -> (Verdict, Vec<String>) {
-    let unwell = status
-        .members
-        .iter()
-        .filter(|member| state(member) != "alive");
-    let mut problems =
-        Vec::from_iter(unwell.map(|member| format!("{} is {}", member.id, state(member))));
-    if status.rebalancing {
-        problems.push("partitions are moving to new owners".into());
-    }
-    let blocking = match status.partitions_without_quorum {
-        _ if status.joining => format!("{} has not joined a cluster yet", status.node),
-        _ if status.fenced => format!("{} cannot reach a majority of the cluster", status.node),
-        0 if problems.is_empty() => return (Verdict::Healthy, problems),
-        0 => return (Verdict::Degraded, problems),
-        partitions => format!("{partitions} partitions have no quorum"),
-    };
-    problems.insert(0, blocking);
-    (Verdict::Unavailable, problems)
+fn problems(status: &Status, verdict: &Verdict<'_>) -> Vec<String> {
+    let (node, partitions) = (&status.node, status.partitions_without_quorum);
+    let mut reasons = Vec::from_iter(&verdict.reasons);
+    // The critical reasons come first and mostly have one origin, so one of them is enough.
+    reasons.dedup_by(|next, _| next.health == Health::Critical);
+    let words = reasons.iter().map(|reason| match reason.cause {
+        Cause::Joining => format!("{node} has not joined a cluster yet"),
+        Cause::Fenced | Cause::MajorityLost => format!("{node} cannot reach a majority of the cluster"),
+        Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
+        Cause::Member { id, condition } => format!("{id} is {condition}"),
+        Cause::Rebalancing => "partitions are moving to new owners".to_owned(),
+    });
+    words.collect()
 }
 
 fn summary(status: &Status) -> String {
@@ -210,7 +179,7 @@ fn member_json(&(member, rate): &(&Member, Option<f64>)) -> Value {
         "id": member.id,
         "zone": Some(&member.zone).filter(|zone| !zone.is_empty()),
         "version": figures.map(|figures| &figures.version),
-        "state": state(member),
+        "state": member.condition(),
         "memory_bytes": figures.map(|figures| figures.memory_bytes),
         "memory_limit_bytes": figures.map(|figures| figures.memory_limit_bytes),
         "items": figures.map(|figures| figures.items),
@@ -236,7 +205,7 @@ fn row(&(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
         Some(member.id.clone()),
         Some(member.zone.clone()).filter(|zone| !zone.is_empty()),
         figures.map(|figures| figures.version.clone()),
-        Some(state(member).to_owned()),
+        Some(member.condition().to_owned()),
         figures.map(memory),
         figures.map(|figures| HumanCount(figures.items).to_string()),
         rate.map(|rate| HumanCount(rate.round() as u64).to_string()),

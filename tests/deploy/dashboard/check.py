@@ -286,6 +286,8 @@ def bears_with_bad_answers(browser, url):
     def renamed(route):
         cluster = route.fetch().json()
         cluster["members"][1] |= {"id": MARKUP, "zone": "<b>zone</b>", "state": "suspect"}
+        reason = {"cause": "member", "health": "degraded", "id": MARKUP, "condition": "suspect"}
+        cluster["verdict"] = {"health": "degraded", "reasons": [reason]}
         route.fulfill(json=cluster)
 
     def with_odd_keys(route):
@@ -311,6 +313,8 @@ def bears_with_bad_answers(browser, url):
         page.route("**/cluster/debug", lambda route: route.fulfill(status=503, json={"error": "too busy"}))
         expect(region(page, "Hot keys")).to_contain_text("Not available: too busy.")
         expect(page.locator("#fresh")).to_have_text("Live")
+        page.route("**/cluster/stats", lambda route: route.fulfill(json=route.fetch().json() | {"verdict": None}))
+        expect(page.locator("#reasons")).to_contain_text("runs an earlier release")
         page.route("**/cluster/stats", lambda route: route.fulfill(body="{"))
         expect(page.locator("#reasons")).to_contain_text("the response is not JSON")
         page.unroute("**/cluster/stats")

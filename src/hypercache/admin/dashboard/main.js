@@ -91,8 +91,10 @@ function draw() {
 async function pollStats(mine) {
   for (let failures = 0; mine === run;) {
     /** @type {Cluster<StatsReport> | Failure} */
-    const cluster = await get("cluster/stats");
+    let cluster = await get("cluster/stats");
     if (mine !== run) return;
+    // Behind a load balancer, a node of release 0.3.0 may answer.
+    if (!(cluster instanceof Failure || cluster.verdict)) cluster = new Failure(404, "no verdict");
     const isFirst = !model.cluster;
     if (cluster instanceof Failure) {
       problem = cluster;

@@ -20,7 +20,13 @@ interface Cluster<R> {
   partitions_without_quorum: number;
   scopes: string[];
   members: Member<R>[];
+  /** Only in `/cluster/stats`. */
+  verdict: { health: Health; reasons: NodeReason[] };
 }
+
+type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
+/** `id` and `condition` are there if the cause is a member. */
+type NodeReason = { cause: string; health: Health; id?: string; condition?: string };
 
 interface Member<R = StatsReport> {
   id: string;

@@ -1,15 +1,20 @@
 // The state of the cluster in one word, and the reasons for it.
 //
-// Critical means that requests are failing now. A cluster that serves with fewer replicas than it
-// should is degraded, and so is one that has only just had failures.
+// The node judges the cluster and its members (verdict.rs). The page puts that into words, and adds
+// what it sees in the figures and their history: memory that runs short, and recent failures.
 
-import { bytes, count, duration, isKnown, list, plural } from "./format.js";
+import { byName, bytes, count, duration, isKnown, list, plural } from "./format.js";
 import { RATE_SECONDS, TREND_SECONDS, sum } from "./model.js";
 
 /** @typedef {import("./model.js").Model} Model */
 /** @typedef {(key: string, level: Level, text: string, ...runbooks: string[]) => void} Because */
 
 const LEVELS = ["ok", "info", "warn", "bad"];
+/** @type {Record<Health, [string, Level]>} */
+const HEALTH = {
+  healthy: ["Healthy", "ok"], rebalancing: ["Rebalancing", "info"], draining: ["Draining", "info"],
+  joining: ["Joining", "info"], degraded: ["Degraded", "warn"], critical: ["Critical", "bad"],
+};
 const QUORUM_FAILURES = ["WriteQuorumFailures", "ReadQuorumFailures"];
 
 /** @param {Model} model @param {Cluster<StatsReport>} cluster @returns {Verdict} */
@@ -20,8 +25,8 @@ export function judge(model, cluster) {
   const because = (key, level, text, ...runbooks) => {
     reasons.push({ key, level, text, runbooks });
   };
-  judgeCluster(cluster, because);
-  judgeMembers(cluster.members, because);
+  explain(cluster, because);
+  judgeFigures(cluster, because);
   judgeTrends(model, because);
   reasons.sort((one, other) => LEVELS.indexOf(other.level) - LEVELS.indexOf(one.level));
   if (!reasons.length) {
@@ -29,48 +34,50 @@ export function judge(model, cluster) {
     because("healthy", "ok", size === 1 ? "The only member is alive."
       : `All ${size} members are alive, with ${plural(cluster.replication, "replica", "replicas")} of each key.`);
   }
-  const { level } = reasons[0];
-  const word = level === "bad" ? "Critical" : level === "warn" ? "Degraded" : cluster.joining ? "Joining"
-    : cluster.members.some(member => member.draining) ? "Draining" : cluster.rebalancing ? "Rebalancing" : "Healthy";
-  return { level: word === "Healthy" ? "ok" : level, word, reasons };
+  const worst = reasons[0].level;
+  const [word, level] = HEALTH[worst === "bad" ? "critical" : worst === "warn" ? "degraded" : cluster.verdict.health];
+  return { level, word, reasons };
 }
 
+/** Puts the node's reasons into words. @param {Cluster<StatsReport>} cluster @param {Because} because */
+function explain({ node, members, verdict, majority_lost, partitions_without_quorum: withoutQuorum }, because) {
+  /** @param {NodeReason} reason */
+  const kindOf = ({ cause, health, id, condition }) => health === "draining" ? health
+    : condition === "silent" ? members.find(member => member.id === id)?.reporting : condition ?? cause;
+  /** @param {string} kind @param {string} text @param {string[]} runbooks */
+  const say = (kind, text, ...runbooks) => {
+    const found = verdict.reasons.filter(reason => kindOf(reason) === kind);
+    const ids = found.flatMap(reason => reason.id ?? []).sort(byName);
+    if (found.length) because(kind + ids, HEALTH[found[0].health][1], ids.length ? are(ids, text) : text, ...runbooks);
+  };
+  say("joining", `${node} has not joined a cluster yet.`);
+  say("majority_lost", "The cluster has lost its majority.", "Lost majority", "Split brain");
+  if (!majority_lost) say("fenced", `${node} cannot reach a majority, and refuses quorum requests.`, "Split brain");
+  say("no_quorum", plural(withoutQuorum, "partition has", "partitions have") + " too few live owners for a quorum.",
+    "Replica loss");
+  say("rebalancing", "Partitions are moving to new owners.");
+  say("dead", "dead", "Replica loss");
+  say("suspect", "missing heartbeats, and may soon be declared dead");
+  say("late", "slow to answer", "Slow requests");
+  say("silent", "not answering");
+  say("incompatible peer", "not ready, because of an incompatible peer");
+  say("draining", "draining");
+  say("bootstrapping", "bootstrapping, and not ready yet");
+}
+
+/** @param {string[]} ids @param {string} text */
+const are = (ids, text) => `${list(ids)} ${ids.length > 1 ? "are" : "is"} ${text}.`;
+
 /** @param {Cluster<StatsReport>} cluster @param {Because} because */
-function judgeCluster(cluster, because) {
-  const { node, replication, members, partitions_without_quorum: withoutQuorum } = cluster;
-  if (cluster.joining) return because("joining", "info", `${node} has not joined a cluster yet.`);
-  if (cluster.majority_lost) {
-    because("majority", "bad", "The cluster has lost its majority.", "Lost majority", "Split brain");
-  } else if (cluster.fenced) {
-    because("fenced", "bad", `${node} cannot reach a majority, and refuses quorum requests.`, "Split brain");
-  }
-  if (withoutQuorum) {
-    because("no quorum", "bad", plural(withoutQuorum, "partition has", "partitions have") +
-      " too few live owners for a quorum.", "Replica loss");
-  }
-  if (cluster.rebalancing) because("rebalancing", "info", "Partitions are moving to new owners.");
-  if (members.length < replication) {
+function judgeFigures({ members, replication, joining }, because) {
+  if (members.length < replication && !joining) {
     because("few", "info", `Each key has ${plural(members.length, "replica", "replicas")} instead of ${replication}, ` +
       `because the cluster has only ${plural(members.length, "member", "members")}.`);
   }
-}
-
-/** @param {Member[]} members @param {Because} because */
-function judgeMembers(members, because) {
-  /** @param {(member: Member) => unknown} test @param {Level} level @param {string} text @param {string[]} runbooks */
-  const each = (test, level, text, ...runbooks) => {
-    const ids = members.filter(test).map(member => member.id);
-    if (ids.length) because(text + ids, level, `${list(ids)} ${ids.length > 1 ? "are" : "is"} ${text}.`, ...runbooks);
-  };
-  /** @param {Member} member @param {string} reporting */
-  const is = (member, reporting) => member.state === "alive" && member.reporting === reporting;
-  each(it => it.state === "dead" && !it.draining, "warn", "dead", "Replica loss");
-  each(it => it.state === "suspect", "warn", "missing heartbeats, and may soon be declared dead");
-  each(it => is(it, "late"), "warn", "slow to answer", "Slow requests");
-  each(it => is(it, "silent"), "warn", "not answering");
-  each(it => it.reporting === "unsupported", "info", "on an earlier release, whose figures are only on its own dashboard");
-  each(it => it.draining, "info", "draining");
-  each(it => it.report?.stats.bootstrapping, "info", "bootstrapping, and not ready yet");
+  const earlier = members.filter(member => member.reporting === "unsupported").map(member => member.id);
+  if (earlier.length) {
+    because("earlier" + earlier, "info", are(earlier, "on an earlier release, whose figures are only on its own dashboard"));
+  }
   for (const { id, report } of members) {
     if (!report) continue;
     const { memory } = report.stats, { partitionsToGo, secondsLeft } = report.rebalance;
