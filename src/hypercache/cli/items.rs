@@ -204,7 +204,7 @@ struct Printer {
 impl Observer for Printer {
     fn keys(&mut self, keys: Vec<Key>) -> Result<(), Failure> {
         let line = |key: &Key| match self.json {
-            true => output::json_text(&output::key_json(&key.namespace, &key.bytes)) + "\n",
+            true => output::json_line(&output::key_json(&key.namespace, &key.bytes)),
             false => format!("{}\n", output::printable(&key.bytes)),
         };
         output::bytes(keys.iter().map(line).collect::<String>().as_bytes())

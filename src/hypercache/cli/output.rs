@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::failure::Failure;
 use crate::namespace::Namespace;
+use crate::telemetry::logs;
 
 pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
@@ -24,19 +25,12 @@ pub fn line(text: &str) -> Result<(), Failure> {
 }
 
 pub fn json(value: &Value) -> Result<(), Failure> {
-    line(&json_text(value))
+    bytes(json_line(value).as_bytes())
 }
 
 /// JSON lets DEL and the C1 controls stand in strings, but some terminals obey them.
-pub fn json_text(value: &Value) -> String {
-    let mut text = String::new();
-    for char in value.to_string().chars() {
-        match char.is_control() {
-            true => text += &format!("\\u{:04x}", u32::from(char)),
-            false => text.push(char),
-        }
-    }
-    text
+pub fn json_line(value: &Value) -> String {
+    logs::printable(&value.to_string())
 }
 
 pub fn to_standard_error(text: &str) {

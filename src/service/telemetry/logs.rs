@@ -46,7 +46,7 @@ fn enqueue(text: String) {
 
 /// An event's line with its control characters as JSON escapes, which suit both formats. Any field
 /// can hold a client's bytes, and those must neither steer a terminal nor begin another line.
-fn printable(line: &str) -> String {
+pub fn printable(line: &str) -> String {
     let mut out = String::with_capacity(line.len());
     for character in line.strip_suffix('\n').unwrap_or(line).chars() {
         match character {
