@@ -123,7 +123,13 @@ impl Collector {
 impl Source {
     /// Asks for a report, unless a request is in flight or has only just been made. Returns when
     /// the request was made.
-    fn refresh(self: &Rc<Self>, control: &Rc<Control>, node: &Node, is_own: bool, topic: Topic) -> Instant {
+    fn refresh(
+        self: &Rc<Self>,
+        control: &Rc<Control>,
+        node: &Node,
+        is_own: bool,
+        topic: Topic,
+    ) -> Instant {
         let is_recent = |at: Instant| topic != Topic::Figures && at.elapsed() < INTERVAL_MIN;
         if let Some(at) = self.asked_at.get()
             && (self.waiting.borrow().is_some() || is_recent(at))

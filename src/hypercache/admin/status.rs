@@ -62,7 +62,9 @@ impl Status {
             if let Some(figures) = &mut member.figures
                 && entry["report"]["stats"]["bootstrapping"] == true
             {
-                figures.unready.get_or_insert_with(|| "bootstrapping".into());
+                figures
+                    .unready
+                    .get_or_insert_with(|| "bootstrapping".into());
             }
         }
         Ok(status)

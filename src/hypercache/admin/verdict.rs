@@ -31,7 +31,10 @@ pub enum Cause<'s> {
     NoQuorum,
     MajorityLost,
     /// A member whose [condition](Member::condition) is not `alive`.
-    Member { id: &'s str, condition: &'s str },
+    Member {
+        id: &'s str,
+        condition: &'s str,
+    },
     Rebalancing,
 }
 
@@ -62,7 +65,13 @@ impl<'s> Verdict<'s> {
         ];
         let members = status.members.iter().map(reason_of);
         let moving = when(status.rebalancing, Cause::Rebalancing, Health::Rebalancing);
-        let reasons = Vec::from_iter(blocking.into_iter().chain(members).chain([moving]).flatten());
+        let reasons = Vec::from_iter(
+            blocking
+                .into_iter()
+                .chain(members)
+                .chain([moving])
+                .flatten(),
+        );
         let worst = reasons.iter().map(|reason| reason.health).max();
         let health = worst.unwrap_or(Health::Healthy);
         Self { health, reasons }
@@ -99,10 +108,16 @@ mod tests {
         for (mut member, expected) in [
             (json!({"reporting": "unsupported"}), Health::Healthy),
             (unready("bootstrapping"), Health::Rebalancing),
-            (json!({"report": {"stats": {"bootstrapping": true}}}), Health::Rebalancing),
+            (
+                json!({"report": {"stats": {"bootstrapping": true}}}),
+                Health::Rebalancing,
+            ),
             (json!({"draining": true}), Health::Draining),
             (json!({"draining": true, "state": "dead"}), Health::Draining),
-            (json!({"draining": true, "state": "suspect"}), Health::Degraded),
+            (
+                json!({"draining": true, "state": "suspect"}),
+                Health::Degraded,
+            ),
             (json!({"state": "dead"}), Health::Degraded),
             (json!({"reporting": "late"}), Health::Degraded),
             (unready("incompatible peer"), Health::Degraded),

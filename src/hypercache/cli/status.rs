@@ -143,7 +143,9 @@ fn problems(status: &Status, verdict: &Verdict<'_>) -> Vec<String> {
     reasons.dedup_by(|next, _| next.health == Health::Critical);
     let words = reasons.iter().map(|reason| match reason.cause {
         Cause::Joining => format!("{node} has not joined a cluster yet"),
-        Cause::Fenced | Cause::MajorityLost => format!("{node} cannot reach a majority of the cluster"),
+        Cause::Fenced | Cause::MajorityLost => {
+            format!("{node} cannot reach a majority of the cluster")
+        }
         Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
         Cause::Member { id, condition } => format!("{id} is {condition}"),
         Cause::Rebalancing => "partitions are moving to new owners".to_owned(),

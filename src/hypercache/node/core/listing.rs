@@ -122,7 +122,8 @@ impl Core {
             return;
         };
         gathered.open.borrow_mut().push(ix);
-        let (id, gathered, mut request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
+        let (id, gathered, mut request) =
+            (node.id.to_string(), Rc::clone(gathered), request.clone());
         let call = self.listing_calls.begin(&address_of(node));
         request.format = keys::Format::of_protocol(view.protocol());
         let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
@@ -144,7 +145,9 @@ async fn keys_of(mut call: Call, receiver: Option<NodeHash>, request: &Request) 
     let target = format!("{KEYS_PATH}?{receiver}{}", request.query());
     let body = match call.send("GET", &target, &[]).await {
         // Another node has answered, so the client now tries the peer's other address.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => call.send("GET", &target, &[]).await,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            call.send("GET", &target, &[]).await
+        }
         answered => answered,
     };
     request.found_elsewhere(&body.ok()?).ok()

@@ -231,7 +231,10 @@ impl Core {
             let (core, body) = (Rc::clone(self), Rc::clone(&body));
             let (reply, answer) = oneshot::channel();
             runtime::spawn(async move {
-                let _ = reply.send(core.post(&core.calls, node, SUBSCRIPTIONS_PATH, &body).await);
+                let _ = reply.send(
+                    core.post(&core.calls, node, SUBSCRIPTIONS_PATH, &body)
+                        .await,
+                );
             });
             answer
         };
