@@ -50,8 +50,14 @@ impl PeerCalls {
         }
     }
 
-    pub fn in_flight_to(&self, address: &str) -> usize {
-        self.idle.borrow().get(address).map_or(0, in_flight)
+    /// `None` when `in_flight_max` calls are in flight to that address.
+    pub fn try_begin(&self, address: &PeerAddress, in_flight_max: usize) -> Option<Call> {
+        let begun = self
+            .idle
+            .borrow()
+            .get(&address.advertised)
+            .map_or(0, in_flight);
+        (begun < in_flight_max).then(|| self.begin(address))
     }
 
     pub fn in_flight(&self) -> usize {
@@ -144,13 +150,15 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_in_flight_until_they_end() {
+    fn calls_in_flight_are_limited_for_each_address() {
         let calls = calls(2);
-        let [first, _second, other] = ["a:1", "a:1", "b:1"].map(|to| calls.begin(&to.into()));
-        assert_eq!((calls.in_flight_to("a:1"), calls.in_flight()), (2, 3));
-        first.end();
-        drop(other);
-        assert_eq!((calls.in_flight_to("a:1"), calls.in_flight()), (1, 1));
+        let begin = |to: &str| calls.try_begin(&to.into(), 2);
+        let [first, second, third, other] = ["a:1", "a:1", "a:1", "b:1"].map(begin);
+        assert!(third.is_none() && other.is_some());
+        first.unwrap().end();
+        assert!(begin("a:1").is_some());
+        drop((second, other));
+        assert_eq!(calls.in_flight(), 0);
     }
 
     #[test]

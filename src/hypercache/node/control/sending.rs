@@ -28,14 +28,14 @@ impl Control {
     pub(super) fn send(self: &Rc<Self>, to: Arc<str>, ip: Option<IpAddr>, message: &Gossip) {
         let latest = || Rc::clone(&self.clearing.broadcast.borrow());
         let broadcast = message.wants_confirmation.then(latest);
-        if self.gossip.in_flight_to(&to) >= SENDS_MAX {
-            broadcast.iter().for_each(|broadcast| broadcast.fail());
-            return;
-        }
-        let mut call = self.gossip.begin(&PeerAddress {
+        let address = PeerAddress {
             advertised: Arc::clone(&to),
             observed: ip,
-        });
+        };
+        let Some(mut call) = self.gossip.try_begin(&address, SENDS_MAX) else {
+            broadcast.iter().for_each(|broadcast| broadcast.fail());
+            return;
+        };
         broadcast.iter().for_each(|broadcast| broadcast.begin());
         let mut body = Vec::new();
         message.encode(&mut body);
