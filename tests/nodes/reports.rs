@@ -79,10 +79,12 @@ fn a_dead_member_has_no_report_until_it_is_back() {
     let member = &members(&cluster, "/cluster/stats")[1];
     assert_eq!(member["reporting"], "dead");
     assert!(member["report"].is_null());
-    let verdict = &cluster.connect_management(0).get("/cluster/stats").json()["verdict"];
     let reason =
         json!({"cause": "member", "id": "node-1", "condition": "dead", "health": "degraded"});
-    assert_eq!(*verdict, json!({"health": "degraded", "reasons": [reason]}));
+    until("it is the only reason for the verdict", || {
+        let seen = cluster.connect_management(0).get("/cluster/stats").json();
+        seen["verdict"] == json!({"health": "degraded", "reasons": [reason]})
+    });
     cluster.launch(1);
     until("it is back", || reporting(&cluster) == ["current"; 3]);
 }
