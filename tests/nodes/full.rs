@@ -2,6 +2,7 @@
 
 use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
 
+use crate::redis::client::Client;
 use crate::support::cluster::{API, Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{GUARD, Node};
@@ -68,6 +69,17 @@ impl Nodes {
         let address = self.cluster.address(node, port);
         let mut client = CacheClient::connect(protocol, &address, GUARD).unwrap();
         client.ask_for_all(keys, request).unwrap()
+    }
+
+    fn redis(&self, node: usize) -> Client {
+        Client::at(&self.cluster.address(node, REDIS))
+    }
+
+    fn evicted_persistent(&self) -> u64 {
+        let nodes = self.cluster.running().map(|node| self.cluster.node(node));
+        nodes
+            .map(|node| node.metric("evicted_persistent_items_total"))
+            .sum()
     }
 
     /// Makes a write for each key, and returns how many were made.
@@ -173,6 +185,72 @@ fn a_counter_that_is_read_through_one_node_counts_on_through_another() {
         let counted = client.post(&format!("/v1/cache/{key}/add"), "");
         assert_eq!(counted.json()["value"], 101, "{counted:?}");
     }
+}
+
+/// Five full nodes in which each of 200 hot pages has a tag set, which nobody has read.
+fn with_tagged_pages(policy: &str) -> Nodes {
+    let nodes = Nodes::start(5, &[("HYPERCACHE_EVICTION", policy)]);
+    let (pages, page) = (keys("page", 200), Request::Set("old", Some(3600)));
+    nodes.write(0, Protocol::Redis, &pages, page);
+    let mut client = nodes.redis(0);
+    for page in &pages {
+        assert_eq!(client.ask(&format!("SADD tag:{page} {page}")), "1");
+    }
+    for round in 0..40 {
+        nodes.hits(0, &pages);
+        nodes.hits(0, &pages);
+        let others = keys(&format!("other{round}-"), CAPACITY / 10);
+        nodes.write(0, Protocol::Redis, &others, page);
+    }
+    for node in nodes.cluster.running() {
+        let evicted = || nodes.cluster.node(node).metric("evicted_items_total");
+        until("the node has evicted", || evicted() > 0);
+    }
+    assert_eq!(nodes.hits(0, &pages), pages.len());
+    nodes
+}
+
+/// Invalidates every tag as libraries do, and returns how many pages are still served.
+fn stale_pages(nodes: &Nodes) -> usize {
+    let mut client = nodes.redis(1);
+    let is_stale = |page: &String| {
+        let members = client.ask(&format!("SMEMBERS tag:{page}"));
+        for member in members.trim_matches(['[', ']']).split_whitespace() {
+            client.ask(&format!("DEL {member}"));
+        }
+        client.ask(&format!("GET {page}")) == "old"
+    };
+    keys("page", 200).into_iter().filter(is_stale).count()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_plain_policy_evicts_tag_sets_and_counts_them() {
+    let nodes = with_tagged_pages("s3fifo");
+    assert_eq!(stale_pages(&nodes), 200);
+    until("each set is counted", || nodes.evicted_persistent() >= 200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn tag_sets_outlive_their_pages_under_a_volatile_policy() {
+    let mut nodes = with_tagged_pages("volatile-s3fifo");
+    // The sets are older than every floor by now, and must be copied all the same.
+    nodes.stop(2);
+    nodes.launch(2);
+    nodes.cluster.settle();
+    assert_eq!(stale_pages(&nodes), 0);
+    assert_eq!(nodes.evicted_persistent(), 0);
+}
+
+#[test]
+fn a_volatile_policy_is_reported_as_libraries_expect() {
+    let nodes = Nodes::start(1, &[("HYPERCACHE_EVICTION", "volatile-lru")]);
+    let mut client = nodes.redis(0);
+    let config = client.ask("CONFIG GET maxmemory-policy");
+    assert_eq!(config, "[maxmemory-policy volatile-lru]");
+    let info = client.ask("INFO Memory");
+    assert!(info.contains("maxmemory_policy:volatile-lru\r\n"), "{info}");
 }
 
 /// Hints would hide whether anti-entropy is enough.

@@ -25,6 +25,8 @@ struct Workload {
     value_bytes: u64,
     /// One request takes a millisecond.
     ttl_ms: Option<u64>,
+    /// The share of the keys that get no TTL all the same.
+    persistent_percent: u64,
     /// One request in so many is a write, and another one a delete.
     changes_every: u64,
     fills_misses: bool,
@@ -45,6 +47,7 @@ const PLAIN: Workload = Workload {
     items_max: 0,
     value_bytes: 300,
     ttl_ms: None,
+    persistent_percent: 0,
     changes_every: u64::MAX,
     fills_misses: true,
     quota: None,
@@ -89,7 +92,10 @@ impl Workload {
                 0 => tombstone(),
                 change if change > 1 && self.read(&mut shards, &key, step, now) => continue,
                 change if change > 1 && !self.fills_misses => continue,
-                _ => match self.ttl_ms {
+                _ => match self
+                    .ttl_ms
+                    .filter(|_| splitmix64(!number) % 100 >= self.persistent_percent)
+                {
                     Some(ttl_ms) => expiring(bytes, UnixMs(now.0 + ttl_ms)),
                     None => value(bytes),
                 },
@@ -192,6 +198,19 @@ fn estimates_hold_when_clients_do_not_fill_misses() {
         ..shaped(0.6, Disturbance::None)
     };
     workload.check("no fills", &[EvictionPolicy::S3Fifo, EvictionPolicy::Lru]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn estimates_hold_under_volatile_policies() {
+    let workload = Workload {
+        ttl_ms: Some(3_600_000),
+        persistent_percent: 30,
+        changes_every: 30,
+        ..PLAIN
+    };
+    let policies = [EvictionPolicy::VolatileS3Fifo, EvictionPolicy::VolatileLru];
+    workload.check("volatile", &policies);
 }
 
 #[test]

@@ -283,7 +283,7 @@ proptest! {
     #[test]
     #[ignore = "slow"]
     fn a_shard_bounded_in_items_returns_the_last_write_or_nothing(ops in vec(op(), 1..150)) {
-        for eviction in EvictionPolicy::ALL {
+        for eviction in [EvictionPolicy::ALL, EvictionPolicy::VOLATILE].concat() {
             let config = ShardConfig { items_max: 5, tombstones_max: 2, eviction, ..roomy() };
             run(&ops, &config, false)?;
         }

@@ -72,7 +72,7 @@ fn items_keep_their_values_and_places_while_pages_are_tidied() {
 
 #[test]
 fn items_keep_their_values_and_places_while_a_full_shard_makes_room() {
-    for eviction in EvictionPolicy::ALL {
+    for eviction in [EvictionPolicy::ALL, EvictionPolicy::VOLATILE].concat() {
         drift(ShardConfig {
             bytes_max: 1 << 20,
             tombstones_max: 200,

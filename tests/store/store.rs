@@ -12,3 +12,4 @@ mod moves;
 mod namespaces;
 mod resize;
 mod shard;
+mod volatile;

@@ -106,6 +106,11 @@ impl Counted {
             expires_at: item.expires_at(),
         }
     }
+
+    #[inline]
+    pub(super) fn is_persistent(self) -> bool {
+        self.expires_at.is_none()
+    }
 }
 
 /// A namespace's figures, and the group that evicts its items.

@@ -275,6 +275,12 @@ impl Block {
         self.is(LONG) && self.u16(KEY_LEN) & KEPT != 0
     }
 
+    /// Whether the item has no TTL.
+    #[inline]
+    pub(super) fn is_persistent(&self) -> bool {
+        !self.is(EXPIRING)
+    }
+
     /// Whether a read at `now` sees the item.
     #[inline(always)]
     pub(super) fn is_visible(&self, now: UnixMs) -> bool {

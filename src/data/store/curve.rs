@@ -121,6 +121,7 @@ struct Entry {
     /// The low bits of the time of a real miss that no write has followed; 0 if there is none.
     missed_ms: u32,
     group: GroupId,
+    is_persistent: bool,
 }
 
 impl Entry {
@@ -285,7 +286,7 @@ enum Store {
 /// The sampled keys and their miniatures.
 struct Sample {
     entries: HashTable<Entry>,
-    /// The items of all miniatures. They have one size, so they never move.
+    /// The items of all miniatures. No page of it is ever evacuated.
     slab: Slab,
     miniatures: [Miniature; SIZES],
     /// The groups of the real shard.
@@ -381,6 +382,7 @@ impl Sample {
             expires_s: [seconds(expires_at); SIZES],
             missed_ms: old.map_or(0, |old| old.missed_ms),
             group,
+            is_persistent: value.ttl_ms.is_none(),
         };
         for size in 0..SIZES {
             let Some(old) = old.filter(|old| old.ids[size] != ItemId::NONE) else {
@@ -388,7 +390,8 @@ impl Sample {
                 new.ids[size] = self.miniatures[size].insert(&mut self.slab, &new);
                 continue;
             };
-            self.miniatures[size].resize(&old, &new);
+            new.ids[size] =
+                self.miniatures[size].replace(&mut self.slab, &old, &new, old.ids[size]);
             if how == Store::Fill {
                 new.expires_s[size] = old.expires_s[size];
             }

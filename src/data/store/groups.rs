@@ -5,16 +5,26 @@
 //! its own items. When the whole shard is full, the shared group gives way first, down to
 //! 1/[`SHARED_SHARE_MIN`] of the items' memory; then the group that is nearest to its quota.
 //!
+//! A volatile policy spares the items without a TTL within its own group. They give way only to
+//! leave 1/[`EXPIRING_SHARE_MIN`] of the group to the others.
+//!
 //! Kept items are in no group: they have their own room ([`super::kept`]).
 
 use std::iter::once;
 use std::ops::{Index, IndexMut};
 
 use super::eviction::{EvictionPolicy, Evictor, Policy};
+use super::item::ItemId;
 use super::memory::malloc_charge;
+use super::slab::Slab;
 
 /// Quotas leave 1/N of a full shard to the namespaces without one, if these need it.
 const SHARED_SHARE_MIN: usize = 10;
+
+/// A volatile policy leaves 1/N of a full group to the items with a TTL, if these need it. With no
+/// room at all, each would last only until the next write, and its eviction would raise a floor
+/// above writes that are still on their way.
+const EXPIRING_SHARE_MIN: usize = 10;
 
 /// A group pays for its overdue tombstones with up to 1/N of its quota.
 const OVERDUE_SHARE: usize = 4;
@@ -53,6 +63,9 @@ pub(super) struct Group {
     pub(super) quota: Option<usize>,
     len: usize,
     bytes: usize,
+    /// The parts of `len` and `bytes` that have a TTL.
+    expiring_len: usize,
+    expiring_bytes: usize,
     /// The memory of its namespaces' overdue tombstones.
     pub(super) overdue_bytes: usize,
 }
@@ -64,20 +77,45 @@ impl Group {
             quota: config.quota,
             len: 0,
             bytes: 0,
+            expiring_len: 0,
+            expiring_bytes: 0,
             overdue_bytes: 0,
         }
     }
 
     #[inline]
-    pub(super) fn add(&mut self, charge: usize) {
+    pub(super) fn add(&mut self, charge: usize, is_persistent: bool) {
         self.len += 1;
         self.bytes += charge;
+        if !is_persistent {
+            self.expiring_len += 1;
+            self.expiring_bytes += charge;
+        }
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, charge: usize) {
+    pub(super) fn remove(&mut self, charge: usize, is_persistent: bool) {
         self.len -= 1;
         self.bytes -= charge;
+        if !is_persistent {
+            self.expiring_len -= 1;
+            self.expiring_bytes -= charge;
+        }
+    }
+
+    /// Chooses a victim and unlinks it; `None` if there are no items.
+    #[inline]
+    pub(super) fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
+        if let Evictor::Volatile(policy) = &mut self.policy {
+            let (expiring, all) = match shortage {
+                Shortage::Bytes => (self.expiring_bytes, self.bytes),
+                Shortage::Items => (self.expiring_len, self.len),
+            };
+            if expiring < all / EXPIRING_SHARE_MIN {
+                return policy.evict_persistent(slab);
+            }
+        }
+        self.policy.evict(slab)
     }
 
     /// Whether the group would be over its quota with `more` bytes.

@@ -139,6 +139,8 @@ pub struct ShardStats {
     pub stale_writes: u64,
     /// Values evicted to make room.
     pub evicted_items: u64,
+    /// Those of them that had no TTL.
+    pub evicted_persistent: u64,
     /// Bytes charged for the evicted values.
     pub evicted_bytes: u64,
     /// Values dropped because another owner has forgotten them.
@@ -699,14 +701,19 @@ impl Shard {
         let is_tombstone = matches!(item.body, Body::Tombstone);
         let digest = Digest::of(hash, item.version, item.origin, is_tombstone);
         self.partitions.replaced(hash, old.digest(hash), digest);
-        // Only an evictable value that replaces another inherits its eviction position.
-        let keeps_place = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
+        // Only an evictable value that replaces another inherits its standing with the policy.
+        let keeps_state = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
         let counted = Counted::of(old);
         self.unschedule(old_id);
         let group = self.group_of(old_id);
+        let changes_class = counted.is_persistent() != item.expires_at.is_none()
+            && self.groups[group].policy.is_volatile();
+        let keeps_place = keeps_state && !changes_class;
         if !keeps_place {
             self.unlist(old_id);
-            self.slab[old_id].set_state(0);
+            if !keeps_state {
+                self.slab[old_id].set_state(0);
+            }
         }
         let (id, old_value) = self.slab.replace(old_id, item);
         if id != old_id {

@@ -152,8 +152,8 @@ settings! {
             ),
             "memory for items, overhead included; auto is 70% of the container's memory";
         pub eviction: EvictionPolicy = "HYPERCACHE_EVICTION", "s3fifo",
-            accepts("s3fifo, sieve, lru, lfu or clock", |v| v.parse().ok()),
-            "eviction policy, applied at the memory or item limit";
+            accepts("s3fifo, sieve, lru, lfu or clock, or one of them after volatile-, as in volatile-lru", |v| v.parse().ok()),
+            "eviction policy, applied at the memory or item limit; volatile- evicts items without a TTL last; use the same value on every node";
         pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "4MiB", BODY_SIZE,
             "maximum value size";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",

@@ -161,6 +161,7 @@ counters! {
     sets: Counter "Values written";
     removes: Counter "Deletes";
     evicted = "evicted_items": Counter "Items evicted to make room";
+    evicted_persistent = "evicted_persistent_items": Counter "Items without a TTL evicted to make room";
     expired = "expired_items": Counter "Items removed because their TTL had passed";
     too_large = "values_too_large": Counter "Writes refused because the value was too large";
     cpu_us = "core_cpu": Counter "CPU time of the core's thread, busy polling included" in US;

@@ -6,7 +6,7 @@ use super::super::groups::{GroupConfig, GroupId, Groups, Shortage};
 use super::super::item::{Body, ItemId, NewItem};
 use super::super::slab::Slab;
 use super::{Entry, Room, SampledKey};
-use crate::clock::{Origin, Version};
+use crate::clock::{Origin, UnixMs, Version};
 
 pub(super) struct Miniature {
     /// The size that it stands for, as a multiple of the real one.
@@ -49,24 +49,44 @@ impl Miniature {
     }
 
     pub(super) fn insert(&mut self, slab: &mut Slab, entry: &Entry) -> ItemId {
+        self.insert_with_state(slab, entry, 0)
+    }
+
+    fn insert_with_state(&mut self, slab: &mut Slab, entry: &Entry, state: u8) -> ItemId {
+        let group = &mut self.groups[entry.group];
+        // An expiry makes the item larger, and only a volatile policy looks whether there is one.
+        let shows_ttl = !entry.is_persistent && group.policy.is_volatile();
         let id = slab.insert(&NewItem {
             key: &entry.key.0.to_le_bytes(),
             version: Version::ZERO,
             origin: Origin(0),
-            expires_at: None,
+            expires_at: shows_ttl.then_some(UnixMs(0)),
             attributes: Attributes::NONE,
             kept: false,
             body: Body::Inline(&[]),
         });
-        let group = &mut self.groups[entry.group];
+        slab[id].set_state(state);
         group.policy.insert(slab, id);
-        group.add(entry.charge as usize);
+        group.add(entry.charge as usize, entry.is_persistent);
         id
     }
 
-    pub(super) fn resize(&mut self, old: &Entry, new: &Entry) {
+    /// Overwrites the item `id`, and returns its new id.
+    pub(super) fn replace(
+        &mut self,
+        slab: &mut Slab,
+        old: &Entry,
+        new: &Entry,
+        id: ItemId,
+    ) -> ItemId {
+        if old.is_persistent != new.is_persistent && self.groups[old.group].policy.is_volatile() {
+            let state = slab[id].state();
+            self.remove(slab, old, id);
+            return self.insert_with_state(slab, new, state);
+        }
         self.count_removed(old);
-        self.groups[new.group].add(new.charge as usize);
+        self.groups[new.group].add(new.charge as usize, new.is_persistent);
+        id
     }
 
     pub(super) fn remove(&mut self, slab: &mut Slab, entry: &Entry, id: ItemId) {
@@ -76,7 +96,7 @@ impl Miniature {
     }
 
     pub(super) fn count_removed(&mut self, entry: &Entry) {
-        self.groups[entry.group].remove(entry.charge as usize);
+        self.groups[entry.group].remove(entry.charge as usize, entry.is_persistent);
     }
 
     /// Evicts one item if a limit is exceeded, counting a new item of `charge` bytes in `group`. The
@@ -93,16 +113,16 @@ impl Miniature {
         let len = groups.len() + usize::from(charge.is_some());
         let charge = charge.unwrap_or(0);
         let bytes = groups.item_bytes() + charge;
-        let group = if groups[group].exceeds_quota(charge) {
-            group
+        let (group, shortage) = if groups[group].exceeds_quota(charge) {
+            (group, Shortage::Bytes)
         } else if len as f64 > room.items * self.factor * rate {
-            groups.to_evict_from(Shortage::Items)
+            (groups.to_evict_from(Shortage::Items), Shortage::Items)
         } else if bytes as f64 > (room.bytes * self.factor - room.fixed_bytes) * rate {
-            groups.to_evict_from(Shortage::Bytes)
+            (groups.to_evict_from(Shortage::Bytes), Shortage::Bytes)
         } else {
             return None;
         };
-        let id = groups[group].policy.evict(slab)?;
+        let id = groups[group].evict(slab, shortage)?;
         let key = slab[id].key().try_into().map(u64::from_le_bytes);
         slab.remove(id);
         self.has_evicted = true;

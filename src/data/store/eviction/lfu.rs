@@ -9,6 +9,7 @@
 
 use std::mem::size_of;
 
+use super::super::block::Block;
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
@@ -66,8 +67,8 @@ impl Policy for Lfu {
         count < u8::MAX
     }
 
-    fn heat(&self, count: u8) -> Heat {
-        Heat::from_bits(count.max(1).ilog2() as u8)
+    fn heat(&self, item: &Block) -> Heat {
+        Heat::from_bits(item.state().max(1).ilog2() as u8)
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {

@@ -6,6 +6,7 @@
 //!
 //! An item's state is the epoch of its last use. Co-owners hear of one hit per item and epoch.
 
+use super::super::block::Block;
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
@@ -45,8 +46,8 @@ impl Policy for Lru {
         is_first
     }
 
-    fn heat(&self, epoch: u8) -> Heat {
-        let age = self.epoch.wrapping_sub(epoch);
+    fn heat(&self, item: &Block) -> Heat {
+        let age = self.epoch.wrapping_sub(item.state());
         Heat::from_bits(Heat::MAX.bits().saturating_sub(age).max(1))
     }
 

@@ -17,10 +17,12 @@ mod lfu;
 mod lru;
 mod s3fifo;
 mod sieve;
+mod volatile;
 
 use std::fmt;
 use std::str::FromStr;
 
+use super::block::Block;
 use super::item::ItemId;
 use super::slab::Slab;
 use clock::Clock;
@@ -28,6 +30,7 @@ use lfu::Lfu;
 use lru::Lru;
 use s3fifo::S3Fifo;
 use sieve::Sieve;
+use volatile::Volatile;
 
 /// How many items one sweep may spare.
 const SWEEP_MAX: usize = 128;
@@ -56,11 +59,30 @@ pub enum EvictionPolicy {
     Lfu,
     /// CLOCK: first in, first out, with a second chance.
     Clock,
+    /// S3-FIFO, with the items that have no TTL last.
+    VolatileS3Fifo,
+    /// The same for SIEVE.
+    VolatileSieve,
+    /// The same for LRU.
+    VolatileLru,
+    /// The same for LFU.
+    VolatileLfu,
+    /// The same for CLOCK.
+    VolatileClock,
 }
 
 impl EvictionPolicy {
-    /// Every policy, the default first.
+    /// Every policy in its plain form, the default first.
     pub const ALL: [Self; 5] = [Self::S3Fifo, Self::Sieve, Self::Lru, Self::Lfu, Self::Clock];
+
+    /// Every policy in the form that evicts items without a TTL last.
+    pub const VOLATILE: [Self; 5] = [
+        Self::VolatileS3Fifo,
+        Self::VolatileSieve,
+        Self::VolatileLru,
+        Self::VolatileLfu,
+        Self::VolatileClock,
+    ];
 
     /// Its name in settings and metrics.
     pub fn name(self) -> &'static str {
@@ -70,6 +92,11 @@ impl EvictionPolicy {
             Self::Lru => "lru",
             Self::Lfu => "lfu",
             Self::Clock => "clock",
+            Self::VolatileS3Fifo => "volatile-s3fifo",
+            Self::VolatileSieve => "volatile-sieve",
+            Self::VolatileLru => "volatile-lru",
+            Self::VolatileLfu => "volatile-lfu",
+            Self::VolatileClock => "volatile-clock",
         }
     }
 }
@@ -82,7 +109,7 @@ impl fmt::Display for EvictionPolicy {
 
 /// The name matches no eviction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected one of {}", EvictionPolicy::ALL.map(EvictionPolicy::name).join(", "))]
+#[error("expected one of {}, or one of them after volatile-", EvictionPolicy::ALL.map(EvictionPolicy::name).join(", "))]
 pub struct UnknownEvictionPolicy;
 
 impl FromStr for EvictionPolicy {
@@ -91,6 +118,7 @@ impl FromStr for EvictionPolicy {
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         Self::ALL
             .into_iter()
+            .chain(Self::VOLATILE)
             .find(|policy| policy.name().eq_ignore_ascii_case(name))
             .ok_or(UnknownEvictionPolicy)
     }
@@ -131,9 +159,12 @@ pub(super) trait Policy {
     /// enough to tell its other owners.
     fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool;
 
-    /// The heat of a tracked item with this state. The default suits a state of one bit.
-    fn heat(&self, state: u8) -> Heat {
-        if state == 0 { Heat::UNKNOWN } else { Heat::MAX }
+    /// The heat of a tracked item. The default suits a state of one bit.
+    fn heat(&self, item: &Block) -> Heat {
+        match item.state() {
+            0 => Heat::UNKNOWN,
+            _ => Heat::MAX,
+        }
     }
 
     /// Gives a tracked item the standing that this heat stands for.
@@ -173,24 +204,39 @@ pub(super) enum Evictor {
     Lru(Lru),
     Lfu(Lfu),
     Clock(Clock),
+    Volatile(Box<Volatile>),
 }
 
 impl Evictor {
     /// Creates `policy` for a shard with a capacity of about `items`.
     pub(super) fn new(policy: EvictionPolicy, items: usize) -> Self {
+        let volatile = |plain| Self::Volatile(Box::new(Volatile::new(plain, items)));
         match policy {
             EvictionPolicy::Sieve => Self::Sieve(Sieve::default()),
             EvictionPolicy::S3Fifo => Self::S3Fifo(S3Fifo::new(items)),
             EvictionPolicy::Lru => Self::Lru(Lru::default()),
             EvictionPolicy::Lfu => Self::Lfu(Lfu::default()),
             EvictionPolicy::Clock => Self::Clock(Clock::default()),
+            EvictionPolicy::VolatileS3Fifo => volatile(EvictionPolicy::S3Fifo),
+            EvictionPolicy::VolatileSieve => volatile(EvictionPolicy::Sieve),
+            EvictionPolicy::VolatileLru => volatile(EvictionPolicy::Lru),
+            EvictionPolicy::VolatileLfu => volatile(EvictionPolicy::Lfu),
+            EvictionPolicy::VolatileClock => volatile(EvictionPolicy::Clock),
         }
+    }
+
+    /// Whether it tracks the items with a TTL apart from those without.
+    #[inline]
+    pub(super) fn is_volatile(&self) -> bool {
+        matches!(self, Self::Volatile(_))
     }
 
     /// Makes the policy of a miniature act as if it had been created for `items`, however few.
     pub(super) fn scale_down(&mut self, items: usize) {
-        if let Self::S3Fifo(policy) = self {
-            policy.scale_down(items);
+        match self {
+            Self::S3Fifo(policy) => policy.scale_down(items),
+            Self::Volatile(policy) => policy.scale_down(items),
+            _ => {}
         }
     }
 }
@@ -203,6 +249,7 @@ macro_rules! dispatch {
             Evictor::Lru($policy) => $call,
             Evictor::Lfu($policy) => $call,
             Evictor::Clock($policy) => $call,
+            Evictor::Volatile($policy) => $call,
         }
     };
 }
@@ -219,8 +266,8 @@ impl Policy for Evictor {
     }
 
     #[inline]
-    fn heat(&self, state: u8) -> Heat {
-        dispatch!(self, policy => policy.heat(state))
+    fn heat(&self, item: &Block) -> Heat {
+        dispatch!(self, policy => policy.heat(item))
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {

@@ -11,6 +11,7 @@
 //! used keys crowd out hot ones. A lookup searches one set. A false positive (one in 268 million)
 //! only promotes an item early.
 
+use super::super::block::Block;
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
@@ -120,12 +121,12 @@ impl Policy for S3Fifo {
         rises
     }
 
-    fn heat(&self, state: u8) -> Heat {
-        Heat::from_bits(state)
+    fn heat(&self, item: &Block) -> Heat {
+        Heat::from_bits(item.state())
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
-        if heat > self.heat(slab[id].state()) {
+        if heat > self.heat(&slab[id]) {
             self.remove(slab, id);
             slab[id].set_state(heat.bits());
             self.queue_of(heat.bits()).push_back(slab, id);

@@ -226,6 +226,7 @@ fn model(policy: EvictionPolicy, items: usize) -> Box<dyn Model> {
         EvictionPolicy::Lru => Box::new(LruModel::default()),
         EvictionPolicy::Lfu => Box::new(LfuModel::default()),
         EvictionPolicy::Clock => Box::new(ClockModel::default()),
+        volatile => panic!("no paper describes {volatile}"),
     }
 }
 
@@ -590,11 +591,18 @@ fn an_empty_shard_holds_little_however_much_it_may() {
 
 #[test]
 fn every_policy_has_a_name_that_parses() {
-    for policy in EvictionPolicy::ALL {
+    for (policy, volatile) in EvictionPolicy::ALL
+        .into_iter()
+        .zip(EvictionPolicy::VOLATILE)
+    {
         assert_eq!(policy.name().parse(), Ok(policy));
+        assert_eq!(format!("volatile-{policy}").parse(), Ok(volatile));
     }
     assert_eq!("fifo".parse::<EvictionPolicy>(), Err(UnknownEvictionPolicy));
     let message = UnknownEvictionPolicy.to_string();
-    assert_eq!(message, "expected one of s3fifo, sieve, lru, lfu, clock");
+    assert_eq!(
+        message,
+        "expected one of s3fifo, sieve, lru, lfu, clock, or one of them after volatile-"
+    );
     assert_eq!(EvictionPolicy::default(), EvictionPolicy::S3Fifo);
 }

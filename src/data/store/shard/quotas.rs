@@ -6,7 +6,7 @@
 //! full shard, the tombstones that its quota pays for outlast values.
 
 use super::super::accounts::Accounts;
-use super::super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
+use super::super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS, Shortage};
 use super::super::item::ItemId;
 use super::{FIXED_SHARE, Shard, ShardTooSmall};
 use crate::namespace::Namespace;
@@ -92,7 +92,7 @@ impl Shard {
         }
         let (group, charge) = (self.group_of(id), self.slab.item(id).charge());
         while self.groups[group].exceeds_quota(charge)
-            && let Some(victim) = self.take_victim(group)
+            && let Some(victim) = self.take_victim(group, Shortage::Bytes)
         {
             let account = self.accounts.of(self.slab[victim].key());
             account.usage.quota_evictions += 1;

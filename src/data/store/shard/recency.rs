@@ -106,9 +106,7 @@ impl Shard {
 
     pub(super) fn heat(&self, id: ItemId) -> Heat {
         match self.is_evictable(id) {
-            true => self.groups[self.group_of(id)]
-                .policy
-                .heat(self.slab[id].state()),
+            true => self.groups[self.group_of(id)].policy.heat(&self.slab[id]),
             false => Heat::UNKNOWN,
         }
     }

@@ -80,17 +80,18 @@ impl Shard {
     }
 
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {
-        let victim = self.take_victim(self.groups.to_evict_from(shortage));
+        let victim = self.take_victim(self.groups.to_evict_from(shortage), shortage);
         victim.inspect(|&id| self.retire_evicted(id)).is_some()
     }
 
     /// Takes a group's next victim out of its list and the wheel, and counts its eviction.
-    pub(super) fn take_victim(&mut self, group: GroupId) -> Option<ItemId> {
-        let id = self.groups[group].policy.evict(&mut self.slab)?;
+    pub(super) fn take_victim(&mut self, group: GroupId, shortage: Shortage) -> Option<ItemId> {
+        let id = self.groups[group].evict(&mut self.slab, shortage)?;
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
         self.uncount_value(id);
         self.wheel.remove(&mut self.slab, id);
         self.stats.evicted_items += 1;
+        self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
         self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
         Some(id)
     }

@@ -68,7 +68,7 @@ impl Shard {
         let counted = Counted::of(item);
         account.usage.add_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].add(counted.charge);
+            self.groups[account.group].add(counted.charge, counted.is_persistent());
         }
     }
 
@@ -81,7 +81,7 @@ impl Shard {
         let counted = Counted::of(item);
         account.usage.remove_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].remove(counted.charge);
+            self.groups[account.group].remove(counted.charge, counted.is_persistent());
         }
     }
 
@@ -95,8 +95,8 @@ impl Shard {
             account.usage.remove_item(old);
             account.usage.add_item(new);
             let group = &mut self.groups[account.group];
-            group.remove(old.charge);
-            group.add(new.charge);
+            group.remove(old.charge, old.is_persistent());
+            group.add(new.charge, new.is_persistent());
         }
     }
 

@@ -260,6 +260,7 @@ impl Core {
         counters.sets.set(stats.sets);
         counters.removes.set(stats.removes);
         counters.evicted.set(stats.evicted_items);
+        counters.evicted_persistent.set(stats.evicted_persistent);
         counters.expired.set(stats.expired);
         counters.too_large.set(stats.too_large);
     }
