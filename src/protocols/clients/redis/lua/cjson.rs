@@ -5,14 +5,14 @@ mod encode;
 
 use std::cell::Cell;
 
-use mlua::Value;
+use mlua::{Lua, Table, Value};
 
 use super::library::{Arguments, Native, Returned};
 use super::numbers::LUA_DIGITS;
+use super::stack::{self, Stack};
 
+/// The functions that set options.
 pub const FUNCTIONS: &[Native] = &[
-    ("encode", encode::encode),
-    ("decode", decode::decode),
     ("encode_number_precision", number_precision),
     ("encode_sparse_array", sparse_array),
     // No buffer outlives a call, and a script cannot tell.
@@ -40,6 +40,21 @@ const DEFAULTS: Options = Options {
 
 thread_local! {
     static OPTIONS: Cell<Options> = const { Cell::new(DEFAULTS) };
+}
+
+/// Adds `encode` and `decode` to the table of [`FUNCTIONS`].
+pub fn add_converters(lua: &Lua, library: &Table) -> mlua::Result<()> {
+    library.set("encode", stack::converter::<encode::Encoder>(lua)?)?;
+    library.set("decode", stack::converter::<decode::Decoder<'_>>(lua)?)
+}
+
+fn expect_one_argument(stack: &Stack, function: &str) -> Result<(), String> {
+    match stack.top() {
+        1 => Ok(()),
+        _ => Err(format!(
+            "bad argument #1 to '{function}' (expected 1 argument)"
+        )),
+    }
 }
 
 pub fn reset_options() {

@@ -293,7 +293,7 @@ fn raised(stack: &mut Stack, script: &Script, line: u32) -> Error {
         }
         Item::Boolean(is_so) => format!("ERR {is_so}"),
         Item::Nil => "ERR nil".to_owned(),
-        Item::Other => "ERR unknown error".to_owned(),
+        Item::Null | Item::Other => "ERR unknown error".to_owned(),
     };
     let hash = script.hash.escape_ascii();
     Error::of_script(format!("{message} script: {hash}, on @user_script:{line}."))

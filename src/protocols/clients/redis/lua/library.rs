@@ -8,7 +8,7 @@ use mlua::{
     IntoLuaMulti, LightUserData, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value,
 };
 
-use super::meter::{self, MEMORY_BYTES_MAX, Stop};
+use super::meter::{self, Stop};
 use super::stack::Functions;
 use super::{adapters, bit, cjson, cmsgpack, hash_of, structs};
 use crate::clients::redis::reply::Resp;
@@ -84,6 +84,7 @@ pub fn install(lua: &Lua, functions: &Functions) -> mlua::Result<()> {
     ] {
         natives.set(name, library(lua, functions)?)?;
     }
+    cjson::add_converters(lua, &natives.get("cjson")?)?;
     // The only value of this type is `cjson.null`.
     lua.set_type_metatable::<LightUserData>(Some(lua.create_table()?));
     let inputs = (
@@ -132,19 +133,9 @@ pub fn failure(message: impl std::fmt::Display) -> mlua::Error {
     mlua::Error::runtime(message)
 }
 
-/// Counts a step of a function that has written `bytes` so far.
-///
-/// # Errors
-///
-/// If the run must end.
+/// [`meter::step_after`] for a [`Native`].
 pub fn step(bytes: usize) -> mlua::Result<()> {
-    if bytes > MEMORY_BYTES_MAX {
-        return Err(mlua::Error::MemoryError(String::new()));
-    }
-    match meter::step() {
-        true => Ok(()),
-        false => Err(failure("the script was stopped")),
-    }
+    meter::step_after(bytes).map_err(failure)
 }
 
 /// The value of a number. mlua has a variant of its own for whole ones.

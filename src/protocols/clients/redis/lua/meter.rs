@@ -102,6 +102,19 @@ pub fn step() -> bool {
     }
 }
 
+/// Counts a step of a library function that has written `bytes` so far.
+///
+/// # Errors
+///
+/// If the run must end.
+#[inline]
+pub fn step_after(bytes: usize) -> Result<(), &'static str> {
+    if bytes > MEMORY_BYTES_MAX {
+        stop(Stop::Memory);
+    }
+    step().then_some(()).ok_or("the script was stopped")
+}
+
 fn check() -> bool {
     let now = Instant::now();
     if let Some(mut clocks) = CLOCKS.get().filter(|clocks| now >= clocks.next_reading) {

@@ -10,7 +10,7 @@
 //! | [`cjson`], [`cmsgpack`], [`structs`], [`bit`] | the libraries that Redis adds to Lua |
 //! | [`meter`], [`garbage`] | the limits of a run |
 //! | [`numbers`] | numbers as text |
-//! | [`stack`] | the calls into Luau that every run makes |
+//! | [`stack`] | the calls into Luau that are too frequent for mlua |
 //! | `allocations`, `out_of_memory` | tests in which each allocation fails in turn |
 //!
 //! A run affects only its [`Host`] and its reply, so it may be repeated or discarded. Nothing that

@@ -63,6 +63,23 @@ fn without_trailing_zeros(digits: &str) -> &str {
     }
 }
 
+/// The shortest text that reads back as the number, if rounding to `digits` gives the same. It is
+/// several times quicker, and fits the numbers that people write.
+fn shortest_within(number: f64, digits: usize) -> Option<Text> {
+    // Outside this range C prints an exponent. Beyond 15 digits it shows the error of the double.
+    let is_plain =
+        number == 0.0 || (1e-4..10_u64.pow(digits as u32) as f64).contains(&number.abs());
+    if !is_plain || digits > f64::DIGITS as usize {
+        return None;
+    }
+    let text = Text::of(format_args!("{number}"));
+    let significant = text
+        .bytes()
+        .iter()
+        .skip_while(|byte| !matches!(byte, b'1'..=b'9'));
+    (significant.filter(|&&byte| byte != b'.').count() <= digits).then_some(text)
+}
+
 /// What C prints for `%.{digits}g`, with 1 to 17 digits.
 pub fn rounded(number: f64, digits: usize) -> Text {
     let whole = number as i64;
@@ -71,6 +88,9 @@ pub fn rounded(number: f64, digits: usize) -> Text {
     }
     if !number.is_finite() {
         return not_finite(number);
+    }
+    if let Some(text) = shortest_within(number, digits) {
+        return text;
     }
     let scientific = Text::of(format_args!("{number:.*e}", digits - 1));
     let (mantissa, power) = scientific.scientific();

@@ -161,6 +161,8 @@ fn string_functions_unwind() {
 fn our_libraries_unwind() {
     check_all(&[
         r#"return cjson.encode(cjson.decode('{"a":[1,"b",{"c":null}],"d":"\\u00e9"}'))"#,
+        "return cjson.encode(cjson.decode(('[1,{\"a\":'):rep(40) .. 0.5 .. ('}]'):rep(40)))",
+        "return {cjson.decode(1.5), select(2, pcall(cjson.encode, {{[{}] = 1}}))}",
         "return cmsgpack.unpack(cmsgpack.pack({1, 'a', {b = {2}}}, 'c'))",
         "return {cmsgpack.unpack_limit(('\\161a'):rep(70), 60)}",
         "return {struct.unpack('>sBc0d', struct.pack('>sBc0d', 'a' .. 1, 1, 2, 1.5))}",

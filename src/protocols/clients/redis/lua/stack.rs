@@ -1,7 +1,7 @@
 //! Luau's value stack, behind checks that make it safe to use.
 //!
-//! Every run passes its inputs, its commands and their replies through here, without the handle and
-//! the protected call that mlua spends on each value.
+//! A run passes its inputs, its commands, their replies and its JSON through here, without the handle
+//! and the protected call that mlua spends on each value.
 //!
 //! Luau raises errors as C++ exceptions, also when an allocation exceeds the memory limit. They
 //! unwind through Rust frames like a panic. A [`Stack`] exists only inside a protected call, which
@@ -31,6 +31,8 @@ pub enum Item<'a> {
     Number(f64),
     Text(&'a [u8]),
     Table,
+    /// `cjson.null`
+    Null,
     Other,
 }
 
@@ -75,6 +77,22 @@ impl Functions {
             })
         }
     }
+}
+
+/// A library function with one result, for those that convert too many values to go through mlua.
+pub trait Converter {
+    /// Pushes the result for the arguments on the stack.
+    ///
+    /// # Errors
+    ///
+    /// A message that the script can catch.
+    fn convert(stack: &mut Stack) -> Result<(), String>;
+}
+
+/// Makes a function that returns true and its result, or false and a message, as the prelude expects.
+pub fn converter<C: Converter>(lua: &Lua) -> mlua::Result<Function> {
+    // SAFETY: it follows the protocol of a C function, and returns what it pushed.
+    unsafe { lua.create_c_function(convert::<C>) }
 }
 
 /// Prepares the arguments of a function in Luau's library.
@@ -155,9 +173,20 @@ impl Stack {
                     Item::Text(std::slice::from_raw_parts(start.cast(), length))
                 }
                 ffi::LUA_TTABLE => Item::Table,
+                // Scripts can reach no other value of this type.
+                ffi::LUA_TLIGHTUSERDATA => Item::Null,
                 _ => Item::Other,
             }
         }
+    }
+
+    /// What `type` returns for the value in a slot.
+    pub fn type_name(&self, slot: c_int) -> &str {
+        assert!((1..=self.top()).contains(&slot));
+        // SAFETY: the slot exists, and the names of types are constants.
+        let name =
+            unsafe { CStr::from_ptr(ffi::lua_typename(self.0, ffi::lua_type(self.0, slot))) };
+        name.to_str().unwrap_or_default()
     }
 
     /// A number, or a string that holds one.
@@ -202,6 +231,7 @@ impl Stack {
                 Item::Number(number) => ffi::lua_pushnumber(self.0, number),
                 Item::Text(text) => ffi::lua_pushlstring_(self.0, text.as_ptr().cast(), text.len()),
                 Item::Table => ffi::lua_newtable(self.0),
+                Item::Null => ffi::lua_pushlightuserdata(self.0, ptr::null_mut()),
             }
         }
     }
@@ -300,6 +330,21 @@ extern "C-unwind" fn command<const RAISES: bool>(state: *mut ffi::lua_State) -> 
         unsafe { ffi::lua_error(state) }
     }
     1
+}
+
+extern "C-unwind" fn convert<C: Converter>(state: *mut ffi::lua_State) -> c_int {
+    let mut stack = Stack(state);
+    // Its time may grow with its input.
+    meter::check_soon();
+    let converted = C::convert(&mut stack);
+    if let Err(message) = &converted {
+        stack.push(Item::Text(message.as_bytes()));
+    }
+    stack.push(Item::Boolean(converted.is_ok()));
+    assert!(stack.top() >= 2);
+    // SAFETY: the two values that change places exist.
+    unsafe { ffi::lua_insert(state, -2) };
+    2
 }
 
 extern "C-unwind" fn adapted<A: Adapter>(state: *mut ffi::lua_State) -> c_int {

@@ -415,6 +415,20 @@ proptest! {
     }
 
     #[test]
+    fn short_decimals_are_rounded_as_c_does(
+        mantissa in prop_oneof![-999..=999_i64, any::<i32>().prop_map(i64::from), -1_i64 << 53..1 << 53],
+        power in -20..16_i32,
+    ) {
+        let number = format!("{mantissa}e{power}");
+        for digits in 1..=17 {
+            let format = format!("%.{digits}g");
+            let expected = text_from("return ARGV[1]:format(ARGV[2])", &[format.as_bytes(), number.as_bytes()]);
+            let rounded = numbers::rounded(number.parse().unwrap(), digits);
+            prop_assert_eq!(rounded.bytes(), expected);
+        }
+    }
+
+    #[test]
     fn numbers_are_rounded_as_c_does(mantissa: i64, power in -40..20_i32, bits: u64) {
         let script = "return string.format('%.14g', (struct.unpack('d', ARGV[1])))";
         for number in [mantissa as f64 * 10_f64.powi(power), f64::from_bits(bits)] {

@@ -1,26 +1,40 @@
 //! `cjson.decode`. As in Redis, it also takes `+1`, `01`, `0x1f`, `inf` and `nan`.
 
-use mlua::{Lua, Value};
+use std::ffi::c_int;
 
-use crate::clients::redis::lua::library::{Arguments, DEPTH_MAX, Returned, failure, step};
+use super::expect_one_argument;
+use crate::clients::redis::lua::library::DEPTH_MAX;
+use crate::clients::redis::lua::meter::step_after;
+use crate::clients::redis::lua::numbers::{self, LUA_DIGITS};
+use crate::clients::redis::lua::stack::{Converter, Item, Stack};
 
-pub fn decode(arguments: &Arguments<'_>) -> Returned {
-    if arguments.count() != 1 {
-        return Err(arguments.bad(1, "expected 1 argument"));
-    }
-    let text = arguments.text(1)?.as_bytes();
-    let mut decoder = Decoder {
-        lua: arguments.lua,
-        text: &text,
-        at: 0,
-        token_at: 0,
-        string: Vec::new(),
-    };
-    let first = decoder.token();
-    let value = decoder.value(first, 0)?;
-    match decoder.token() {
-        Token::End => arguments.returns(value),
-        token => Err(decoder.expected("the end", token)),
+impl Converter for Decoder<'_> {
+    fn convert(stack: &mut Stack) -> Result<(), String> {
+        expect_one_argument(stack, "decode")?;
+        // A copy, because nothing can be pushed while a string on the stack is borrowed.
+        let text = match stack.get(1) {
+            Item::Text(text) => text.to_vec(),
+            Item::Number(number) => numbers::rounded(number, LUA_DIGITS).bytes().to_vec(),
+            _ => {
+                let given = stack.type_name(1);
+                return Err(format!(
+                    "bad argument #1 to 'decode' (string expected, got {given})"
+                ));
+            }
+        };
+        let mut decoder = Decoder {
+            stack,
+            text: &text,
+            at: 0,
+            token_at: 0,
+            string: Vec::new(),
+        };
+        let first = decoder.token();
+        decoder.push_value(first, 0)?;
+        match decoder.token() {
+            Token::End => Ok(()),
+            token => Err(decoder.expected("the end", token)),
+        }
     }
 }
 
@@ -57,8 +71,8 @@ impl Token {
     }
 }
 
-struct Decoder<'a> {
-    lua: &'a Lua,
+pub struct Decoder<'a> {
+    stack: &'a mut Stack,
     text: &'a [u8],
     at: usize,
     /// Where the last token began, or went wrong.
@@ -67,65 +81,69 @@ struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    fn expected(&self, what: &str, found: Token) -> mlua::Error {
+    #[cold]
+    fn expected(&self, what: &str, found: Token) -> String {
         let (found, place) = (found.name(), self.token_at + 1);
-        failure(format!(
-            "Expected {what} but found {found} at character {place}"
-        ))
+        format!("Expected {what} but found {found} at character {place}")
     }
 
-    fn value(&mut self, first: Token, depth: usize) -> mlua::Result<Value> {
-        step(0)?;
-        Ok(match first {
-            Token::String => Value::String(self.lua.create_string(&self.string)?),
-            Token::Number(number) => Value::Number(number),
-            Token::Boolean(is_so) => Value::Boolean(is_so),
-            Token::Null => Value::NULL,
+    fn push_value(&mut self, first: Token, depth: usize) -> Result<(), String> {
+        step_after(0)?;
+        match first {
+            Token::String => self.stack.push(Item::Text(&self.string)),
+            Token::Number(number) => self.stack.push(Item::Number(number)),
+            Token::Boolean(is_so) => self.stack.push(Item::Boolean(is_so)),
+            Token::Null => self.stack.push(Item::Null),
             Token::Symbol(b'{' | b'[') if depth == DEPTH_MAX => {
                 let (depth, place) = (depth + 1, self.at);
-                return Err(failure(format!(
+                return Err(format!(
                     "Found too many nested data structures ({depth}) at character {place}"
-                )));
+                ));
             }
-            Token::Symbol(b'{') => self.object(depth + 1)?,
-            Token::Symbol(b'[') => self.array(depth + 1)?,
+            Token::Symbol(b'{') => self.push_object(depth + 1)?,
+            Token::Symbol(b'[') => self.push_array(depth + 1)?,
             _ => return Err(self.expected("value", first)),
-        })
+        }
+        Ok(())
     }
 
-    fn array(&mut self, depth: usize) -> mlua::Result<Value> {
-        let table = self.lua.create_table()?;
+    fn push_array(&mut self, depth: usize) -> Result<(), String> {
+        let table = self.stack.push_list(0);
         let mut next = Some(self.token()).filter(|&token| token != Token::Symbol(b']'));
-        let mut index = 0;
+        // The memory limit ends the run long before this could overflow.
+        let mut index: c_int = 0;
         while let Some(first) = next {
             index += 1;
-            table.raw_seti(index, self.value(first, depth)?)?;
+            self.push_value(first, depth)?;
+            self.stack.set_index(table, index);
             next = self.after_comma(b']', "comma or array end")?;
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 
-    fn object(&mut self, depth: usize) -> mlua::Result<Value> {
-        let table = self.lua.create_table()?;
+    fn push_object(&mut self, depth: usize) -> Result<(), String> {
+        self.stack.push(Item::Table);
+        let table = self.stack.top();
         let mut next = Some(self.token()).filter(|&token| token != Token::Symbol(b'}'));
         while let Some(first) = next {
             if first != Token::String {
                 return Err(self.expected("object key string", first));
             }
-            let name = self.lua.create_string(&self.string)?;
+            self.stack.push(Item::Text(&self.string));
             let colon = self.token();
             if colon != Token::Symbol(b':') {
                 return Err(self.expected("colon", colon));
             }
             let first = self.token();
-            table.raw_set(name, self.value(first, depth)?)?;
+            self.push_value(first, depth)?;
+            self.stack.set_entry(table);
             next = self.after_comma(b'}', "comma or object end")?;
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 
     /// The first token of the next element, or `None` at `end`.
-    fn after_comma(&mut self, end: u8, what: &str) -> mlua::Result<Option<Token>> {
+    fn after_comma(&mut self, end: u8, what: &str) -> Result<Option<Token>, String> {
         match self.token() {
             Token::Symbol(b',') => Ok(Some(self.token())),
             Token::Symbol(symbol) if symbol == end => Ok(None),

@@ -1,61 +1,68 @@
 //! `cjson.encode`
 
-use mlua::{Table, Value};
+use std::ffi::c_int;
 
-use super::{OPTIONS, Options};
-use crate::clients::redis::lua::library::{
-    Arguments, DEPTH_MAX, Returned, failure, number_of, step, type_name,
-};
+use super::{OPTIONS, Options, expect_one_argument};
+use crate::clients::redis::lua::library::DEPTH_MAX;
+use crate::clients::redis::lua::meter::step_after;
 use crate::clients::redis::lua::numbers;
+use crate::clients::redis::lua::stack::{Converter, Item, Stack};
 
-pub fn encode(arguments: &Arguments<'_>) -> Returned {
-    if arguments.count() != 1 {
-        return Err(arguments.bad(1, "expected 1 argument"));
-    }
-    let mut encoder = Encoder {
-        options: OPTIONS.get(),
-        out: Vec::new(),
-    };
-    encoder.value(arguments.get(1), 0)?;
-    arguments.returns_text(&encoder.out)
-}
+/// How much of a string is one step.
+const PIECE_BYTES: usize = 1 << 10;
 
-fn cannot_serialise(kind: &str, why: &str) -> mlua::Error {
-    failure(format!("Cannot serialise {kind}: {why}"))
-}
-
-struct Encoder {
+pub struct Encoder {
     options: Options,
     out: Vec<u8>,
 }
 
+impl Converter for Encoder {
+    fn convert(stack: &mut Stack) -> Result<(), String> {
+        expect_one_argument(stack, "encode")?;
+        let mut encoder = Self {
+            options: OPTIONS.get(),
+            out: Vec::new(),
+        };
+        encoder.value(stack, 1, 0)?;
+        stack.push(Item::Text(&encoder.out));
+        Ok(())
+    }
+}
+
+#[cold]
+fn cannot_serialise(kind: &str, why: &str) -> String {
+    format!("Cannot serialise {kind}: {why}")
+}
+
 impl Encoder {
-    fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
-        step(self.out.len())?;
-        if let Some(number) = number_of(value) {
-            return self.number(number);
-        }
-        match value {
-            Value::Nil | Value::LightUserData(_) => self.out.extend_from_slice(b"null"),
-            Value::Boolean(true) => self.out.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Value::String(text) => self.string(&text.as_bytes())?,
-            Value::Table(_) if depth == DEPTH_MAX => {
+    /// Writes the value in `slot`, which is the last one.
+    fn value(&mut self, stack: &mut Stack, slot: c_int, depth: usize) -> Result<(), String> {
+        step_after(self.out.len())?;
+        match stack.get(slot) {
+            Item::Nil | Item::Null => self.out.extend_from_slice(b"null"),
+            Item::Boolean(true) => self.out.extend_from_slice(b"true"),
+            Item::Boolean(false) => self.out.extend_from_slice(b"false"),
+            Item::Number(number) => self.number(number)?,
+            Item::Text(text) => self.string(text)?,
+            Item::Table if depth == DEPTH_MAX => {
                 let depth = depth + 1;
-                return Err(failure(format!(
-                    "Cannot serialise, excessive nesting ({depth})"
-                )));
+                return Err(format!("Cannot serialise, excessive nesting ({depth})"));
             }
-            Value::Table(table) => match self.array_length(table)? {
-                0 => self.object(table, depth + 1)?,
-                length => self.array(table, length, depth + 1)?,
+            Item::Table => match self.array_length(stack, slot)? {
+                0 => self.object(stack, slot, depth + 1)?,
+                length => self.array(stack, slot, length, depth + 1)?,
             },
-            _ => return Err(cannot_serialise(type_name(value), "type not supported")),
+            Item::Other => {
+                return Err(cannot_serialise(
+                    stack.type_name(slot),
+                    "type not supported",
+                ));
+            }
         }
         Ok(())
     }
 
-    fn number(&mut self, number: f64) -> mlua::Result<()> {
+    fn number(&mut self, number: f64) -> Result<(), String> {
         if !number.is_finite() {
             return Err(cannot_serialise("number", "must not be NaN or Inf"));
         }
@@ -64,10 +71,10 @@ impl Encoder {
         Ok(())
     }
 
-    fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
+    fn string(&mut self, text: &[u8]) -> Result<(), String> {
         self.out.push(b'"');
-        for piece in text.chunks(1 << 10) {
-            step(self.out.len())?;
+        for piece in text.chunks(PIECE_BYTES) {
+            step_after(self.out.len())?;
             for &byte in piece {
                 match byte {
                     b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
@@ -86,14 +93,17 @@ impl Encoder {
     }
 
     /// The last index of a table whose keys are all indexes. 0 for an object.
-    fn array_length(&self, table: &Table) -> mlua::Result<i64> {
-        let (mut last, mut count) = (0, 0_i64);
-        for entry in table.pairs::<Value, Value>() {
-            step(0)?;
-            match entry?.0 {
-                Value::Integer(index @ 1..) => (last, count) = (last.max(index), count + 1),
-                _ => return Ok(0),
-            }
+    fn array_length(&self, stack: &mut Stack, table: c_int) -> Result<i64, String> {
+        let (mut last, mut count, mut cursor) = (0, 0_i64, 0);
+        while let Some(next) = stack.push_entry(table, cursor) {
+            step_after(0)?;
+            let index = match stack.get(table + 1) {
+                Item::Number(key) if key >= 1.0 && key as i64 as f64 == key => Some(key as i64),
+                _ => None,
+            };
+            stack.truncate(table);
+            let Some(index) = index else { return Ok(0) };
+            (last, count, cursor) = (last.max(index), count + 1, next);
         }
         let options = self.options;
         let is_sparse = options.sparse_ratio > 0
@@ -106,36 +116,47 @@ impl Encoder {
         }
     }
 
-    fn array(&mut self, table: &Table, length: i64, depth: usize) -> mlua::Result<()> {
-        for index in 1..=length {
+    fn array(
+        &mut self,
+        stack: &mut Stack,
+        table: c_int,
+        length: i64,
+        depth: usize,
+    ) -> Result<(), String> {
+        // The text of a longer one exceeds the memory limit first.
+        for index in 1..=length.try_into().unwrap_or(c_int::MAX) {
             self.out.push(if index == 1 { b'[' } else { b',' });
-            self.value(&table.raw_get(index)?, depth)?;
+            stack.push_index(table, index);
+            self.value(stack, table + 1, depth)?;
+            stack.truncate(table);
         }
         self.out.push(b']');
         Ok(())
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
+    fn object(&mut self, stack: &mut Stack, table: c_int, depth: usize) -> Result<(), String> {
         self.out.push(b'{');
-        for (index, entry) in table.pairs::<Value, Value>().enumerate() {
-            let (key, value) = entry?;
-            if index > 0 {
+        let (key, value, mut cursor) = (table + 1, table + 2, 0);
+        while let Some(next) = stack.push_entry(table, cursor) {
+            if cursor > 0 {
                 self.out.push(b',');
             }
-            match (&key, number_of(&key)) {
-                (Value::String(name), _) => self.string(&name.as_bytes())?,
-                (_, Some(number)) => {
+            match stack.get(key) {
+                Item::Text(name) => self.string(name)?,
+                Item::Number(number) => {
                     self.out.push(b'"');
                     self.number(number)?;
                     self.out.push(b'"');
                 }
                 _ => {
                     let why = "table key must be a number or string";
-                    return Err(cannot_serialise(type_name(&key), why));
+                    return Err(cannot_serialise(stack.type_name(key), why));
                 }
             }
             self.out.push(b':');
-            self.value(&value, depth)?;
+            self.value(stack, value, depth)?;
+            stack.truncate(table);
+            cursor = next;
         }
         self.out.push(b'}');
         Ok(())
