@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use table::{Setting, Settings, TABLE};
-pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, Scripts};
+pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, Scripts};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
@@ -181,6 +181,10 @@ impl Settings {
             ("HYPERCACHE_HINTS", hints.total.to_string()),
             ("HYPERCACHE_HINTS_PER_NODE", hints.per_node.to_string()),
             ("HYPERCACHE_HINT_BYTES_PER_NODE", per_node_bytes.to_string()),
+            (
+                "HYPERCACHE_SCRIPT_CPU_LIMIT",
+                GoText(self.script_cpu_limit.run()).to_string(),
+            ),
         ];
         for (variable, value) in &mut self.effective {
             if let Some((_, number)) = resolved.iter().find(|(name, _)| name == variable)

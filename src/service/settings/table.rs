@@ -199,9 +199,9 @@ settings! {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "single-key",
             accepts("single-key, multi-key or off", scripts),
             "which Lua scripts Redis clients may run; multi-key commits each key on its own, so such scripts are not atomic";
-        pub script_cpu_limit: Duration = "HYPERCACHE_SCRIPT_CPU_LIMIT", "5ms",
-            accepts("a duration from 1ms to 1s", |v| (INTERVAL.parse)(v).filter(|&limit| limit <= Duration::from_secs(1))),
-            "CPU time after which a script is stopped; its core serves nobody else meanwhile";
+        pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
+            accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
+            "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 20ms, and 35ms for commands";
     }
 
     "CPUs" {

@@ -382,6 +382,46 @@ pub(super) fn scripts(text: &str) -> Option<Scripts> {
     switched.or_else(|| word(text, &[("single-key", SingleKey), ("multi-key", MultiKey)]))
 }
 
+/// How much CPU time scripts may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptCpuLimit {
+    /// More for the script itself than a limit of 5 ms gives, but no more with its commands: a core
+    /// that stalls for longer is left behind by the other owners.
+    Auto,
+    Given(Duration),
+}
+
+impl ScriptCpuLimit {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let given = |text: &str| interval(text).filter(|&limit| limit <= Duration::from_secs(1));
+        Some(none_if("auto", text, given)?.map_or(Self::Auto, Self::Given))
+    }
+
+    /// For one run, without its commands.
+    pub fn run(self) -> Duration {
+        match self {
+            Self::Auto => Duration::from_millis(20),
+            Self::Given(limit) => limit,
+        }
+    }
+
+    /// What the commands of a run may take before they count against it.
+    pub fn commands(self) -> Duration {
+        match self {
+            Self::Auto => Duration::from_millis(35),
+            Self::Given(limit) => 10 * limit,
+        }
+    }
+
+    /// For all scripts in one write of a transaction.
+    pub fn transaction(self) -> Duration {
+        match self {
+            Self::Auto => Duration::from_millis(50),
+            Self::Given(limit) => 10 * limit,
+        }
+    }
+}
+
 pub(super) fn node_id(text: &str) -> Option<String> {
     let fits = (1..=253).contains(&text.len());
     let plain = text

@@ -1,13 +1,11 @@
 //! Expiries as commands give and report them, and the time at which a request runs.
 
-use std::time::Duration;
-
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
 use crate::clients::collections::KNOWS_COLLECTIONS;
 use crate::clock::UnixMs;
 use crate::server::{Calendar, Context};
-use crate::settings::Scripts;
+use crate::settings::{ScriptCpuLimit, Scripts};
 
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +16,7 @@ pub struct Moment {
     pub calendar: Calendar,
     pub value_bytes_max: u64,
     pub scripts: Scripts,
-    pub script_cpu_limit: Duration,
+    pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
     /// Whether all nodes know collections.

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua};
@@ -15,6 +16,7 @@ use super::values::{Writer, push_reply};
 use super::{Host, Input, adapters, lenient, library, numbers, varargs};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
+use crate::settings::ScriptCpuLimit;
 use crate::telemetry::protocols;
 
 /// How many compiled scripts a thread keeps. Beyond that it starts anew.
@@ -139,7 +141,7 @@ impl Interpreter {
             self.script_bytes = 0;
         }
         // Loading looks up the script's globals, which can run the prelude's code.
-        meter::start(std::time::Duration::from_secs(1));
+        meter::start(ScriptCpuLimit::Given(Duration::from_secs(1)));
         let chunk = self.lua.load(bytecode).set_name("=user_script");
         let function = chunk.set_mode(ChunkMode::Binary).into_function();
         let entry = (Arc::clone(script), function.map_err(internal)?);
@@ -199,7 +201,7 @@ impl Interpreter {
             protocols::count_stopped_script();
         }
         match meter::stopped() {
-            Some(Stop::CpuTime) => Err(meter::out_of_time(input.cpu_limit)),
+            Some(Stop::CpuTime) => Err(meter::out_of_time(input.cpu_limit.run())),
             Some(Stop::Memory | Stop::Refused) => Err(refusal.unwrap_or_else(meter::out_of_memory)),
             None => ran.map_err(internal).and(result),
         }

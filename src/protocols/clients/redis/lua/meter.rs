@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::clients::redis::reply::Error;
 use crate::runtime::thread_cpu_time;
+use crate::settings::ScriptCpuLimit;
 
 /// What a run may allocate, besides room for its inputs.
 pub const MEMORY_BYTES_MAX: usize = 32 << 20;
@@ -19,9 +20,6 @@ const INTERVAL: Duration = Duration::from_micros(200);
 
 /// The steps between two readings of the wall clock.
 const STEPS_PER_CHECK: u32 = 8;
-
-/// The commands of a script may take this many times its limit before they count against it.
-const COMMANDS_FACTOR: u32 = 10;
 
 /// Why a run was stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,14 +49,14 @@ thread_local! {
 }
 
 /// Begins a run.
-pub fn start(limit: Duration) {
+pub fn start(limit: ScriptCpuLimit) {
     STEPS_LEFT.set(STEPS_PER_CHECK);
     STOP.set(None);
     CLOCKS.set(Some(Clocks {
-        limit,
+        limit: limit.run(),
         next_reading: Instant::now() + INTERVAL,
         deadline: None,
-        for_commands: limit * COMMANDS_FACTOR,
+        for_commands: limit.commands(),
         readings: None,
     }));
 }

@@ -40,14 +40,13 @@ mod tokens;
 mod values;
 mod varargs;
 
-use std::time::Duration;
-
 pub use interpreter::{compile, run};
 pub use meter::{exceeded_limit, last_cpu_time};
 pub use script::{HASH_DIGITS, Script, hash_of};
 
 use super::parser::Args;
 use super::reply::{Error, Resp};
+use crate::settings::ScriptCpuLimit;
 
 /// Runs the commands of a script.
 pub trait Host {
@@ -75,7 +74,7 @@ pub struct Input<'a> {
     pub resp: Resp,
     /// Where `math.random` starts.
     pub seed: u64,
-    pub cpu_limit: Duration,
+    pub cpu_limit: ScriptCpuLimit,
     /// The size of the largest value that a command can return.
     pub value_bytes_max: usize,
 }

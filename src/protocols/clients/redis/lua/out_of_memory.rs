@@ -72,7 +72,7 @@ fn reply_to(script: &std::sync::Arc<Script>, failing: Range<usize>) -> Result<St
         arguments: args.get().without(1),
         resp: Resp::V3,
         seed: 1,
-        cpu_limit: Duration::from_secs(60),
+        cpu_limit: ScriptCpuLimit::Given(Duration::from_secs(60)),
         value_bytes_max: 0,
     };
     COUNT.set(0);

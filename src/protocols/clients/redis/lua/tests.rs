@@ -41,7 +41,7 @@ fn run_within(cpu_limit: Duration, text: &str, arguments: &[&[u8]]) -> Result<Ve
         arguments: args.get().without(1),
         resp: Resp::V2,
         seed: 1,
-        cpu_limit,
+        cpu_limit: ScriptCpuLimit::Given(cpu_limit),
         value_bytes_max: 0,
     };
     let mut reply = Vec::new();

@@ -26,9 +26,6 @@ use crate::store::ValueView;
 /// Room for the usual reply, so that it is allocated once.
 const REPLY_BYTES: usize = 64;
 
-/// The scripts in one write of a transaction may together take this many times the limit for one.
-const RUNS_PER_WRITE: u32 = 10;
-
 /// A request for a script, without its arguments.
 #[derive(Debug)]
 pub struct Request {
@@ -68,7 +65,7 @@ impl Request {
         let ran = self.run_on_first(args, draft, &mut effects, reply);
         if let Some(took) = lua::last_cpu_time() {
             let moment = draft.moment();
-            let share = took.div_duration_f64(moment.script_cpu_limit * RUNS_PER_WRITE);
+            let share = took.div_duration_f64(moment.script_cpu_limit.transaction());
             // If this uses up the budget, the next request fails to begin, and goes in another write.
             let _ = draft.charge((share * moment.work_bytes_max() as f64) as usize);
         }
