@@ -14,7 +14,7 @@
 //! **Mixed releases.** A receiver answers unknown operation kinds with [`Refusal::Unknown`] and
 //! ignores unknown flags. A new feature is therefore a kind or a flag, used once all nodes support
 //! it ([`View::protocol`](super::View::protocol)). An item with attributes uses a separate kind
-//! ([`codec::WITH_ATTRIBUTES`]), so older nodes cannot mistake them for part of the value.
+//! ([`codec::WITH_ATTRIBUTES`]).
 
 use super::membership::{RosterId, Terms};
 use crate::bytes::Reader;

@@ -399,7 +399,7 @@ impl Coordinator {
                 && let Some(item) = self.local.get(hash, op.key, now)
                 && let Some(held) = held
             {
-                held.attributes = self.view.known_attributes(item.attributes);
+                held.attributes = item.attributes;
                 held.body = HeldBody::Value(item.value.bytes());
             }
         }

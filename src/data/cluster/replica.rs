@@ -2,8 +2,6 @@
 //! Each frame has a [`Budget`]. Operations beyond it get [`Refusal::Later`] and are resent in the
 //! next frame.
 
-use std::sync::Arc;
-
 use super::coordinator::Coordinator;
 use super::coordinator::disputes::is_claim;
 use super::local::LocalStore;
@@ -12,7 +10,6 @@ use super::message::{
     PartitionDigests, PeerOp, Refusal, Takes, Verdict, Verdicts, WriteOp, begin_answers,
     pack_verdicts, put_differs, put_hash,
 };
-use super::view::View;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -61,12 +58,10 @@ impl Budget {
         self.handed_items > 0 && self.handed_bytes > 0
     }
 
-    /// Appends an item to `handed`, in a form that all nodes in `view` can read.
-    fn hand_over(&mut self, view: &View, item: StoredItem<'_>, handed: &mut Vec<u8>) {
+    /// Appends an item to `handed`.
+    fn hand_over(&mut self, item: StoredItem<'_>, handed: &mut Vec<u8>) {
         let before = handed.len();
-        let mut write = stored_write(item);
-        write.attributes = view.known_attributes(write.attributes);
-        write.encode(handed);
+        stored_write(item).encode(handed);
         self.handed_items = self.handed_items.saturating_sub(1);
         self.handed_bytes = self.handed_bytes.saturating_sub(handed.len() - before);
     }
@@ -103,14 +98,14 @@ impl<'a> Chunk<'a> {
     }
 }
 
-/// An item with its value, in a form that all nodes in `view` can read.
-pub(super) fn shown<'a>(view: &View, item: ItemView<'a>) -> Held<'a> {
+/// An item with its value.
+pub(super) fn shown(item: ItemView<'_>) -> Held<'_> {
     Held {
         version: item.version,
         origin: item.origin,
         expires_at: item.expires_at,
         made_from: None,
-        attributes: view.known_attributes(item.attributes),
+        attributes: item.attributes,
         body: HeldBody::Value(item.value.bytes()),
     }
 }
@@ -354,7 +349,7 @@ impl Coordinator {
     ) {
         let holding = self.sync.holds(hash.partition());
         if value && let Some(item) = self.local.get(hash, key, now) {
-            let held = Some(shown(&self.view, item));
+            let held = Some(shown(item));
             Answer::Read { holding, held }.encode(reply);
             return;
         }
@@ -426,7 +421,6 @@ impl Coordinator {
         let mut theirs = Theirs::new(op.entries);
         let (mut wanted, mut left, mut handed) = (Vec::new(), Vec::new(), Vec::new());
         let (mut kept_back, mut denied_keys) = (0, Vec::new());
-        let view = Arc::clone(&self.view);
         // A holder takes no doubts, so asking for them would never end.
         let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
         self.for_each_entry(op.span, op.leaves, now, |entry, item| {
@@ -453,7 +447,7 @@ impl Coordinator {
                 None => true,
             };
             match hands_over && op.takes != Takes::Nothing {
-                true if budget.admits_item() => budget.hand_over(&view, item, &mut handed),
+                true if budget.admits_item() => budget.hand_over(item, &mut handed),
                 true => put_hash(&mut left, entry.hash),
                 false => {}
             }
@@ -499,7 +493,7 @@ impl Coordinator {
             done += 1;
             if hash.partition() == partition {
                 for item in self.with_hash(hash, now) {
-                    budget.hand_over(&self.view, item, &mut handed);
+                    budget.hand_over(item, &mut handed);
                 }
             }
         }

@@ -17,10 +17,8 @@ use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, Version};
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId, splitmix64};
-use crate::store::{Attributes, Marks};
+use crate::store::Marks;
 
-/// The first [`PROTOCOL`] with item attributes.
-const ATTRIBUTES: u8 = 2;
 /// The first [`PROTOCOL`] with floors and shared recency.
 const FLOORS: u8 = 8;
 
@@ -455,12 +453,6 @@ impl View {
         self.protocol
     }
 
-    /// Whether all nodes support item attributes.
-    #[inline]
-    pub fn knows_attributes(&self) -> bool {
-        self.protocol >= ATTRIBUTES
-    }
-
     /// Whether all nodes keep floors and share recency.
     #[inline]
     pub fn has_floors(&self) -> bool {
@@ -504,15 +496,6 @@ impl View {
             && (new.majority_lost, new.leavers_agreed) == (*majority_lost, *leavers_agreed)
             && (new.cleared, new.outdated) == (*cleared, *outdated)
             && (&new.reading, &new.also) == (reading, also)
-    }
-
-    /// Returns `attributes`, or none if any node lacks support, so that replicas stay identical.
-    #[inline]
-    pub fn known_attributes<'a>(&self, attributes: Attributes<'a>) -> Attributes<'a> {
-        match self.knows_attributes() {
-            true => attributes,
-            false => Attributes::NONE,
-        }
     }
 
     /// Whether this node owns everything alone.

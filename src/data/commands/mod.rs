@@ -118,22 +118,6 @@ impl<V> KeyAction<V> {
     }
 }
 
-impl Action<'_> {
-    /// Whether the value must not be stored without its attributes: it has tags, or flags of a
-    /// memcached client.
-    #[inline]
-    pub fn needs_attributes(&self) -> bool {
-        let (Self::Put { attributes, .. } | Self::Change(_, Change::Put { attributes, .. })) = self
-        else {
-            return false;
-        };
-        attributes.as_ref().is_some_and(|attributes| {
-            let attributes = Attributes::of(attributes.bytes());
-            attributes.client_flags() != 0 || attributes.tags().next().is_some()
-        })
-    }
-}
-
 /// The result of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<V> {

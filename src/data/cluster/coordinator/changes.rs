@@ -60,9 +60,6 @@ use propose::{Refusals, Withheld};
 use turns::Turns;
 use unconfirmed::Unconfirmed;
 
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports these operations.
-const CONDITIONAL: u8 = 1;
-
 /// The most finished changes whose memory a core keeps for new ones: under a megabyte.
 const SPARE_MAX: usize = 1024;
 
@@ -258,8 +255,7 @@ impl Coordinator {
             });
         }
         let in_reach = self.in_reach(&targets);
-        let is_known = self.view.protocol() >= CONDITIONAL;
-        if !is_known || !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
+        if !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
             self.counters.changes_refused += 1;
             return Some(targets.shortage(Consistency::Quorum, 0, 0));
         }

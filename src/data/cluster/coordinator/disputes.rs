@@ -66,7 +66,7 @@ impl Coordinator {
         }
         let mut held = Held::of(known);
         if !known.tombstone && item.attributes().is_kept() {
-            held.attributes = self.view.known_attributes(Attributes::KEPT);
+            held.attributes = Attributes::KEPT;
         }
         (Some(held), holding)
     }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A hit costs nothing extra, and a miss one message. If an owner fails or is behind, the next is
-//! tried. While any node lacks lease support, these reads are served as plain reads.
+//! tried.
 
 use super::operations::Pending;
 use super::reads::{NOBODY, visible};
@@ -25,9 +25,6 @@ use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::hash::KeyHash;
 use crate::store::ValueView;
-
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that supports leases.
-const LEASES: u8 = 4;
 
 /// A read that asks for a lease.
 #[derive(Debug, Default)]
@@ -67,10 +64,6 @@ impl Coordinator {
         self.local.leases_mut()
     }
 
-    pub(super) fn knows_leases(&self) -> bool {
-        self.view.protocol() >= LEASES
-    }
-
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
     pub fn has_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
         let partition = command.hash.partition();
@@ -104,9 +97,6 @@ impl Coordinator {
     ) -> Option<Outcome<ValueView<'_>>> {
         let (hash, key, consistency) = (command.hash, command.key, command.consistency);
         let is_alone = self.answers_alone(hash.partition(), consistency);
-        if !self.knows_leases() {
-            return self.start_read(command, place, now);
-        }
         if !is_alone && consistency != Consistency::One {
             match self.start_read(command, place, now)? {
                 Outcome::TooFewOwners { reached, needed } => {
@@ -362,7 +352,7 @@ impl Coordinator {
             true => self.local.get(hash, op.key, now),
             false => None,
         };
-        let held = item.map(|item| shown(&self.view, item));
+        let held = item.map(shown);
         Answer::Due { lease, held }.encode(reply);
     }
 }

@@ -268,7 +268,6 @@ impl Coordinator {
             .operations
             .context
             .or_else(|| self.operations.context_of(call));
-        let knows_attributes = self.view.knows_attributes();
         let Some(link) = self.peers.links.get_mut(node.index()) else {
             return false;
         };
@@ -277,10 +276,7 @@ impl Coordinator {
             link.touches.send(&mut link.data);
         }
         let outbox = link.lane(lane);
-        let pushed = match knows_attributes {
-            true => outbox.push(call, op),
-            false => outbox.push(call, &op.without_attributes()),
-        };
+        let pushed = outbox.push(call, op);
         if pushed && let Some(context) = context {
             outbox.note(context);
         }

@@ -272,10 +272,8 @@ impl Coordinator {
         }
         let partition = command.hash.partition();
         let changes = matches!(command.action, Action::Change(..));
-        let is_fenced = self.view.fenced() && (changes || command.consistency != Consistency::One);
-        // Stored without its attributes, a value could be misread or escape invalidation.
-        if is_fenced || !self.view.knows_attributes() && command.action.needs_attributes() {
-            self.counters.fenced += u64::from(is_fenced);
+        if self.view.fenced() && (changes || command.consistency != Consistency::One) {
+            self.counters.fenced += 1;
             let owners = self.view.owners(partition).len();
             let needed = command.consistency.needed(owners);
             return Some(Outcome::TooFewOwners { reached: 0, needed });
@@ -330,7 +328,7 @@ impl Coordinator {
 
     /// Whether the operation may still request a lease.
     fn may_ask(&self, slot: usize) -> bool {
-        !matches!(self.operations.pending[slot].work, Work::Lease(_)) && self.knows_leases()
+        !matches!(self.operations.pending[slot].work, Work::Lease(_))
     }
 
     fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {

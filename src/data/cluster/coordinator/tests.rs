@@ -438,44 +438,25 @@ fn a_version_that_no_cluster_can_have_come_to_is_not_believed_and_moves_no_clock
     assert_eq!(cluster.counters().versions_refused, 2);
 }
 
-/// A node of the release before would take them for a part of the value.
 #[test]
-fn attributes_wait_until_all_nodes_know_them() {
+fn attributes_reach_every_owner() {
     let attributes = NewAttributes::default().with_content_type(b"a/b").unwrap();
-    let flags = NewAttributes::default().with_client_flags(1);
-    for (protocol, is_known) in [(PROTOCOL, true), (1, false)] {
-        let view = view_where(0, 3, 3, |node| {
-            node.protocol = if node.id.ends_with('2') {
-                protocol
-            } else {
-                PROTOCOL
-            };
-        });
-        let mut cluster = coordinator("n0", &view);
-        let action = |attributes| Action::Put {
-            value: ValueIn::Bytes(b"v"),
-            attributes,
-            expires_at: None,
+    let mut cluster = coordinator("n0", &view(3));
+    let action = Action::Put {
+        value: ValueIn::Bytes(b"v"),
+        attributes: attributes.to_put(),
+        expires_at: None,
+    };
+    let _ = start(&mut cluster, action, Consistency::Quorum);
+    let item = cluster.local().shard().peek(KeyHash::of(b"k"), b"k", NOW);
+    assert_eq!(item.unwrap().attributes, attributes.get());
+    for node in [1, 2] {
+        let (_, frame) = cluster.poll(NodeIx(node), Lane::Data).unwrap();
+        let body = Frames::new(frame).unwrap().next().unwrap().unwrap();
+        let PeerOp::Write(write) = PeerOp::decode(body).unwrap() else {
+            panic!("another command");
         };
-        let _ = start(
-            &mut cluster,
-            action(attributes.to_put()),
-            Consistency::Quorum,
-        );
-        let item = cluster.local().shard().peek(KeyHash::of(b"k"), b"k", NOW);
-        assert_eq!(!item.unwrap().attributes.is_empty(), is_known);
-        for node in [1, 2] {
-            let (_, frame) = cluster.poll(NodeIx(node), Lane::Data).unwrap();
-            let body = Frames::new(frame).unwrap().next().unwrap().unwrap();
-            let PeerOp::Write(write) = PeerOp::decode(body).unwrap() else {
-                panic!("another command");
-            };
-            assert_eq!(!write.attributes.is_empty(), is_known);
-        }
-        // Without flags a client of memcached would misread the value.
-        let put = action(flags.to_put());
-        let (refused, _) = run(&mut cluster, put, Consistency::Quorum, NOW);
-        assert_eq!(refused.is_some(), !is_known);
+        assert_eq!(write.attributes, attributes.get());
     }
 }
 

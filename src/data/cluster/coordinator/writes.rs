@@ -243,7 +243,7 @@ impl Coordinator {
                 attributes,
                 expires_at,
             } => {
-                let attributes = self.view.known_attributes(attributes_of(attributes));
+                let attributes = attributes_of(attributes);
                 let expires_at = self.end_of(key, *expires_at, now);
                 self.local
                     .content(value.clone(), attributes, expires_at, now)

@@ -568,18 +568,6 @@ impl<'a> PeerOp<'a> {
         }
         self
     }
-
-    /// Strips the attributes, for nodes that do not support them.
-    pub fn without_attributes(mut self) -> Self {
-        if let Self::Write(write)
-        | Self::Apply(write)
-        | Self::Offer(write)
-        | Self::Accept { write, .. } = &mut self
-        {
-            write.attributes = Attributes::NONE;
-        }
-        self
-    }
 }
 
 impl WriteOp<'_> {

@@ -404,9 +404,8 @@ fn an_item_with_attributes_is_of_a_kind_of_its_own() {
     };
     let described = PeerOp::Write(write(Attributes::of(b"a")));
     assert_eq!(kind(&described), WRITE | WITH_ATTRIBUTES);
-    assert_eq!(kind(&described.without_attributes()), WRITE);
     let plain = PeerOp::Write(write(Attributes::NONE));
-    assert_eq!(described.without_attributes(), plain);
+    assert_eq!(kind(&plain), WRITE);
 }
 
 #[test]

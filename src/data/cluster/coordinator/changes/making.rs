@@ -73,7 +73,6 @@ impl Coordinator {
         match &made.value {
             Some(value) => {
                 let attributes = Attributes::of(&made.attributes);
-                let attributes = self.view.known_attributes(attributes);
                 let value = ValueIn::Bytes(value);
                 let expires_at = self.end_of(key, made.expires_at, now);
                 self.local.content(value, attributes, expires_at, now)

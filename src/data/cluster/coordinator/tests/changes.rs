@@ -336,7 +336,7 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
 }
 
 #[test]
-fn owners_heed_nothing_that_was_said_to_another_process_or_to_an_older_release() {
+fn owners_heed_nothing_that_was_said_to_another_process() {
     let mut trio = Nodes::new();
     let hash = KeyHash::of(b"k");
     let own = trio.nodes[0].view().configuration(hash.partition());
@@ -356,14 +356,6 @@ fn owners_heed_nothing_that_was_said_to_another_process_or_to_an_older_release()
         NOW,
     );
     assert_eq!(refused, Answer::Refused(Refusal::Reconfigured));
-
-    let view = view_where(0, 3, 3, |node| node.protocol = 0);
-    trio.nodes[0].set_view(view, NOW);
-    let (batch, (mut fanout, command_id)) =
-        run(&mut trio.nodes[0], create(b"v"), Consistency::Quorum, NOW);
-    fanout.put_back(batch.expect("it does not wait"));
-    let (_, outcome) = fanout.outcome(command_id).unwrap();
-    assert!(matches!(outcome, Outcome::TooFewOwners { reached: 0, .. }));
 }
 
 #[test]

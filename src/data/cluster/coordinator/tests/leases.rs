@@ -202,13 +202,3 @@ fn a_value_is_stale_to_a_node_that_knows_the_mark_though_its_owner_does_not() {
     let attributes = format!("{:?}", Attributes::NONE.made_stale().get().bytes());
     assert!(outcome.contains(&attributes), "{outcome}");
 }
-
-#[test]
-fn while_a_node_knows_no_leases_readers_are_answered_as_if_they_had_not_asked() {
-    let older = view_where(0, 3, 3, |node| node.protocol = 3);
-    let mut cluster = coordinator("n0", &older);
-    let action = Action::Lease(ASK);
-    let (batch, _) = run(&mut cluster, action, Consistency::One, NOW);
-    assert!(batch.is_some() || cluster.leases().is_empty());
-    assert_eq!(cluster.leases().counters().given, 0);
-}
