@@ -47,22 +47,39 @@
 
 mod alone;
 mod answers;
+#[path = "env/best.rs"]
 mod best;
+#[path = "paxos.rs"]
 mod changes;
+#[path = "env/config.rs"]
 mod config;
+#[path = "env/counters.rs"]
 mod counters;
+#[path = "replica/disputes.rs"]
 pub(super) mod disputes;
+#[path = "quorum/forward.rs"]
 mod forward;
+#[path = "coordinator/waiting.rs"]
 mod hedging;
+#[path = "env/lagging.rs"]
 mod lagging;
+#[path = "quorum/leases.rs"]
 mod leases;
+#[path = "env/links.rs"]
 mod links;
+#[path = "env/operations.rs"]
 mod operations;
+#[path = "quorum/reads.rs"]
 mod reads;
+#[path = "repair/replay.rs"]
 mod replay;
+#[path = "quorum/spread.rs"]
 mod spread;
+#[path = "env/targets.rs"]
 mod targets;
+#[path = "env/touches.rs"]
 mod touches;
+#[path = "quorum/writes.rs"]
 mod writes;
 
 use std::sync::Arc;

@@ -27,13 +27,16 @@ pub mod membership;
 pub mod message;
 pub mod outbox;
 pub mod placement;
+#[path = "replica/promises.rs"]
 pub mod promises;
 pub mod pubsub;
 mod replica;
+#[path = "replica/retired.rs"]
 pub mod retire;
 pub mod rng;
 mod scripts;
 pub mod snapshot;
+#[path = "repair.rs"]
 pub mod sync;
 pub mod tracking;
 pub mod view;

@@ -51,8 +51,11 @@
 //! is not fetched again, so replicas converge on what the smallest of them keeps. In a cluster with
 //! a release that has no floors, a full shard accepts only kept items and newer versions of its own.
 
+#[path = "repair/exchange.rs"]
 mod exchange;
+#[path = "repair/floors.rs"]
 mod floors;
+#[path = "repair/sweep.rs"]
 mod sweep;
 
 use std::collections::VecDeque;

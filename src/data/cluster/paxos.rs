@@ -30,15 +30,25 @@
 //! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
 //! - Only a committed change leaves hints (`spread`): any other could be resurrected.
 
+#[path = "paxos/accept.rs"]
 mod accept;
+#[path = "paxos/deltas.rs"]
 mod deltas;
+#[path = "paxos/denials.rs"]
 mod denials;
+#[path = "paxos/group.rs"]
 mod group;
+#[path = "paxos/making.rs"]
 mod making;
+#[path = "paxos/prepare.rs"]
 mod prepare;
+#[path = "paxos/propose.rs"]
 mod propose;
+#[path = "paxos/protection.rs"]
 mod protection;
+#[path = "paxos/queues.rs"]
 mod turns;
+#[path = "paxos/unconfirmed.rs"]
 mod unconfirmed;
 
 use super::best::Best;
