@@ -1559,7 +1559,7 @@ impl World {
     pub fn weakness(&self) -> usize {
         let lacks = |core: &Coordinator| {
             let view = core.view();
-            let lacks = |partition| view.owns(partition) && !core.sync().holds(partition);
+            let lacks = |partition| view.owns(partition) && !core.holds(partition);
             let own =
                 |partition: &PartitionId| partition.core(core.config().cores) == core.config().core;
             !view.joined() || core.sync().missing() > 0 && PartitionId::all().filter(own).any(lacks)

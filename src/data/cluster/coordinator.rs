@@ -21,16 +21,23 @@
 //!
 //! # Where things are
 //!
-//! | module | job |
+//! The coordinator only routes events. Each part owns its state, and uses only the parts above it
+//! in this table:
+//!
+//! | module of `cluster` | job |
 //! |---|---|
-//! | `operations` | starts commands, and keeps those that wait |
-//! | `alone`, `forward`, `reads` | reads served here, by one other owner, and by a quorum |
-//! | `writes`, `changes` | plain writes; conditional writes and LINEARIZABLE reads |
-//! | `spread` | holds a write's reply until all prompt owners have it |
-//! | `leases` | reads that request a lease |
-//! | `hedging`, `lagging` | avoids slow owners; leaves them behind |
-//! | `links`, `answers` | sends frames; routes their answers |
-//! | `replay`, `touches`, `disputes` | hints, shared recency, and locks that a floor denies |
+//! | `env` | what all parts get as an argument: the view, the store, the outboxes, the waiting operations |
+//! | `replica` | this core as an owner: stores, reports and promises |
+//! | `repair` | anti-entropy, bootstrap and hinted handoff |
+//! | `quorum` | plain reads and writes, leases, and the replies of all that waited |
+//! | `paxos` | conditional writes and LINEARIZABLE reads |
+//!
+//! | module here | routes |
+//! |---|---|
+//! | `alone`, `commands` | clients' commands |
+//! | `frames` | peers' operations |
+//! | `transport`, `answers` | frames to peers, and their answers |
+//! | `waiting` | retries, and news of slow owners |
 //!
 //! # Invariants
 //!
@@ -47,73 +54,39 @@
 
 mod alone;
 mod answers;
-#[path = "env/best.rs"]
-mod best;
-#[path = "paxos.rs"]
-mod changes;
-#[path = "env/config.rs"]
-mod config;
-#[path = "env/counters.rs"]
-mod counters;
-#[path = "replica/disputes.rs"]
-pub(super) mod disputes;
-#[path = "quorum/forward.rs"]
-mod forward;
-#[path = "coordinator/waiting.rs"]
-mod hedging;
-#[path = "env/lagging.rs"]
-mod lagging;
-#[path = "quorum/leases.rs"]
-mod leases;
-#[path = "env/links.rs"]
-mod links;
-#[path = "env/operations.rs"]
-mod operations;
-#[path = "quorum/reads.rs"]
-mod reads;
-#[path = "repair/replay.rs"]
-mod replay;
-#[path = "quorum/spread.rs"]
-mod spread;
-#[path = "env/targets.rs"]
-mod targets;
-#[path = "env/touches.rs"]
-mod touches;
-#[path = "quorum/writes.rs"]
-mod writes;
+mod commands;
+mod frames;
+mod transport;
+mod waiting;
 
+use std::io;
 use std::sync::Arc;
 
 use super::activity::{Activities, Activity};
+use super::env::{Call, Link, Operations, Peers};
 use super::hints::Hints;
+use super::leases::Leases;
 use super::local::LocalStore;
-use super::membership::State;
+use super::membership::{Checkpoint, State};
 use super::outbox::Outbox;
+use super::paxos::Paxos;
+use super::quorum::Quorum;
+use super::repair::Repair;
+use super::replica::Replica;
+use super::replica::promises::Promises;
+use super::replica::retired::Retired;
 use super::rng::Rng;
-use super::sync::SyncState;
+use super::snapshot::{Restored, Saved, Snapshots, Unusable};
 use super::view::{NodeIx, View};
-use crate::clock::{SteadyClock, SteadyMs, UnixMs, Version};
+use crate::clock::{SteadyClock, UnixMs, Version};
+use crate::hash::PartitionId;
 use crate::namespace::NamespaceTtls;
 use crate::store::{Copies, ShardStats};
-use alone::found;
-use answers::PeerView;
-use changes::Changes;
-use links::Peers;
-use operations::{HeldBatch, Operations, Work};
-use reads::Reads;
-use targets::Targets;
 
-pub(super) use answers::Call;
-pub use changes::DELTA_BYTES_MIN;
-pub use config::{ACK_WINDOW_MS, Config};
-pub use counters::Counters;
-pub(super) use links::Link;
-pub use links::{Lane, Travelling};
-pub use reads::COLLECTED_BYTES_MAX;
-pub use writes::RESTAMPS_MAX;
-
-/// Maximum hints expired per node and tick.
-const EXPIRE_STEPS: usize = 256;
+pub use super::env::{ACK_WINDOW_MS, COLLECTED_BYTES_MAX, Config, Counters, Lane};
+pub use super::paxos::deltas::DELTA_BYTES_MIN;
+pub use super::quorum::writes::RESTAMPS_MAX;
+pub use transport::Travelling;
 
 /// Maximum promises checked for removal per tick.
 const FORGET_STEPS: usize = 256;
@@ -132,37 +105,40 @@ pub struct Coordinator {
     pub(super) view: Arc<View>,
     pub(super) local: LocalStore,
     /// TTL rules for client writes.
-    namespace_ttls: NamespaceTtls,
-    operations: Operations,
-    reads: Reads,
-    pub(super) changes: Changes,
+    pub(super) namespace_ttls: NamespaceTtls,
+    /// Whether a lock that cannot be kept from eviction is refused instead of stored.
+    pub(super) refuses_unkept_locks: bool,
+    pub(super) operations: Operations,
     pub(super) peers: Peers,
-    pub(super) hints: Hints,
-    next_replay: SteadyMs,
-    pub(super) sync: SyncState,
-    /// A frame of restored tombstones, applied once this node has joined. Empty if there are none.
-    pub(super) tombstones: Vec<u8>,
     pub(super) steady: SteadyClock,
     pub(super) rng: Rng,
     pub(super) counters: Counters,
     pub(super) activities: Activities,
+    pub(super) replica: Replica,
+    pub(super) repair: Repair,
+    pub(super) quorum: Quorum,
+    pub(super) paxos: Paxos,
+    pub(super) snapshots: Snapshots,
+    /// Copies of other cores' hot items.
+    copies: Copies,
 }
 
 impl Coordinator {
     /// Creates a coordinator with its initial view.
     pub fn new(config: Config, local: LocalStore, view: Arc<View>, seed: u64, now: UnixMs) -> Self {
         let mut coordinator = Self {
+            replica: Replica::new(),
+            repair: Repair::new(),
+            quorum: Quorum::default(),
+            paxos: Paxos::default(),
+            snapshots: Snapshots::default(),
+            copies: Copies::new(config.copies_bytes_max),
             view: Arc::clone(&view),
             local,
             namespace_ttls: NamespaceTtls::default(),
+            refuses_unkept_locks: false,
             operations: Operations::default(),
-            reads: Reads::new(config.copies_bytes_max),
-            changes: Changes::default(),
-            peers: Peers::default(),
-            hints: Hints::new(config.hints),
-            next_replay: SteadyMs(0),
-            sync: SyncState::new(),
-            tombstones: Vec::new(),
+            peers: Peers::new(config.hints),
             steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
             rng: Rng::new(seed),
             counters: Counters::default(),
@@ -197,7 +173,7 @@ impl Coordinator {
 
     /// This core's copies of other cores' items.
     pub fn copies(&self) -> &Copies {
-        &self.reads.copies
+        &self.copies
     }
 
     /// The cumulative counters.
@@ -207,12 +183,42 @@ impl Coordinator {
 
     /// The hints this core keeps.
     pub fn hints(&self) -> &Hints {
-        &self.hints
+        &self.peers.hints
     }
 
     /// This core's anti-entropy and bootstrap state.
-    pub fn sync(&self) -> &SyncState {
-        &self.sync
+    pub fn sync(&self) -> &Repair {
+        &self.repair
+    }
+
+    /// Whether this node holds a partition that it owns or recently owned.
+    pub fn holds(&self, partition: PartitionId) -> bool {
+        self.replica.holds(partition)
+    }
+
+    /// Partitions that have other owners now.
+    pub fn retired(&self) -> &Retired {
+        self.replica.retired()
+    }
+
+    /// Whether copying has made no progress for `bootstrap_timeout_ms`.
+    pub fn is_stuck(&self) -> bool {
+        self.is_copy_stuck()
+    }
+
+    /// The promises this core keeps.
+    pub fn promises(&self) -> &Promises {
+        self.replica.promises()
+    }
+
+    /// This core's leases and waiting readers.
+    pub fn leases(&self) -> &Leases {
+        self.local.leases()
+    }
+
+    /// Mutable access, to queue or wake readers.
+    pub fn leases_mut(&mut self) -> &mut Leases {
+        self.local.leases_mut()
     }
 
     /// The shard's statistics.
@@ -226,13 +232,13 @@ impl Coordinator {
         let nodes = self.view.nodes();
         let hints = nodes
             .filter(|(_, node)| node.state == State::Alive)
-            .map(|(ix, _)| self.hints.len_for(ix));
+            .map(|(ix, _)| self.peers.hints.len_for(ix));
         let me = self.view.node(self.view.me());
         let offers = match me.is_some_and(|node| node.draining) {
             true => {
                 let shard = self.local.shard();
                 let is_empty = |partition| shard.stored_len(partition) == 0;
-                self.sync.retired.unoffered(&self.view, is_empty)
+                self.replica.retired().unoffered(&self.view, is_empty)
             }
             false => 0,
         };
@@ -244,18 +250,37 @@ impl Coordinator {
         self.namespace_ttls = namespace_ttls;
     }
 
-    /// Applies the namespace's TTL rules to the expiry that a client requested.
-    #[inline]
-    fn end_of(&self, key: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> Option<UnixMs> {
-        if self.namespace_ttls.is_empty() {
-            return expires_at;
-        }
-        // 0 means no expiry, so an expiry in the past counts as 1 ms.
-        let asked_ms = expires_at.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
-        match self.namespace_ttls.of(key, asked_ms) {
-            ttl_ms if ttl_ms == asked_ms => expires_at,
-            ttl_ms => Some(UnixMs(now.0.saturating_add(ttl_ms))),
-        }
+    /// Sets whether a lock that cannot be kept from eviction is refused instead of stored.
+    pub fn set_refuses_unkept_locks(&mut self, refuses: bool) {
+        self.refuses_unkept_locks = refuses;
+    }
+
+    /// Streams this core's snapshot to `write`.
+    ///
+    /// # Errors
+    ///
+    /// The first error from `write`.
+    pub fn save<E>(
+        &mut self,
+        checkpoint: &Checkpoint,
+        now: UnixMs,
+        write: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.save_items(checkpoint, now, write)
+    }
+
+    /// Loads this core's partitions from a file, and counts their items in `restored`.
+    ///
+    /// # Errors
+    ///
+    /// [`Unusable`] if the file cannot be read to its end. Items already loaded remain.
+    pub fn restore<R: Fn(&mut [u8], u64) -> io::Result<()>>(
+        &mut self,
+        saved: &Saved<R>,
+        now: UnixMs,
+        restored: &mut Restored,
+    ) -> Result<(), Unusable> {
+        self.restore_file(saved, now, restored)
     }
 
     /// Switches to a new view.
@@ -282,10 +307,7 @@ impl Coordinator {
             self.peers.links.len().max(count.unwrap_or(0)),
             Link::default,
         );
-        for (rank, ix) in forward::peers_in_ring_order(&view).into_iter().enumerate() {
-            let (link, is_near) = (&mut self.peers.links[ix.index()], view.is_near(ix));
-            link.preference = forward::Preference { rank, is_near };
-        }
+        self.rank_peers();
         for index in 0..self.peers.links.len() {
             let ix = NodeIx(index as u16);
             self.peers.links[index].crosses_zones = view.is_far(ix);
@@ -308,19 +330,19 @@ impl Coordinator {
                 if is.map(|node| node.process) != was.map(|node| node.process) {
                     // The peer may have missed writes while away, or lost its data. A peer that was
                     // only suspected catches up from hints.
-                    self.sync.started(ix);
-                    self.sync.retired.forget(ix);
+                    self.repair.started(ix);
+                    self.replica.retired_mut().forget(ix);
                 }
             }
             if !view.node(ix).is_some_and(|node| node.placed) {
-                self.hints.forget_node(ix);
+                self.peers.hints.forget_node(ix);
             }
         }
         self.sync_view_changed(&old);
         if view.rosters() != old.rosters() {
             self.restart_all(now);
         }
-        self.go_on_with_changes(now);
+        self.run_ready(now);
     }
 
     /// Takes the background activities recorded since the last call.
@@ -342,31 +364,32 @@ impl Coordinator {
         self.steady.advance(now);
     }
 
+    /// Advances the changes that an event has made ready. Every event ends with it.
+    #[inline]
+    fn run_ready(&mut self, now: UnixMs) {
+        self.go_on_with_changes(now);
+    }
+
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
     /// [`Coordinator::quiet_ms`], but at least once a second.
     pub fn tick(&mut self, now: UnixMs) {
-        let steady = self.steady.advance(now);
-        self.hints.expire(steady, EXPIRE_STEPS);
+        self.steady.advance(now);
         self.local.shard_mut().clear_step(CLEAR_STEPS, now);
-        for node in self.hints.take_lost() {
-            self.sync.hurry(node);
-        }
-        if self.next_replay <= steady {
-            self.next_replay = steady.later(self.config.hint_replay_ms);
-            for index in 0..self.peers.links.len() {
-                self.replay_hints(NodeIx(index as u16), now);
-            }
-        }
+        self.tick_hints(now);
         self.tick_touches();
         self.sync_tick(now);
-        self.settle_disputes(now);
+        while let Some((key, disputed)) = self.next_dispute(now) {
+            self.settle(&key, disputed);
+        }
         self.forget_promises(FORGET_STEPS, now);
         self.local.leases_mut().tick(now);
         self.hedge();
-        self.judge_peers(now);
+        self.expire_notice();
+        self.leave_laggards(now);
         self.retry_refused(now);
-        self.changes.turns.tick(now);
-        self.go_on_with_changes(now);
+        self.replica.lines_mut().tick(now);
+        self.run_ready(now);
+        self.check_slots();
     }
 
     /// Milliseconds until [`Coordinator::tick`] has work, unless an operation, frame, response or
@@ -377,10 +400,10 @@ impl Coordinator {
         let mut links = links.filter(|(index, _)| self.view.node(NodeIx(*index as u16)).is_some());
         let shard = self.local.shard();
         let is_quiet = self.operations.is_empty()
-            && self.changes.disputes.is_empty()
+            && !self.replica.has_disputes()
             && !shard.has_hits()
             && !self.local.leases().is_awaited()
-            && self.hints.is_empty()
+            && self.peers.hints.is_empty()
             && self.activities.is_empty()
             && !shard.is_clearing(now)
             && links.all(|(_, link)| {

@@ -6,7 +6,7 @@
 //!          │                            │                                │
 //!          ▼                            ▼                                ▼
 //!   ┌──────────────────────── Coordinator (one per core) ───────────────────────┐
-//!   │ quorums · LocalStore · Outbox per peer · Hints · Sync · reads View         │
+//!   │ Paxos · Quorum · Repair · Replica, on an Env: LocalStore, outboxes, View   │
 //!   └────────────────────────────────────────────────────────────────────────────┘
 //!                                       ▲ View (immutable, replaced whole)
 //!   Membership (one per node, SWIM) ────┘ members → ring → table of owners
@@ -18,6 +18,7 @@
 pub mod activity;
 pub mod coordinator;
 pub mod delta;
+mod env;
 pub mod hints;
 mod lag;
 mod latency;
@@ -26,22 +27,21 @@ pub mod local;
 pub mod membership;
 pub mod message;
 pub mod outbox;
+mod paxos;
 pub mod placement;
-#[path = "replica/promises.rs"]
-pub mod promises;
 pub mod pubsub;
+mod quorum;
+pub mod repair;
 mod replica;
-#[path = "replica/retired.rs"]
-pub mod retire;
 pub mod rng;
 mod scripts;
 pub mod snapshot;
-#[path = "repair.rs"]
-pub mod sync;
 pub mod tracking;
 pub mod view;
 pub mod zone;
 
 pub use coordinator::Coordinator;
 pub use local::{Forget, LocalStore};
+pub use replica::promises;
+pub use replica::retired::Retired;
 pub use view::{NodeIx, View};

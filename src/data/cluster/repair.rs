@@ -1,5 +1,5 @@
 //! Anti-entropy and bootstrap: compares and repairs replicas, and decides when a node that started
-//! empty counts towards quorums.
+//! empty counts towards quorums. Hinted handoff is in `replay`.
 //!
 //! A *session* with one co-owner covers the partitions both own on this core, starting with those
 //! not yet held:
@@ -51,11 +51,10 @@
 //! is not fetched again, so replicas converge on what the smallest of them keeps. In a cluster with
 //! a release that has no floors, a full shard accepts only kept items and newer versions of its own.
 
-#[path = "repair/exchange.rs"]
 mod exchange;
-#[path = "repair/floors.rs"]
 mod floors;
-#[path = "repair/sweep.rs"]
+mod replay;
+pub(super) mod serve;
 mod sweep;
 
 use std::collections::VecDeque;
@@ -63,7 +62,7 @@ use std::sync::Arc;
 
 use super::activity::{Activity, Done, Told};
 use super::coordinator::Coordinator;
-use super::retire::Retired;
+use super::membership::Stage;
 use super::view::{NodeIx, View};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::Consistency;
@@ -71,11 +70,15 @@ use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::Span;
 use exchange::{Fetching, Step};
+use replay::Replay;
 use sweep::Sweeps;
+
 pub use sweep::span_keys_max;
 
 /// The longest period over which transfer credit accumulates.
 const CREDIT_MS_MAX: i64 = 100;
+/// Maximum keys dropped per tick.
+pub(super) const DROPPED_KEYS_MAX: usize = 500;
 /// Maximum interval multiplier while sessions transfer nothing.
 pub const BACKOFF_MAX: u64 = 8;
 /// Peers a core syncs with per interval while nothing differs. With more peers, each one's interval
@@ -216,11 +219,9 @@ impl Session {
 
 /// Repair and bootstrap of one core.
 #[derive(Debug)]
-pub struct SyncState {
-    holding: Vec<bool>,
+pub struct Repair {
     missing: Vec<Option<Missing>>,
     missing_count: usize,
-    pub(super) retired: Retired,
     sessions: Vec<Session>,
     /// Bytes that may be transferred now. Sessions pause while it is negative.
     credit: i64,
@@ -233,16 +234,17 @@ pub struct SyncState {
     bootstrapped: bool,
     /// The peer of the last failed session, until a session with it succeeds.
     last_failed: Option<NodeIx>,
+    /// By [`NodeIx`].
+    replays: Vec<Replay>,
+    next_replay: SteadyMs,
     counters: SyncCounters,
 }
 
-impl SyncState {
+impl Repair {
     pub(super) fn new() -> Self {
         Self {
-            holding: vec![false; PARTITION_COUNT],
             missing: vec![None; PARTITION_COUNT],
             missing_count: 0,
-            retired: Retired::new(),
             sessions: Vec::new(),
             credit: 0,
             credited: SteadyMs(0),
@@ -250,14 +252,10 @@ impl SyncState {
             copying_since: None,
             bootstrapped: false,
             last_failed: None,
+            replays: Vec::new(),
+            next_replay: SteadyMs(0),
             counters: SyncCounters::default(),
         }
-    }
-
-    /// Whether this node holds a partition that it owns or recently owned.
-    #[inline]
-    pub fn holds(&self, partition: PartitionId) -> bool {
-        self.holding[partition.index()]
     }
 
     fn is_missing(&self, partition: PartitionId) -> bool {
@@ -267,11 +265,6 @@ impl SyncState {
     /// How many partitions this core still has to copy or refresh.
     pub fn missing(&self) -> usize {
         self.missing_count
-    }
-
-    /// Partitions that have other owners now.
-    pub fn retired(&self) -> &Retired {
-        &self.retired
     }
 
     /// The anti-entropy counters.
@@ -304,14 +297,6 @@ impl SyncState {
         self.session(node).next_is_first = true;
     }
 
-    /// Whether to let a newly started `node` pull a partition itself, because this node needs
-    /// nothing from the exchange.
-    fn leaves_copying_to(&mut self, node: NodeIx, partition: PartitionId) -> bool {
-        self.session(node).first
-            && self.missing[partition.index()].is_none()
-            && !self.retired.contains(partition)
-    }
-
     /// Whether the rate limit delays the next request until a later tick.
     fn is_throttled(&self) -> bool {
         self.credit < 0
@@ -328,16 +313,6 @@ impl SyncState {
                 .resize_with(node.index() + 1, Session::default);
         }
         &mut self.sessions[node.index()]
-    }
-
-    fn hold(&mut self, partition: PartitionId) {
-        self.forget_missing(partition);
-        self.holding[partition.index()] = true;
-    }
-
-    fn lack(&mut self, partition: PartitionId, since: SteadyMs) {
-        self.holding[partition.index()] = false;
-        self.compare_anew(partition, since);
     }
 
     /// Marks a partition as needing sync, even if it is held.
@@ -376,31 +351,9 @@ impl SyncState {
         }
     }
 
-    /// Forgets a partition that is no longer owned, or was dropped.
-    pub(super) fn disown(&mut self, partition: PartitionId) {
-        self.holding[partition.index()] = false;
-        self.forget_missing(partition);
-    }
-
     fn forget_missing(&mut self, partition: PartitionId) {
         if self.missing[partition.index()].take().is_some() {
             self.missing_count -= 1;
-        }
-    }
-
-    /// Discards sync progress. Unless `all` is set (the read roster changed), keeps it for
-    /// partitions that this node already owns and is recovering.
-    fn void(&mut self, all: bool, is_owned: impl Fn(PartitionId) -> bool) {
-        for partition in PartitionId::all() {
-            if let Some(missing) = &mut self.missing[partition.index()]
-                && (all || self.holding[partition.index()] || !is_owned(partition))
-            {
-                missing.in_step_with.clear();
-            }
-        }
-        for session in &mut self.sessions {
-            session.counts = false;
-            session.void |= all;
         }
     }
 }
@@ -412,9 +365,44 @@ fn in_step_needed(owners: usize, others: usize) -> usize {
 }
 
 impl Coordinator {
-    pub(super) fn own_partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
-        let (core, cores) = (self.config.core, self.config.cores);
-        PartitionId::all().filter(move |partition| partition.core(cores) == core)
+    /// Whether to let a newly started `node` pull a partition itself, because this node needs
+    /// nothing from the exchange.
+    fn leaves_copying_to(&mut self, node: NodeIx, partition: PartitionId) -> bool {
+        self.repair.session(node).first
+            && self.repair.missing[partition.index()].is_none()
+            && !self.replica.retired().contains(partition)
+    }
+
+    fn hold(&mut self, partition: PartitionId) {
+        self.repair.forget_missing(partition);
+        self.replica.set_holding(partition, true);
+    }
+
+    fn lack(&mut self, partition: PartitionId, since: SteadyMs) {
+        self.replica.set_holding(partition, false);
+        self.repair.compare_anew(partition, since);
+    }
+
+    /// Forgets a partition that is no longer owned, or was dropped.
+    fn disown(&mut self, partition: PartitionId) {
+        self.replica.set_holding(partition, false);
+        self.repair.forget_missing(partition);
+    }
+
+    /// Discards sync progress. Unless `all` is set (the read roster changed), keeps it for
+    /// partitions that this node already owns and is recovering.
+    fn void_progress(&mut self, all: bool) {
+        for partition in PartitionId::all() {
+            if let Some(missing) = &mut self.repair.missing[partition.index()]
+                && (all || self.replica.holds(partition) || !self.view.owns(partition))
+            {
+                missing.in_step_with.clear();
+            }
+        }
+        for session in &mut self.repair.sessions {
+            session.counts = false;
+            session.void |= all;
+        }
     }
 
     pub(super) fn sync_view_changed(&mut self, old: &View) {
@@ -424,69 +412,77 @@ impl Coordinator {
         // This node missed a rebalance, or merged into a separately founded cluster.
         let jumped = old.joined() && !view.rosters().writes_to(old.rosters().reading);
         let recopies = view.companions() != old.companions();
-        let missing_before = self.sync.missing_count;
-        let retired_before = self.sync.retired.len();
+        let missing_before = self.repair.missing_count;
+        let retired_before = self.replica.retired().len();
         for partition in self.own_partitions() {
             if jumped {
                 self.local.shard_mut().reset_floor(partition);
             }
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
-                self.sync.forget_missing(partition);
+                self.repair.forget_missing(partition);
                 // A snapshot may have restored partitions that now have other owners.
                 let returns = !old.joined() && self.local.shard().stored_len(partition) > 0;
                 if took || view.joined() && returns {
                     // Nodes with an older view still write here.
-                    self.sync.retired.add(partition, now);
-                } else if !self.sync.retired.contains(partition) {
-                    self.sync.disown(partition);
+                    self.replica.retired_mut().add(partition, now);
+                } else if !self.replica.retired().contains(partition) {
+                    self.disown(partition);
                 }
                 continue;
             }
-            self.sync.retired.remove(partition);
+            self.replica.retired_mut().remove(partition);
             let is_new = !took || jumped;
             if view.owners(partition) == [me] {
-                self.sync.hold(partition);
-            } else if is_new || !self.sync.holds(partition) {
-                self.sync.lack(partition, now);
+                self.hold(partition);
+            } else if is_new || !self.replica.holds(partition) {
+                self.lack(partition, now);
             } else if !view.needs_refresh(partition) {
-                self.sync.forget_missing(partition);
+                self.repair.forget_missing(partition);
             } else if recopies {
-                self.sync.compare_anew(partition, now);
+                self.repair.compare_anew(partition, now);
             }
         }
         self.own_partitions()
             .for_each(|partition| self.follow_holding(partition));
         if view.rosters() != old.rosters() || !view.has_same_processes(old) {
             // A write may have moved from an owner not yet asked to one that was.
-            for session in &mut self.sync.sessions {
+            for session in &mut self.repair.sessions {
                 (session.pending_horizon, session.horizon) = (None, None);
             }
         }
         if view.rosters() != old.rosters() || recopies {
             let reads_others = view.rosters().reading != old.rosters().reading;
-            self.sync
-                .void(reads_others, |partition| view.owns(partition));
+            self.void_progress(reads_others);
         }
-        let is_busy = self.sync.missing_count > missing_before
-            || recopies && self.sync.missing_count > 0
-            || self.sync.retired.len() > retired_before;
+        let is_busy = self.repair.missing_count > missing_before
+            || recopies && self.repair.missing_count > 0
+            || self.replica.retired().len() > retired_before;
         if is_busy {
             for index in 0..self.peers.links.len() {
-                self.sync.hurry(NodeIx(index as u16));
+                self.repair.hurry(NodeIx(index as u16));
             }
         }
-        if self.sync.missing_count > 0 {
+        if self.repair.missing_count > 0 {
             self.own_partitions()
                 .for_each(|partition| self.hold_if_in_step(partition));
         }
+        debug_assert_eq!(
+            self.repair.missing_count,
+            self.repair.missing.iter().flatten().count()
+        );
+        debug_assert!(
+            PartitionId::all()
+                .all(|it| !self.repair.is_missing(it) || !self.replica.retired().contains(it)),
+            "a retired partition is offered, never copied"
+        );
     }
 
     pub(super) fn sync_tick(&mut self, now: UnixMs) {
         if self.view.solo() || !self.view.joined() {
             return;
         }
-        if self.sync.missing_count > 0 {
+        if self.repair.missing_count > 0 {
             self.end_overdue_bootstrap();
         }
         self.drop_retired();
@@ -495,7 +491,7 @@ impl Coordinator {
         for index in 0..self.peers.links.len() {
             let node = NodeIx(index as u16);
             let due = self.steady.now();
-            let session = self.sync.session(node);
+            let session = self.repair.session(node);
             if node != self.view.me()
                 && !session.active
                 && session.due <= due
@@ -503,7 +499,7 @@ impl Coordinator {
             {
                 self.start_session(node, now);
             }
-            if self.sync.session(node).waits_for_others() {
+            if self.repair.session(node).waits_for_others() {
                 self.go_on(node, now);
             }
         }
@@ -511,21 +507,24 @@ impl Coordinator {
 
     /// Milliseconds until the next session; `None` while work is pending.
     pub(super) fn sync_quiet_ms(&self, now: UnixMs) -> Option<u64> {
-        let sync = &self.sync;
         if self.view.solo() || !self.view.joined() {
             return Some(u64::MAX);
         }
-        let is_quiet = sync.missing_count == 0
-            && sync.copying_since.is_none()
-            && sync.retired.is_empty()
-            && !sync.is_throttled();
+        let is_quiet = self.repair.missing_count == 0
+            && self.repair.copying_since.is_none()
+            && self.replica.retired().is_empty()
+            && !self.repair.is_throttled();
         let mut next = u64::MAX;
         for index in 0..self.peers.links.len() {
             let node = NodeIx(index as u16);
             if node == self.view.me() || !self.view.reachable(node) {
                 continue;
             }
-            let session = sync.sessions.get(index).filter(|session| !session.active)?;
+            let session = self
+                .repair
+                .sessions
+                .get(index)
+                .filter(|session| !session.active)?;
             next = next.min(session.due.since(self.steady.now()));
         }
         let unnoticed_ms = now.0.saturating_sub(self.steady.told().0);
@@ -533,21 +532,24 @@ impl Coordinator {
     }
 
     /// Whether copying has made no progress for `bootstrap_timeout_ms`.
-    pub fn is_stuck(&self) -> bool {
-        let (sync, now) = (&self.sync, self.steady.now());
-        let since = sync.copying_since.map(|since| since.max(sync.progressed));
+    pub(super) fn is_copy_stuck(&self) -> bool {
+        let now = self.steady.now();
+        let since = self
+            .repair
+            .copying_since
+            .map(|since| since.max(self.repair.progressed));
         since.is_some_and(|since| now.since(since) >= self.config.bootstrap_timeout_ms)
     }
 
     fn time_copying(&mut self) {
         let now = self.steady.now();
-        match (self.sync.missing_count, self.sync.copying_since) {
+        match (self.repair.missing_count, self.repair.copying_since) {
             (0, Some(since)) => {
                 let took_ms = now.since(since);
-                self.sync.counters.last_copy_ms = took_ms;
-                self.sync.copying_since = None;
-                if !std::mem::replace(&mut self.sync.bootstrapped, true) {
-                    let counters = &self.sync.counters;
+                self.repair.counters.last_copy_ms = took_ms;
+                self.repair.copying_since = None;
+                if !std::mem::replace(&mut self.repair.bootstrapped, true) {
+                    let counters = &self.repair.counters;
                     let (keys, bytes) = (counters.keys_copied, counters.bytes_copied);
                     self.activities.add(Activity {
                         node: None,
@@ -558,7 +560,7 @@ impl Coordinator {
                 }
             }
             (0, None) | (_, Some(_)) => {}
-            (_, None) => self.sync.copying_since = Some(now),
+            (_, None) => self.repair.copying_since = Some(now),
         }
     }
 
@@ -566,12 +568,12 @@ impl Coordinator {
     fn give_credit(&mut self, now: UnixMs) {
         let steady = self.steady.now();
         let rate = i64::try_from(self.config.transfer_rate).unwrap_or(i64::MAX);
-        let passed = i64::try_from(steady.since(self.sync.credited)).unwrap_or(i64::MAX);
+        let passed = i64::try_from(steady.since(self.repair.credited)).unwrap_or(i64::MAX);
         let due = rate.saturating_mul(passed.min(CREDIT_MS_MAX)) / 1000;
-        self.sync.credited = steady;
-        let waited = self.sync.credit < 0;
-        self.sync.credit = self.sync.credit.saturating_add(due).min(due);
-        if waited && self.sync.credit >= 0 {
+        self.repair.credited = steady;
+        let waited = self.repair.credit < 0;
+        self.repair.credit = self.repair.credit.saturating_add(due).min(due);
+        if waited && self.repair.credit >= 0 {
             for index in 0..self.peers.links.len() {
                 self.go_on(NodeIx(index as u16), now);
             }
@@ -583,26 +585,26 @@ impl Coordinator {
         if self.config.transfer_rate == 0 {
             return;
         }
-        let had = self.sync.credit >= 0;
+        let had = self.repair.credit >= 0;
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        self.sync.credit = self.sync.credit.saturating_sub(bytes);
-        self.sync.counters.throttled += u64::from(had && self.sync.credit < 0);
+        self.repair.credit = self.repair.credit.saturating_sub(bytes);
+        self.repair.counters.throttled += u64::from(had && self.repair.credit < 0);
     }
 
     fn end_overdue_bootstrap(&mut self) {
         let now = self.steady.now();
         for partition in self.own_partitions() {
             // A future owner need not time out: the current owners keep serving.
-            let may_end = self.view.owns(partition) && !self.sync.holds(partition);
-            let overdue = self.sync.missing[partition.index()]
+            let may_end = self.view.owns(partition) && !self.replica.holds(partition);
+            let overdue = self.repair.missing[partition.index()]
                 .as_ref()
                 .is_some_and(|missing| {
-                    let since = missing.since.max(self.sync.progressed);
+                    let since = missing.since.max(self.repair.progressed);
                     now.since(since) >= self.config.bootstrap_timeout_ms
                 });
             if may_end && overdue {
-                self.sync.counters.bootstrap_timeouts += 1;
-                self.sync.hold(partition);
+                self.repair.counters.bootstrap_timeouts += 1;
+                self.hold(partition);
                 self.follow_holding(partition);
             }
         }
@@ -613,17 +615,21 @@ impl Coordinator {
         let (view, me) = (&self.view, self.view.me());
         let shared = |partition: &PartitionId| {
             view.takes(me, *partition) && view.takes(node, *partition)
-                || self.sync.retired.is_offered_to(*partition, node, view)
+                || self.replica.retired().is_offered_to(*partition, node, view)
         };
         let mut to_compare: VecDeque<_> = self.own_partitions().filter(shared).collect();
-        let is_missing = |partition: &PartitionId| self.sync.missing[partition.index()].is_some();
+        let is_missing = |partition: &PartitionId| self.repair.missing[partition.index()].is_some();
         to_compare
             .make_contiguous()
             .sort_by_key(|partition| !is_missing(partition));
         let (steady, interval) = (self.steady.now(), self.config.sync_interval_ms);
         let counts = self.view.copying();
         let pending_horizon = self.horizon_of_session(now);
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
+        debug_assert!(
+            !session.active && session.is_idle(),
+            "one session at a time with a peer"
+        );
         *session = Session {
             number: session.number.wrapping_add(1),
             active: !to_compare.is_empty(),
@@ -646,7 +652,7 @@ impl Coordinator {
     }
 
     pub(super) fn sync_failed(&mut self, node: NodeIx, number: u32) {
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         if session.active && session.number == number {
             session.failed = true;
             self.end_session(node);
@@ -660,15 +666,15 @@ impl Coordinator {
         let jitter = self.rng.below(interval as usize / 4 + 1) as u64;
         let awaited = self.is_awaited(node);
         let peers = self.view.nodes().skip(1).count() as u64;
-        self.sync.copy_no_more_from(node);
-        let session = self.sync.session(node);
+        self.repair.copy_no_more_from(node);
+        let session = self.repair.session(node);
         if !session.failed && !session.skipped && session.pending_horizon.is_some() {
             session.horizon = session.pending_horizon;
             self.advance_horizons(node);
         }
         // Overdue tombstones wait for the next sessions.
         let is_due = self.local.shard().overdue_tombstones() > 0;
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         session.active = false;
         let (started, compared) = (session.started, session.compared);
         session.stop();
@@ -700,22 +706,22 @@ impl Coordinator {
             done: Done::Sync(told),
         });
         if failed {
-            self.sync.counters.failed += 1;
-            self.sync.last_failed = Some(node);
+            self.repair.counters.failed += 1;
+            self.repair.last_failed = Some(node);
         } else {
-            self.sync.last_failed.take_if(|failed| *failed == node);
-            self.sync.counters.syncs += 1;
-            self.sync.counters.clean += u64::from(moved == 0 && !skipped);
-            self.sync.counters.last_ms = took;
-            self.sync.counters.last_compare_ms = compared.since(started);
-            self.sync.counters.last_exchange_ms = now.since(compared);
+            self.repair.last_failed.take_if(|failed| *failed == node);
+            self.repair.counters.syncs += 1;
+            self.repair.counters.clean += u64::from(moved == 0 && !skipped);
+            self.repair.counters.last_ms = took;
+            self.repair.counters.last_compare_ms = compared.since(started);
+            self.repair.counters.last_exchange_ms = now.since(compared);
         }
     }
 
     /// Whether another session with `node` could help complete a missing partition.
     fn is_awaited(&self, node: NodeIx) -> bool {
-        let missing = self.sync.missing.iter().zip(PartitionId::all());
-        self.sync.missing_count > 0
+        let missing = self.repair.missing.iter().zip(PartitionId::all());
+        self.repair.missing_count > 0
             && missing
                 .filter_map(|(missing, partition)| Some((missing.as_ref()?, partition)))
                 .any(|(missing, partition)| {
@@ -726,13 +732,13 @@ impl Coordinator {
 
     /// Records that this node has all of `node`'s data for a partition.
     fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         session.pending_horizon.take_if(|_| !holding);
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
-        let is_owner = self.view.owns(partition) && !self.sync.holds(partition);
+        let is_owner = self.view.owns(partition) && !self.replica.holds(partition);
         let counts = !void && (counts || is_owner);
-        let Some(missing) = &mut self.sync.missing[partition.index()] else {
+        let Some(missing) = &mut self.repair.missing[partition.index()] else {
             return;
         };
         if counts {
@@ -744,7 +750,7 @@ impl Coordinator {
     }
 
     fn hold_if_in_step(&mut self, partition: PartitionId) {
-        let Some(missing) = &self.sync.missing[partition.index()] else {
+        let Some(missing) = &self.repair.missing[partition.index()] else {
             return;
         };
         let (view, owners) = (&self.view, self.view.owners(partition));
@@ -755,14 +761,44 @@ impl Coordinator {
         };
         let holders = others().filter(|owner| seen(**owner).is_some_and(|(_, holding)| *holding));
         // An owner that already holds the partition counts itself.
-        let own = usize::from(view.owns(partition) && self.sync.holds(partition));
+        let own = usize::from(view.owns(partition) && self.replica.holds(partition));
         let needed = in_step_needed(owners.len(), others().count()).saturating_sub(own);
         let all = || others().all(|owner| seen(*owner).is_some() || view.given_up(*owner));
         let may_count_all = view.copying() || own == 0 && view.owns(partition);
         if holders.count() >= needed || may_count_all && all() {
-            self.sync.progressed = self.steady.now();
-            self.sync.hold(partition);
+            self.repair.progressed = self.steady.now();
+            self.hold(partition);
             self.follow_holding(partition);
+        }
+    }
+
+    /// Drops some keys of retired partitions, once this node has settled.
+    pub(super) fn drop_retired(&mut self) {
+        if self.replica.retired().is_empty() || self.view.stage() != Stage::Settled {
+            return;
+        }
+        let now = self.steady.now();
+        let grace = match self.local.shard().is_full() {
+            true => 0,
+            false => self.config.drop_grace_ms,
+        };
+        let before = SteadyMs(now.0.saturating_sub(grace));
+        let mut left = DROPPED_KEYS_MAX;
+        for partition in self.own_partitions() {
+            if left == 0 {
+                return;
+            }
+            let is_empty = self.local.shard().stored_len(partition) == 0;
+            let retired = self.replica.retired();
+            if !retired.may_be_dropped(partition, is_empty, &self.view, before) {
+                continue;
+            }
+            // What is left of the partition no longer says which keys are absent.
+            self.disown(partition);
+            left -= self.local.shard_mut().drop_step(partition, left);
+            if self.local.shard().stored_len(partition) == 0 {
+                self.replica.retired_mut().note_dropped(partition);
+            }
         }
     }
 }

@@ -34,7 +34,7 @@
 
 use std::io;
 
-use super::Coordinator;
+use super::coordinator::Coordinator;
 use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::stored_write;
@@ -214,13 +214,16 @@ pub struct Restored {
     pub too_large: u64,
 }
 
+/// Saves and restores one core.
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    /// A frame of restored tombstones, applied once this node has joined. Empty if there are none.
+    tombstones: Vec<u8>,
+}
+
 impl Coordinator {
     /// Streams this core's snapshot to `write`.
-    ///
-    /// # Errors
-    ///
-    /// The first error from `write`.
-    pub fn save<E>(
+    pub(super) fn save_items<E>(
         &mut self,
         checkpoint: &Checkpoint,
         now: UnixMs,
@@ -306,11 +309,7 @@ impl Coordinator {
     }
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
-    ///
-    /// # Errors
-    ///
-    /// [`Unusable`] if the file cannot be read to its end. Items already loaded remain.
-    pub fn restore<R: Fn(&mut [u8], u64) -> io::Result<()>>(
+    pub(super) fn restore_file<R: Fn(&mut [u8], u64) -> io::Result<()>>(
         &mut self,
         saved: &Saved<R>,
         now: UnixMs,
@@ -329,10 +328,6 @@ impl Coordinator {
             }
             at += (PIECE_HEAD_BYTES + piece.length) as u64;
         }
-    }
-
-    fn is_here(&self, partition: PartitionId) -> bool {
-        partition.core(self.config.cores) == self.config.core
     }
 
     /// Loads the items of a frame, deferring tombstones if `tombstones_wait`.
@@ -354,10 +349,10 @@ impl Coordinator {
             let mut restored = write.for_store(hash);
             if let Content::Tombstone { expires_at, .. } = &mut restored.content {
                 if tombstones_wait {
-                    if self.tombstones.is_empty() {
-                        self.tombstones.push(FORMAT);
+                    if self.snapshots.tombstones.is_empty() {
+                        self.snapshots.tombstones.push(FORMAT);
                     }
-                    write.encode(&mut self.tombstones);
+                    write.encode(&mut self.snapshots.tombstones);
                     counts.items += 1;
                     continue;
                 }
@@ -379,12 +374,12 @@ impl Coordinator {
     /// outdated, drops everything instead.
     pub(super) fn complete_restore(&mut self, now: UnixMs) {
         if self.view.outdated() {
-            self.tombstones = Vec::new();
+            self.snapshots.tombstones = Vec::new();
             for partition in self.own_partitions() {
                 self.local.shard_mut().drop_step(partition, usize::MAX);
             }
         }
-        let tombstones = std::mem::take(&mut self.tombstones);
+        let tombstones = std::mem::take(&mut self.snapshots.tombstones);
         if !tombstones.is_empty() {
             // Cannot fail: this core encoded the frame.
             let _ = self.restore_items(&tombstones, false, now, &mut Restored::default());

@@ -177,7 +177,7 @@ fn cluster_config(
         delta_bytes_min: DELTA_BYTES_MIN,
         turn_ms: TURN_MS,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
-        span_keys_max: crate::cluster::sync::span_keys_max(settings.placement),
+        span_keys_max: crate::cluster::repair::span_keys_max(settings.placement),
         drop_grace_ms: ms(settings.drop_grace),
         bootstrap_timeout_ms: ms(settings.bootstrap_timeout),
         copies_bytes_max,

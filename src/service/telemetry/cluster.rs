@@ -7,7 +7,7 @@ use crate::cluster::coordinator::{Coordinator, Counters};
 use crate::cluster::hints::HintCounters;
 use crate::cluster::leases::LeaseCounters;
 use crate::cluster::membership::CoresKnow;
-use crate::cluster::sync::SyncCounters;
+use crate::cluster::repair::SyncCounters;
 
 /// One core's counts at one moment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,8 +67,8 @@ impl ClusterCounts {
             partitions_missing: cluster.sync().missing() as u64,
             unsent: cluster.unsent() as u64,
             in_flight: cluster.waiting() as u64,
-            partitions_retired: cluster.sync().retired().len() as u64,
-            partitions_dropped: cluster.sync().retired().dropped(),
+            partitions_retired: cluster.retired().len() as u64,
+            partitions_dropped: cluster.retired().dropped(),
             tombstones_purged: stats.tombstones_expired + stats.tombstones_purged,
             tombstones_overdue: cluster.local().shard().overdue_tombstones() as u64,
             denied: stats.denied,

@@ -6,7 +6,7 @@ use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
 use hypercache_data::cluster::membership::{PROTOCOL, State};
 use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
-use hypercache_data::cluster::sync::span_keys_max;
+use hypercache_data::cluster::repair::span_keys_max;
 use hypercache_data::cluster::view::Node;
 use hypercache_data::cluster::zone::Zone;
 use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
@@ -127,7 +127,7 @@ fn either_node_gets_what_it_lacks_in_short_turns() {
         let [one, other] = pair.nodes.each_ref().map(shard);
         assert_eq!((one.len(), other.len()), (KEYS, KEYS));
         assert_eq!(one.digest(partition), other.digest(partition));
-        assert!(pair.nodes[0].sync().holds(partition));
+        assert!(pair.nodes[0].holds(partition));
     }
 }
 

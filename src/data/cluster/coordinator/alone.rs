@@ -2,14 +2,10 @@
 
 use super::Coordinator;
 use crate::clock::UnixMs;
-use crate::commands::{Batch, Command, Consistency, Fanout, Outcome};
-use crate::hash::{KeyHash, PartitionId, RoughCores};
+use crate::cluster::env::found;
+use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome};
+use crate::hash::{KeyHash, RoughCores};
 use crate::store::{ItemView, ValueView};
-
-#[inline]
-pub(super) fn found(item: Option<ItemView<'_>>) -> Outcome<ValueView<'_>> {
-    item.map_or(Outcome::Missing, |item| Outcome::Found(item.into()))
-}
 
 impl Coordinator {
     /// Reads one of this core's keys. Returns `None` if that needs another node.
@@ -37,7 +33,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let any_level = consistency != Consistency::One;
-        let item = self.reads.copies.get(hash, key, any_level, now)?;
+        let item = self.copies.get(hash, key, any_level, now)?;
         self.local.shard_mut().count_copy_hit(key);
         Some(Outcome::Found(item.into()))
     }
@@ -54,13 +50,13 @@ impl Coordinator {
         }
         let (own, others) = hashes.split_at(own);
         self.local.shard().prefetch(own);
-        self.reads.copies.prefetch(others, self.config.cores)
+        self.copies.prefetch(others, self.config.cores)
     }
 
     /// Whether to request a copy of an item that is about to be read from another core.
     #[inline]
     pub fn wants_copy(&mut self, hash: KeyHash) -> bool {
-        self.reads.copies.wants(hash)
+        self.copies.wants(hash)
     }
 
     /// Stores the copies returned with a fanout's outcomes.
@@ -75,26 +71,15 @@ impl Coordinator {
                     origin: found.origin,
                     expires_at: found.expires_at,
                 };
-                self.reads.copies.insert(KeyHash::of(key), item, permit);
+                self.copies.insert(KeyHash::of(key), item, permit);
             }
         }
     }
 
     /// Maintains copies and copy permits. Call it about ten times a second.
     pub fn tick_copies(&mut self, now: UnixMs) {
-        self.reads.copies.tick(now);
+        self.copies.tick(now);
         self.local.sweep_permits();
-    }
-
-    #[inline]
-    pub(super) fn answers_alone(&self, partition: PartitionId, consistency: Consistency) -> bool {
-        if self.view.solo() {
-            return self.view.joined();
-        }
-        consistency == Consistency::One
-            && self.view.owns(partition)
-            && self.sync.holds(partition)
-            && !self.is_behind()
     }
 
     /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.
@@ -107,7 +92,10 @@ impl Coordinator {
         if !self.view.solo() || !self.view.joined() {
             return None;
         }
-        Some(self.write_alone(command, now))
+        Some(match command.action {
+            Action::Change(..) => self.change_alone(command, now),
+            _ => self.write_alone(command, now),
+        })
     }
 
     /// Grants a copy permit for the item just read, if the batch wants one and this core served the
@@ -127,5 +115,21 @@ impl Coordinator {
         if let Some(permit) = shard.lend(hash, command.key, any_level, now) {
             batch.lend(index, permit);
         }
+    }
+
+    /// Whether this core can serve a read alone, with a value that needs no recomputing.
+    pub fn has_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
+        self.is_fresh(command, ask, now)
+    }
+
+    /// Reads a key if [`Coordinator::has_fresh`].
+    pub fn get_fresh(
+        &mut self,
+        command: &Command<'_>,
+        ask: &LeaseAsk,
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        let is_fresh = self.is_fresh(command, ask, now);
+        is_fresh.then(|| found(self.local.get(command.hash, command.key, now)))
     }
 }

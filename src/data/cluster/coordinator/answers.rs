@@ -1,43 +1,21 @@
 //! Routes a peer's answer, or its failure, to the work that waits for it.
 
-use super::{Coordinator, Lane, Work};
+use super::Coordinator;
 use crate::clock::UnixMs;
+use crate::cluster::env::{Call, Lane, PeerAnswer, Runner};
 use crate::cluster::message::{Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, Refusal};
-use crate::cluster::view::{Configuration, NodeIx};
+use crate::cluster::view::NodeIx;
 use crate::store::{Attributes, Fate, NewAttributes};
-
-/// Routes the response to an operation in an outbox.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::cluster) enum Call {
-    /// The operation in `slot` awaits the response, unless the slot's generation has changed.
-    Pending { slot: u32, generation: u32 },
-    /// Fire and forget: a read repair, a Withdraw or a Touch.
-    Repair,
-    /// The replay of a hint.
-    Hint { number: u64 },
-    /// Part of a sync session.
-    Sync { session: u32 },
-}
-
-/// The responding peer's view of the cluster.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PeerView {
-    /// Whether each node writes where the other reads. If not, their quorums may not overlap.
-    pub(super) agrees: bool,
-    /// Only present in responses to writes, and not from older releases.
-    pub(super) configuration: Option<Configuration>,
-}
 
 impl Coordinator {
     pub(super) fn call_answered(
         &mut self,
-        node: NodeIx,
         call: Call,
         op: &PeerOp<'_>,
-        answer: &Answer<'_>,
-        peer: PeerView,
+        peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
+        let PeerAnswer { node, answer, .. } = *peer;
         match (op, answer) {
             // A full peer may decline an offer, which is not a new write.
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
@@ -53,53 +31,50 @@ impl Coordinator {
         }
         let mut made_stale = None;
         let answer = &self.as_marked_here(op, *answer, &mut made_stale);
+        let peer = &PeerAnswer { answer, ..*peer };
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let pending = &self.operations.pending[slot];
-                let waits = pending.generation == generation;
-                let spreads = waits && matches!(pending.work, Work::Spread(_));
                 match op {
                     PeerOp::Write(write) => self.keep_hint_of_untaken(node, write, answer),
                     _ => self.hint_if_committed(node, op, Some(answer)),
                 }
-                match op {
-                    _ if !waits => {}
-                    _ if spreads => self.spread_answered(slot, node, op, Some(answer)),
-                    PeerOp::Write(write) => {
-                        self.write_answered(slot, node, write, answer, peer, now)
+                match (self.operations.runner_of_call(slot, generation), op) {
+                    (None, _) => {}
+                    (Some(Runner::Quorum), _) if self.quorum.is_spreading(slot) => {
+                        self.spread_answered(slot, node, op, Some(answer))
                     }
+                    (_, PeerOp::Write(write)) => self.write_answered(slot, write, peer, now),
                     _ if *answer == Answer::Refused(Refusal::Later)
                         && self.push(node, Lane::Data, call, op) => {}
-                    PeerOp::Prepare(_) | PeerOp::Accept { .. } | PeerOp::Propose(_) => {
-                        self.change_answered(slot, node, op, answer, peer.agrees, now);
+                    (Some(Runner::Paxos), _) => {
+                        self.note_answer(slot, op, peer, now);
+                        self.advance_change(slot, now);
                     }
-                    PeerOp::Lease(_) => self.lease_answered(slot, answer, now),
-                    _ => self.read_answered(slot, node, answer, peer.agrees, now),
+                    (_, PeerOp::Lease(_)) => self.lease_answered(slot, answer, now),
+                    _ => {
+                        self.read_answered(slot, peer, now);
+                        self.vote_if_disputed(slot);
+                    }
                 }
             }
             Call::Repair if matches!(op, PeerOp::Behind) => self.notice_answered(node),
             Call::Repair => {}
-            Call::Hint { number } => {
-                let taken = matches!(answer, Answer::Stored { .. } | Answer::Stale { .. });
-                self.peers.links[node.index()].replay_taken += u64::from(taken);
-                let partition = op.partition();
-                match answer {
-                    _ if taken => self.hints.replayed(node, number),
-                    // Temporary: keep the hint for the next replay.
-                    Answer::Refused(Refusal::Skewed | Refusal::NotJoined) => {}
-                    // The peer may not know yet that it is an owner.
-                    Answer::Refused(Refusal::NotOwner) if self.view.takes(node, partition) => {}
-                    _ => self.hints.refused(node, number),
-                }
-                self.hint_done(node, now);
-            }
-            Call::Sync { session } => self.sync_answered(node, session, op, answer, now),
+            Call::Hint { number } => self.hint_answered(number, op, peer, now),
+            Call::Sync { session } => self.sync_answered(session, op, peer, now),
+        }
+    }
+
+    /// Passes a plain read on to Paxos if it has met a dispute.
+    #[inline]
+    pub(super) fn vote_if_disputed(&mut self, slot: usize) {
+        if self.quorum.take_disputed(slot) {
+            self.read_by_vote(slot);
         }
     }
 
     /// Applies this node's clears and marks to a response: the peer may not know them yet.
-    pub(super) fn as_marked_here<'a>(
+    fn as_marked_here<'a>(
         &self,
         op: &PeerOp<'_>,
         mut answer: Answer<'a>,
@@ -141,26 +116,29 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let pending = &self.operations.pending[slot];
-                let waits = pending.generation == generation;
-                let spreads = waits && matches!(pending.work, Work::Spread(_));
                 match op {
                     PeerOp::Write(write) => self.note_missed(node, write),
                     _ => self.hint_if_committed(node, op, None),
                 }
                 if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
                     // The peer may have missed a write that is never known to be committed.
-                    self.sync.hurry(node);
+                    self.repair.hurry(node);
                 }
-                match op {
-                    _ if !waits => {}
-                    _ if spreads => self.spread_answered(slot, node, op, None),
-                    PeerOp::Write(write) => self.write_failed(slot, node, write.version, now),
-                    PeerOp::Prepare(_) | PeerOp::Accept { .. } | PeerOp::Propose(_) => {
-                        self.change_failed(slot, node, op, now);
+                match (self.operations.runner_of_call(slot, generation), op) {
+                    (None, _) => {}
+                    (Some(Runner::Paxos), _) => {
+                        self.paxos.note_failure(slot, node, op);
+                        self.advance_change(slot, now);
                     }
-                    PeerOp::Lease(_) => self.lease_failed(slot, now),
-                    _ => self.read_failed(slot, now),
+                    _ if self.quorum.is_spreading(slot) => {
+                        self.spread_answered(slot, node, op, None)
+                    }
+                    (_, PeerOp::Write(write)) => self.write_failed(slot, node, write.version, now),
+                    (_, PeerOp::Lease(_)) => self.lease_failed(slot, now),
+                    _ => {
+                        self.read_failed(slot, now);
+                        self.vote_if_disputed(slot);
+                    }
                 }
             }
             Call::Repair => {}

@@ -8,7 +8,7 @@ use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, WriteOp};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
-use crate::cluster::replica::REPLY_BYTES_MAX;
+use crate::cluster::repair::serve::REPLY_BYTES_MAX;
 use crate::cluster::view::Node;
 use crate::cluster::zone::Zone;
 use crate::commands::{Action, Batch, Command, Consistency, LeaseAsk, Outcome, ReplyTo};

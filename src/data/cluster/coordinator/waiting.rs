@@ -1,51 +1,25 @@
-//! Keeps one slow owner from delaying reads that the other owners can serve.
+//! Routes time and news of slow owners to the operations that wait.
+//!
+//! One slow owner must not delay reads that the other owners can serve.
 //!
 //! A forwarded read chooses an owner that is not slow ([`crate::cluster::latency`]). If its owner
 //! turns slow meanwhile, the next tick *hedges*: it asks another owner too, and the first answer
-//! counts. A read asks no owner twice, and hedges only to ones that are not stalled. That bounds the extra load.
+//! counts. A read asks no owner twice, and hedges only to ones that are not stalled. That bounds the
+//! extra load.
 //!
 //! A conditional write that another owner has refused retries without waiting for a slow one. Its
-//! first owner is passed over only once it is behind (`lagging`), which all nodes agree on.
+//! first owner is passed over only once it is behind (`env::lagging`), which all nodes agree on.
 
-use super::{Coordinator, Targets};
-use crate::cluster::latency;
+use super::Coordinator;
+use crate::clock::{SteadyMs, UnixMs};
+use crate::cluster::env::{Call, DELAY_MS, Runner};
 use crate::cluster::view::NodeIx;
 
-/// The standard by which peers are slow.
-#[derive(Debug)]
-pub(super) struct Hedging {
-    /// After how many milliseconds a frame is late.
-    pub(super) late_ms: u64,
-    scratch: Vec<u64>,
-}
-
-impl Default for Hedging {
-    fn default() -> Self {
-        Self {
-            late_ms: u64::MAX,
-            scratch: Vec::new(),
-        }
-    }
-}
-
 impl Coordinator {
-    /// Whether a peer has recently answered much more slowly than the others.
+    /// Whether a peer has left this core behind.
     #[inline]
-    pub fn is_slow(&self, node: NodeIx) -> bool {
-        let link = self.peers.links.get(node.index());
-        link.is_some_and(|link| link.latency.is_slow(self.steady.now()))
-    }
-
-    /// Whether a peer is late right now, or is behind. On busy machines every peer is slow now and
-    /// then, and this tells the worst from the rest.
-    pub(super) fn is_stalled(&self, node: NodeIx) -> bool {
-        let link = self.peers.links.get(node.index());
-        link.is_some_and(|link| link.latency.is_stalled() || !link.lag.is_awaited())
-    }
-
-    /// Bitmask of the slow owners among `whom`.
-    pub(super) fn slow_among(&self, targets: &Targets, whom: u32) -> u32 {
-        targets.filter(whom, |owner| self.is_slow(owner))
+    pub fn is_behind(&self) -> bool {
+        self.replica.is_behind()
     }
 
     /// Records that a peer was late with a request that is no frame.
@@ -63,21 +37,110 @@ impl Coordinator {
             .count()
     }
 
-    /// Finds late frames, and hedges the reads that wait for them.
+    /// Finds late frames, and hedges the operations that wait for them.
     pub(super) fn hedge(&mut self) {
-        let peers = self.peers.links.iter().map(|link| &link.latency);
-        let late_ms = latency::late_ms(peers, &mut self.peers.hedging.scratch);
-        self.peers.hedging.late_ms = late_ms;
-        let mut any_is_late = false;
-        for link in &mut self.peers.links {
-            any_is_late |= link.latency.check(self.steady.now(), late_ms);
-        }
-        if !any_is_late {
+        if !self.check_latencies() {
             return;
         }
-        for slot in 0..self.operations.pending.len() {
-            self.counters.hedges += u64::from(self.hedge_read(slot));
-            self.review_change(slot);
+        for slot in self.operations.slots() {
+            match self.operations.runner(slot) {
+                Some(Runner::Quorum) => self.counters.hedges += u64::from(self.hedge_read(slot)),
+                Some(Runner::Paxos) => self.review_change(slot),
+                None => {}
+            }
         }
+    }
+
+    /// Leaves behind the owners that keep operations waiting, and lets those go on.
+    pub(super) fn leave_laggards(&mut self, now: UnixMs) {
+        let step_ms = self.peers.wait_clock.tick(self.steady.now());
+        let waits = self.long_waits(self.peers.late_ms + DELAY_MS);
+        self.judge_peers(step_ms, &waits);
+        if waits.is_empty() {
+            return;
+        }
+        for slot in self.operations.slots() {
+            match self.operations.runner(slot) {
+                Some(Runner::Quorum) => self.pass_over_laggards(slot, now),
+                Some(Runner::Paxos) => self.pass_over_first_owner(slot),
+                None => {}
+            }
+        }
+    }
+
+    /// The longest wait for each peer, if it exceeds `least_ms`. Empty if none does.
+    fn long_waits(&self, least_ms: u64) -> Vec<u64> {
+        let mut waits = Vec::new();
+        if self.operations.is_empty() {
+            return waits;
+        }
+        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !self.waits_for(node);
+        // A write has seen other owners answer. A first request has not, and may be late because of
+        // this node's own network. That must not leave behind one peer after another.
+        let blames_first = self.peers_behind().next().is_none();
+        let first_owners = self.paxos.awaited_first_owners();
+        let first_owners = first_owners.filter(|wait| blames_first || is_behind(wait));
+        // A stampede makes a grantor late, and must not get a second lease for it.
+        let grantors = self.quorum.awaited_grantors().filter(is_behind);
+        for (node, since) in self
+            .quorum
+            .awaited_owners()
+            .chain(first_owners)
+            .chain(grantors)
+        {
+            let waited_ms = self.peers.wait_clock.now().since(since);
+            if waited_ms > least_ms {
+                waits.resize(self.peers.links.len(), 0);
+                waits[node.index()] = waited_ms.max(waits[node.index()]);
+            }
+        }
+        waits
+    }
+
+    /// Restarts pending operations after a roster change. Earlier responses no longer count.
+    pub(super) fn restart_all(&mut self, now: UnixMs) {
+        for slot in self.operations.slots() {
+            self.restart(slot, false, now);
+        }
+    }
+
+    pub(super) fn retry_refused(&mut self, now: UnixMs) {
+        for call in self.operations.take_refused(self.steady.now()) {
+            if let Call::Pending { slot, generation } = call
+                && self
+                    .operations
+                    .runner_of_call(slot as usize, generation)
+                    .is_some()
+            {
+                self.restart(slot as usize, true, now);
+            }
+        }
+    }
+
+    /// `waits` is true if the operation itself has asked for the retry.
+    fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
+        match self.operations.runner(slot) {
+            Some(Runner::Quorum) => {
+                if !self.restart_plain(slot, now) {
+                    return;
+                }
+                self.vote_if_disputed(slot);
+            }
+            Some(Runner::Paxos) => self.restart_change(slot, waits),
+            None => return,
+        }
+        self.counters.roster_retries += 1;
+    }
+
+    /// Asserts that each waiting operation is in exactly one part, and that none has left a value
+    /// buffered.
+    pub(super) fn check_slots(&self) {
+        let operations = &self.operations;
+        debug_assert!(operations.slots().all(|slot| {
+            let runner = operations.runner(slot);
+            self.quorum.runs(slot) == (runner == Some(Runner::Quorum))
+                && self.paxos.runs(slot) == (runner == Some(Runner::Paxos))
+        }));
+        debug_assert!(operations.waiting() > 0 || operations.collected_bytes == 0);
     }
 }

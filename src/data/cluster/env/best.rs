@@ -1,26 +1,28 @@
 //! The newest item that the owners have reported to a read or a change.
 
+use super::Stamp;
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
 use crate::cluster::message::{Held, HeldBody};
-use crate::cluster::promises::Stamp;
 use crate::cluster::view::NodeIx;
+use crate::commands::Command;
 use crate::store::{Attributes, Resident};
 
 /// The newest item that a read has seen so far.
 #[derive(Debug)]
-pub(super) struct Best {
-    pub(super) version: Version,
-    pub(super) origin: Origin,
-    pub(super) expires_at: Option<UnixMs>,
+pub struct Best {
+    pub version: Version,
+    pub origin: Origin,
+    pub expires_at: Option<UnixMs>,
     /// The item's predecessor, if a conditional write made it and an owner remembers.
-    pub(super) made_from: Option<Stamp>,
-    pub(super) body: BestBody,
+    pub made_from: Option<Stamp>,
+    pub body: BestBody,
     /// The encoded attributes. Unless they came with a peer's value, only the kept flag.
-    pub(super) attributes: Vec<u8>,
+    pub attributes: Vec<u8>,
 }
 
 #[derive(Debug)]
-pub(super) enum BestBody {
+pub enum BestBody {
     Tombstone,
     /// In this core's store.
     Local,
@@ -33,7 +35,7 @@ pub(super) enum BestBody {
 
 impl Best {
     /// The item that `node` reported. Its value is copied if it fits in `room` bytes.
-    pub(super) fn from_held(held: &Held<'_>, node: NodeIx, room: usize) -> Self {
+    pub fn from_held(held: &Held<'_>, node: NodeIx, room: usize) -> Self {
         Self {
             version: held.version,
             origin: held.origin,
@@ -49,7 +51,7 @@ impl Best {
     }
 
     /// The item that this node, `me`, reported.
-    pub(super) fn local(held: &Held<'_>, me: NodeIx) -> Self {
+    pub fn local(held: &Held<'_>, me: NodeIx) -> Self {
         let mut best = Self::from_held(held, me, 0);
         if best.is_elsewhere() {
             best.body = BestBody::Local;
@@ -57,32 +59,32 @@ impl Best {
         best
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> Stamp {
         (self.version, self.origin)
     }
 
-    pub(super) fn is_visible(&self, now: UnixMs) -> bool {
+    pub fn is_visible(&self, now: UnixMs) -> bool {
         !matches!(self.body, BestBody::Tombstone | BestBody::Gone)
             && self.expires_at.is_none_or(|at| at > now)
     }
 
     /// Whether `held` is newer, or is the same item with the value that is missing here.
-    pub(super) fn yields_to(&self, held: &Held<'_>) -> bool {
+    pub fn yields_to(&self, held: &Held<'_>) -> bool {
         let stamp = (held.version, held.origin);
         let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
         self.stamp() < stamp || self.stamp() == stamp && fills
     }
 
-    pub(super) fn is_denial(&self) -> bool {
+    pub fn is_denial(&self) -> bool {
         self.origin == Origin::DENIAL
     }
 
     /// Whether this is a kept value that has not expired.
-    pub(super) fn is_kept_value(&self, now: UnixMs) -> bool {
+    pub fn is_kept_value(&self, now: UnixMs) -> bool {
         self.is_visible(now) && Attributes::of(&self.attributes).is_kept()
     }
 
-    pub(super) fn resident(&self) -> Resident {
+    pub fn resident(&self) -> Resident {
         Resident {
             version: self.version,
             origin: self.origin,
@@ -91,14 +93,34 @@ impl Best {
         }
     }
 
-    pub(super) fn is_elsewhere(&self) -> bool {
+    pub fn is_elsewhere(&self) -> bool {
         matches!(self.body, BestBody::At(_))
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match &self.body {
             BestBody::Value(value) => value.len(),
             _ => 0,
+        }
+    }
+}
+
+impl Coordinator {
+    /// An item's value and attributes, if they are on this core.
+    pub(in crate::cluster) fn value_of<'a>(
+        &'a self,
+        command: &Command<'_>,
+        item: &'a Best,
+        now: UnixMs,
+    ) -> Option<(&'a [u8], Attributes<'a>)> {
+        match &item.body {
+            BestBody::Value(value) => Some((value, Attributes::of(&item.attributes))),
+            BestBody::Local => {
+                let here = self.local.shard().peek(command.hash, command.key, now)?;
+                let is_same = (here.version, here.origin) == item.stamp();
+                is_same.then(|| (here.value.bytes(), here.attributes))
+            }
+            _ => None,
         }
     }
 }

@@ -35,10 +35,10 @@ pub struct Config {
     /// [`TURN_MS`](crate::cluster::promises::TURN_MS); the simulation also tries 0.
     pub turn_ms: u64,
     /// Changed values from this size on are sent as deltas. Nodes use
-    /// [`DELTA_BYTES_MIN`](super::DELTA_BYTES_MIN); the simulation 0.
+    /// `DELTA_BYTES_MIN`; the simulation 0.
     pub delta_bytes_min: usize,
     /// Anti-entropy halves a partition or a span with more keys than this. Nodes use
-    /// [`span_keys_max`](crate::cluster::sync::span_keys_max); the simulation also tries 1.
+    /// [`span_keys_max`](crate::cluster::repair::span_keys_max); the simulation also tries 1.
     pub span_keys_max: usize,
     /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,

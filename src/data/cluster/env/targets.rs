@@ -11,21 +11,21 @@ const _: () = assert!(2 * OWNERS_MAX == u32::BITS as usize);
 
 /// A write's target owners, copied from the view, and the quorums they form.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Targets {
+pub struct Targets {
     /// The owners that serve reads come first.
-    pub(super) list: [NodeIx; 2 * OWNERS_MAX],
-    pub(super) len: usize,
+    pub list: [NodeIx; 2 * OWNERS_MAX],
+    pub len: usize,
     /// Bitmask of the owners that serve reads.
-    pub(super) reading: u32,
+    pub reading: u32,
     /// Bitmask of the owners in a rebalance's other roster; 0 if equal to `reading`.
-    pub(super) also: u32,
+    pub also: u32,
     /// Whether `also` serves no reads yet, so its owners count without holding the partition.
-    pub(super) joint: bool,
+    pub joint: bool,
 }
 
 impl Targets {
     #[inline]
-    pub(super) fn of(view: &View, partition: PartitionId) -> Self {
+    pub fn of(view: &View, partition: PartitionId) -> Self {
         let mut targets = Self {
             joint: view.stage().reads_old(),
             ..Self::default()
@@ -49,7 +49,7 @@ impl Targets {
     }
 
     /// Adds an owner if it is not listed yet, and returns its bit.
-    pub(super) fn add(&mut self, owner: NodeIx) -> u32 {
+    pub fn add(&mut self, owner: NodeIx) -> u32 {
         let bit = self.bit(owner);
         if bit != 0 || self.len == self.list.len() {
             return bit;
@@ -59,23 +59,23 @@ impl Targets {
         1 << (self.len - 1)
     }
 
-    pub(super) fn bit(&self, owner: NodeIx) -> u32 {
+    pub fn bit(&self, owner: NodeIx) -> u32 {
         let position = self.as_slice().iter().position(|known| *known == owner);
         position.map_or(0, |position| 1 << position)
     }
 
-    pub(super) fn as_slice(&self) -> &[NodeIx] {
+    pub fn as_slice(&self) -> &[NodeIx] {
         &self.list[..self.len]
     }
 
     /// Bitmask of all owners.
-    pub(super) fn all(&self) -> u32 {
+    pub fn all(&self) -> u32 {
         (1_u64 << self.len).wrapping_sub(1) as u32
     }
 
     /// The owners in a bitmask, each with its bit.
     #[inline]
-    pub(super) fn among(&self, whom: u32) -> impl Iterator<Item = (u32, NodeIx)> {
+    pub fn among(&self, whom: u32) -> impl Iterator<Item = (u32, NodeIx)> {
         let mut left = whom & self.all();
         std::iter::from_fn(move || {
             let owner = *self.list.get(left.trailing_zeros() as usize)?;
@@ -86,18 +86,18 @@ impl Targets {
     }
 
     /// The bitmask of the owners in `whom` that are `wanted`.
-    pub(super) fn filter(&self, whom: u32, wanted: impl Fn(NodeIx) -> bool) -> u32 {
+    pub fn filter(&self, whom: u32, wanted: impl Fn(NodeIx) -> bool) -> u32 {
         let owners = self.among(whom).filter(|&(_, owner)| wanted(owner));
         owners.fold(0, |bits, (bit, _)| bits | bit)
     }
 
     /// The owners that serve reads, primary first.
-    pub(super) fn readers(&self) -> &[NodeIx] {
+    pub fn readers(&self) -> &[NodeIx] {
         &self.list[..self.reading.trailing_ones() as usize]
     }
 
     /// Whether the owners in `stored` satisfy `level`. Those in `held` also hold the partition.
-    pub(super) fn suffice(&self, level: Consistency, stored: u32, held: u32) -> bool {
+    pub fn suffice(&self, level: Consistency, stored: u32, held: u32) -> bool {
         if level == Consistency::One {
             return stored != 0;
         }
@@ -108,7 +108,7 @@ impl Targets {
     }
 
     /// The `TooFewOwners` outcome for the first roster that lacks a quorum.
-    pub(super) fn shortage(
+    pub fn shortage(
         &self,
         level: Consistency,
         stored: u32,

@@ -7,27 +7,28 @@
 //! causes must take them into account. If no frame leaves for a whole tick, they get their own.
 //! They may be lost, and are never forwarded.
 
-use super::{Call, Coordinator, Lane};
+use super::links::{Call, Lane};
+use crate::cluster::coordinator::Coordinator;
 use crate::cluster::message::{Hashes, PeerOp, put_hash};
 use crate::cluster::outbox::Outbox;
 use crate::cluster::view::NodeIx;
 
 /// The hits that one peer has not been told of: those of two ticks at most.
 #[derive(Debug, Default)]
-pub(super) struct Touches {
+pub struct Touches {
     hashes: Vec<u8>,
     /// Whether the last tick found some of them waiting.
     has_waited: bool,
 }
 
 impl Touches {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
 
     /// Queues them in `outbox`, or drops them if that refuses.
     #[inline]
-    pub(super) fn send(&mut self, outbox: &mut Outbox<Call>) {
+    pub fn send(&mut self, outbox: &mut Outbox<Call>) {
         if !self.is_empty() {
             let hashes = Hashes(&self.hashes);
             let _ = outbox.push(Call::Repair, &PeerOp::Touch { hashes });
@@ -60,7 +61,7 @@ impl Coordinator {
     }
 
     /// Sends the touches that no frame has taken along.
-    pub(super) fn tick_touches(&mut self) {
+    pub(in crate::cluster) fn tick_touches(&mut self) {
         self.sort_hits();
         for (index, link) in self.peers.links.iter_mut().enumerate() {
             let node = NodeIx(index as u16);
@@ -75,7 +76,7 @@ impl Coordinator {
 
     /// Has the latest touches go ahead of a write.
     #[inline]
-    pub(super) fn touch_before_write(&mut self) {
+    pub(in crate::cluster) fn touch_before_write(&mut self) {
         if self.local.shard().has_hits() {
             self.sort_hits();
         }

@@ -1,13 +1,12 @@
 //! The rounds in which owners store an item: Accept and Confirm.
 
 use super::group::Request;
-use super::{ChangeWork, Round, Step};
+use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::Coordinator;
-use crate::cluster::coordinator::best::Best;
-use crate::cluster::coordinator::spread::Missed;
+use crate::cluster::env::{Best, Stamp};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
-use crate::cluster::promises::Stamp;
+use crate::cluster::quorum::spread::Missed;
 use crate::commands::change::Made;
 use crate::commands::{Command, Outcome};
 use crate::store::{Attributes, Heat};
@@ -16,12 +15,13 @@ impl Coordinator {
     /// Sends the new item to all owners, once a quorum has promised.
     pub(super) fn have_accepted(
         &mut self,
-        slot: usize,
         command: &Request<'_>,
         work: &mut ChangeWork,
         made: &Made<'_>,
         now: UnixMs,
     ) -> Step {
+        debug_assert!(work.suffices(work.done), "a quorum has promised");
+        debug_assert!(work.ballot.is_conditional());
         let (hash, key) = (command.hash, command.key);
         let content = self.content(key, made, now);
         let write = self.local.own_write(hash, key, work.ballot, content);
@@ -30,27 +30,21 @@ impl Coordinator {
         }
         let write = WriteOp::of(&write);
         (work.number, work.expires_at) = (made.number, write.expires_at);
-        self.ask(slot, command, work, Round::Accept, now);
+        self.ask(command, work, Round::Accept, now);
         work.missed = Missed::default();
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
-        self.send_accept(slot, command, work, Some(made_from), &write, now);
+        self.send_accept(command, work, Some(made_from), &write, now);
         match work.open {
             // No response is coming, for example because this node promised a newer ballot.
-            0 => self.step_of_change(slot, command, work, now),
+            0 => self.step_of_change(command, work, now),
             _ => Step::Wait,
         }
     }
 
     /// Writes the newest item back to the owners not known to have it.
-    pub(super) fn confirm(
-        &mut self,
-        slot: usize,
-        command: &Command<'_>,
-        work: &mut ChangeWork,
-        now: UnixMs,
-    ) {
+    pub(super) fn confirm(&mut self, command: &Command<'_>, work: &mut ChangeWork, now: UnixMs) {
         let Some(newest) = &work.newest else {
             return;
         };
@@ -75,20 +69,19 @@ impl Coordinator {
             attributes: Attributes::of(&copy.attributes),
             heat: Heat::UNKNOWN,
         };
-        self.send_accept(slot, command, work, None, &write, now);
+        self.send_accept(command, work, None, &write, now);
     }
 
     /// Sends a new item to all owners or, without `made_from`, the newest to those that may lack it.
     fn send_accept(
         &mut self,
-        slot: usize,
         command: &Command<'_>,
         work: &mut ChangeWork,
         made_from: Option<Stamp>,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) {
-        let (call, configuration) = (self.operations.call(slot), work.configuration);
+        let (call, configuration) = (self.operations.call(work.slot), work.configuration);
         let op = PeerOp::Accept {
             configuration,
             made_from,

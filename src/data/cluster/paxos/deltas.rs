@@ -5,19 +5,19 @@
 
 use std::sync::Arc;
 
-use super::ChangeWork;
+use super::rounds::ChangeWork;
 use crate::clock::UnixMs;
-use crate::cluster::coordinator::{Call, Coordinator, Lane};
+use crate::cluster::coordinator::Coordinator;
 use crate::cluster::delta;
-use crate::cluster::message::{DeltaOp, Frames, PeerOp, WriteOp};
+use crate::cluster::env::{Call, Lane};
+use crate::cluster::message::{DeltaOp, Frames, PeerOp};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
-use crate::hash::KeyHash;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Delta`].
 const DELTAS: u8 = 8;
 
-/// The usual [`Config::delta_bytes_min`](crate::cluster::coordinator::Config::delta_bytes_min).
+/// The usual [`Config::delta_bytes_min`](crate::cluster::env::Config::delta_bytes_min).
 pub const DELTA_BYTES_MIN: usize = 4 << 10;
 
 /// An operation in both forms, each encoded with its length.
@@ -51,7 +51,7 @@ impl Coordinator {
         Some(Delta { short, whole })
     }
 
-    /// Like [`Coordinator::push`], in the short form if there is one.
+    /// Like `push`, in the short form if there is one.
     pub(super) fn push_change(
         &mut self,
         node: NodeIx,
@@ -70,21 +70,5 @@ impl Coordinator {
             self.counters.deltas += 1;
         }
         is_pushed
-    }
-
-    /// The value of a write that has a delta in its place; `None` if this owner lacks the base.
-    pub(in crate::cluster) fn restore_value(
-        &self,
-        hash: KeyHash,
-        write: &WriteOp<'_>,
-        now: UnixMs,
-    ) -> Option<Vec<u8>> {
-        let shard = self.local.shard();
-        let item = shard.peek(hash, write.key, now)?;
-        match (item.version, item.origin) == (write.version, write.origin) {
-            // A duplicate frame.
-            true => Some(item.value.bytes().to_vec()),
-            false => delta::apply(item.value.bytes(), write.value?, shard.value_bytes_max()),
-        }
     }
 }

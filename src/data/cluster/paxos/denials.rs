@@ -1,7 +1,7 @@
 //! How a change weighs denials: the floors that owners report in place of an item.
 //!
 //! A denial above the newest item means that the key is absent, unless that item is a kept value.
-//! Then a quorum decides ([`super::super::disputes`]):
+//! Then a quorum decides (`replica::disputes`):
 //!
 //! - If a quorum does not deny the value, no acknowledged write has superseded it, and it stands.
 //! - If a quorum denies it, it was superseded or never acknowledged, and the key is absent.
@@ -9,10 +9,11 @@
 //!   have answered, nothing will ever decide. The value is then given up once it is older than any
 //!   lock.
 
-use super::{Best, Call, ChangeWork, Coordinator, Lane, Targets, Work};
+use super::rounds::ChangeWork;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Best, Call, Lane};
 use crate::cluster::message::{Held, PeerOp, WriteOp};
-use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{LOCK_MS_MAX, Resident};
 
@@ -53,7 +54,7 @@ impl Coordinator {
                 }
             }
         }
-        self.reads.collected_bytes -= work.newest_bytes();
+        self.operations.collected_bytes -= work.newest_bytes();
         let denial = Held::of(Resident::denial(highest));
         work.newest = Some(Best::local(&denial, self.view.me()));
         work.same = work.deniers(|denial| denial.version == highest && denial.sure);
@@ -71,39 +72,5 @@ impl Coordinator {
                 self.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
-    }
-
-    /// Turns a read that has met a dispute into a linearizable one.
-    pub(in super::super) fn read_by_vote(&mut self, slot: usize) {
-        let (batch, index) = self.operations.pending[slot].place;
-        if let Some(hash) = self.with_batch(batch, |_, batch| batch.command(index).hash) {
-            self.operations.renew_call(slot);
-            let work = self.new_change(hash, &Targets::of(&self.view, hash.partition()));
-            self.operations.pending[slot].work = Work::Change(work);
-            self.changes.turns.ready.push(slot);
-        }
-    }
-
-    /// Starts a round that ends a dispute: it writes the verdict under a new version.
-    pub(in super::super) fn start_settling(
-        &mut self,
-        hash: KeyHash,
-        disputed: Version,
-        place: (usize, usize),
-    ) {
-        let mut work = self.new_change(hash, &Targets::of(&self.view, hash.partition()));
-        work.settles = Some(disputed);
-        let slot = self.operations.next_slot();
-        self.operations.wait(place, Work::Change(work));
-        self.changes.turns.ready.push(slot);
-    }
-
-    /// Whether this core is settling a dispute about the key.
-    pub(in super::super) fn is_settling(&self, hash: KeyHash) -> bool {
-        let settles = |work: &Work| matches!(work, Work::Change(work) if work.settles.is_some() && work.hash == hash);
-        self.operations
-            .pending
-            .iter()
-            .any(|pending| settles(&pending.work))
     }
 }

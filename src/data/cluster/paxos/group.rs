@@ -14,9 +14,9 @@
 
 use std::ops::Deref;
 
-use super::ChangeWork;
+use super::rounds::ChangeWork;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::{Coordinator, Work};
+use crate::cluster::coordinator::Coordinator;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Batch, Command, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -72,12 +72,16 @@ impl Group {
     pub(super) fn first_outcome(&self) -> Option<Outcome<ValueView<'static>>> {
         self.outcomes.first().copied()
     }
+
+    pub(super) fn take_outcomes(&mut self) -> Vec<Outcome<ValueView<'static>>> {
+        std::mem::take(&mut self.outcomes)
+    }
 }
 
 impl Coordinator {
     /// Closes the group to changes that are queued from now on.
-    pub(super) fn gather_followers(&mut self, work: &mut ChangeWork) {
-        let followers = self.changes.turns.followers(work.hash);
+    pub(super) fn gather_followers(&self, first: &Request<'_>, work: &mut ChangeWork) {
+        let followers = self.paxos.queues.followers(work.hash);
         work.group.size = if work.queued { followers } else { 0 }.min(FOLLOWERS_MAX);
     }
 
@@ -100,8 +104,8 @@ impl Coordinator {
 
     /// The command of a follower, if it can join the group.
     fn follower<'a>(&'a self, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
-        let slot = self.changes.turns.follower(first.hash, position)?;
-        let (batch, index) = self.operations.pending[slot].place;
+        let slot = self.paxos.queues.follower(first.hash, position)?;
+        let (batch, index) = self.operations.place(slot);
         // The only batch that is taken out is the first change's.
         let held = self.operations.batches[batch].as_ref();
         let command = held.map_or(first.batch, |held| &held.batch).command(index);
@@ -191,7 +195,7 @@ impl Coordinator {
         let present = newest.filter(|newest| newest.is_visible(now));
         let present = present.map(|newest| newest.version);
         let size = match planted(Mutation::AnswerLateFollowers) {
-            true => self.changes.turns.followers(work.hash) * usize::from(work.queued),
+            true => self.paxos.queues.followers(work.hash) * usize::from(work.queued),
             false => work.group.size,
         };
         let mut goes_on = !was_slow(first);
@@ -204,33 +208,6 @@ impl Coordinator {
         let all = std::iter::once(unchanged).chain(followers);
         work.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
         unchanged.outcome(present)
-    }
-
-    /// Gives the followers of a slot's change their outcomes. Returns the batch of each, where it
-    /// must still be counted as completed.
-    pub(super) fn finish_followers(&mut self, slot: usize) -> Vec<usize> {
-        let work = match &mut self.operations.pending[slot].work {
-            Work::Change(work) if work.group.members() > 0 => work,
-            _ => return Vec::new(),
-        };
-        let (hash, outcomes) = (work.hash, std::mem::take(&mut work.group.outcomes));
-        let mut batches = Vec::new();
-        for outcome in outcomes.into_iter().skip(1) {
-            let Some(follower) = self.changes.turns.take_follower(hash) else {
-                break;
-            };
-            if let Work::Change(work) = &mut self.operations.pending[follower].work {
-                work.queued = false;
-            }
-            self.count_change(&outcome);
-            if let Some((batch, index)) = self.release(follower)
-                && let Some(held) = &mut self.operations.batches[batch]
-            {
-                held.batch.finish(index, outcome);
-                batches.push(batch);
-            }
-        }
-        batches
     }
 }
 

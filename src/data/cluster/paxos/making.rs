@@ -4,16 +4,16 @@ use std::borrow::Cow;
 
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::Coordinator;
-use crate::cluster::coordinator::best::{Best, BestBody};
-use crate::cluster::coordinator::disputes::is_claim;
-use crate::cluster::coordinator::writes::attributes_of;
+use crate::cluster::env::Best;
+use crate::cluster::quorum::writes::attributes_of;
+use crate::cluster::replica::disputes::is_claim;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Outcome};
 use crate::store::{Attributes, Content, Resident, StoredItem, ValueIn, ValueView};
 
 impl Coordinator {
     /// Changes a key whose only owner is this node.
-    pub(in crate::cluster::coordinator) fn change_alone(
+    pub(in crate::cluster) fn change_alone(
         &mut self,
         command: &Command<'_>,
         now: UnixMs,
@@ -83,7 +83,7 @@ impl Coordinator {
 
     /// For a write under a lease: whether the key and the new value's tags are untouched since the
     /// lease was granted. True for any other command.
-    pub(super) fn is_untouched(
+    fn is_untouched(
         &self,
         command: &Command<'_>,
         newest: impl FnOnce() -> Option<Resident>,
@@ -128,24 +128,6 @@ impl Coordinator {
             expires_at: newest.expires_at,
         });
         Some(change.make(*condition, present, now))
-    }
-
-    /// An item's value and attributes, if they are on this core.
-    pub(in crate::cluster::coordinator) fn value_of<'a>(
-        &'a self,
-        command: &Command<'_>,
-        item: &'a Best,
-        now: UnixMs,
-    ) -> Option<(&'a [u8], Attributes<'a>)> {
-        match &item.body {
-            BestBody::Value(value) => Some((value, Attributes::of(&item.attributes))),
-            BestBody::Local => {
-                let here = self.local.shard().peek(command.hash, command.key, now)?;
-                let is_same = (here.version, here.origin) == item.stamp();
-                is_same.then(|| (here.value.bytes(), here.attributes))
-            }
-            _ => None,
-        }
     }
 
     /// A copy of the newest item, to rewrite. `None` if its value is remote.

@@ -1,12 +1,13 @@
 //! The rounds in which owners report their items: Look and Prepare.
 
+use super::deltas::DELTA_BYTES_MIN;
 use super::denials::Denial;
 use super::group::Request;
 use super::protection::NoRoom;
-use super::{ChangeWork, DELTA_BYTES_MIN, Round, Step};
+use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::UnixMs;
-use crate::cluster::coordinator::best::{Best, BestBody};
-use crate::cluster::coordinator::{COLLECTED_BYTES_MAX, Coordinator, Lane};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Best, BestBody, COLLECTED_BYTES_MAX, Lane};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
@@ -17,13 +18,12 @@ impl Coordinator {
     /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
     pub(super) fn ask_to_promise(
         &mut self,
-        slot: usize,
         command: &Command<'_>,
         work: &mut ChangeWork,
         whom: u32,
         now: UnixMs,
     ) {
-        let call = self.operations.call(slot);
+        let call = self.operations.call(work.slot);
         let (hash, key) = (command.hash, command.key);
         let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.local.origin()));
         let targets = work.targets;
@@ -94,7 +94,7 @@ impl Coordinator {
             Answer::Refused(Refusal::Busy) => {
                 work.promised &= !bit;
                 work.refused = true;
-                self.changes.turns.note_refusal(work.hash, None, now);
+                self.replica.lines_mut().note_refusal(work.hash, None, now);
             }
             Answer::Stale { version, .. } if version.is_credible(now) => {
                 work.refused = true;
@@ -137,13 +137,13 @@ impl Coordinator {
         let stamp = held.stamp();
         let known = work.newest.as_ref().map(Best::stamp);
         if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
-            self.reads.collected_bytes -= work.newest_bytes();
-            let room = COLLECTED_BYTES_MAX.saturating_sub(self.reads.collected_bytes);
+            self.operations.collected_bytes -= work.newest_bytes();
+            let room = COLLECTED_BYTES_MAX.saturating_sub(self.operations.collected_bytes);
             let newest = match node == self.view.me() {
                 true => Best::local(&held, node),
                 false => Best::from_held(&held, node, room),
             };
-            self.reads.collected_bytes += newest.bytes();
+            self.operations.collected_bytes += newest.bytes();
             work.newest = Some(newest);
         } else if known == Some(stamp)
             && let Some(newest) = &mut work.newest
@@ -151,7 +151,7 @@ impl Coordinator {
             newest.made_from = newest.made_from.or(held.made_from);
             if held.body == HeldBody::Tombstone {
                 // A tag invalidated the item, and not all owners know yet.
-                self.reads.collected_bytes -= newest.bytes();
+                self.operations.collected_bytes -= newest.bytes();
                 (newest.body, newest.expires_at) = (BestBody::Tombstone, held.expires_at);
             }
         }
@@ -227,14 +227,13 @@ impl Coordinator {
 
     pub(super) fn after_promises(
         &mut self,
-        slot: usize,
         command: &Request<'_>,
         work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
         if work.unasked != 0 && work.open == 0 && work.done | work.lost != 0 {
             // The first owner has promised or is unreachable: ask the rest.
-            self.ask_to_promise(slot, command, work, work.unasked, now);
+            self.ask_to_promise(command, work, work.unasked, now);
         }
         if !work.suffices(work.done) {
             let is_refused = work.unasked != 0 && work.open == 0;
@@ -281,7 +280,7 @@ impl Coordinator {
             None => None,
         };
         match made {
-            Some(made) => self.have_accepted(slot, command, work, &made, now),
+            Some(made) => self.have_accepted(command, work, &made, now),
             None => work.again_with_values(),
         }
     }

@@ -12,42 +12,22 @@
 //! A slow owner is sent the proposal only once the other has stalled or failed.
 //!
 //! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
-//! refuses a delayed copy of the proposal ([`Refusals`]).
+//! refuses a delayed copy of the proposal (`replica::proposals`).
 
 use super::deltas::Delta;
 use super::group::Request;
-use super::{ChangeWork, Round, Step};
+use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::spread::Missed;
-use crate::cluster::coordinator::{Coordinator, Lane};
-use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, ProposeOp, Refusal, WriteOp};
-use crate::cluster::promises::Stamp;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Lane, Stamp};
+use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
+use crate::cluster::quorum::spread::Missed;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
-use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::Tier;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Propose`].
 const PROPOSALS: u8 = 8;
-
-/// The highest refused proposal of each origin. A core's ballots grow, so this refuses no later one.
-#[derive(Debug, Default)]
-pub(super) struct Refusals(Vec<Stamp>);
-
-impl Refusals {
-    fn covers(&self, (ballot, origin): Stamp) -> bool {
-        let mut refused = self.0.iter();
-        refused.any(|&(highest, of)| of == origin && highest >= ballot)
-    }
-
-    fn add(&mut self, ballot: Stamp) {
-        match self.0.iter_mut().find(|known| known.1 == ballot.1) {
-            Some(known) => *known = ballot.max(*known),
-            None => self.0.push(ballot),
-        }
-    }
-}
 
 /// A proposal that some owners were not sent. Its write is in [`ChangeWork::missed`].
 #[derive(Clone, Copy, Debug)]
@@ -68,24 +48,23 @@ impl Coordinator {
             // A lease also depends on the floors of the other owners.
             && !matches!(condition, Condition::Lease(_))
             // A proposal would overtake the nodes in the first owner's line.
-            && !self.changes.turns.is_contended(work.hash)
+            && !self.replica.lines().is_contended(work.hash)
     }
 
     /// Proposes `made`, which was computed from the local item.
     pub(super) fn propose(
         &mut self,
-        slot: usize,
         request: &Request<'_>,
         work: &mut ChangeWork,
         made: Made<'_>,
         now: UnixMs,
     ) -> Step {
         let (hash, key) = (request.hash, request.key);
-        self.begin_asking(work);
+        self.begin_asking(request, work);
         self.stamp_ballot(work, now);
         work.round = Round::Prepare;
         let me = work.targets.bit(self.view.me());
-        self.ask_to_promise(slot, request, work, me, now);
+        self.ask_to_promise(request, work, me, now);
         if work.held != me {
             return Step::Ask(Round::Prepare);
         }
@@ -107,23 +86,17 @@ impl Coordinator {
             write: WriteOp::of(&write),
         };
         (work.number, work.expires_at) = (made.number, op.write.expires_at);
-        self.ask(slot, request, work, Round::Accept, now);
+        self.ask(request, work, Round::Accept, now);
         (work.unasked, work.missed) = (me, Missed::default());
         let delta = self.delta_of(request, work, &PeerOp::Propose(op), now);
         if planted(Mutation::AcceptOwnProposal) {
             self.accept_own_proposal(work, &op, now);
         }
-        self.send_proposal(slot, work, &op, delta.as_ref());
-        self.step_of_change(slot, request, work, now)
+        self.send_proposal(work, &op, delta.as_ref());
+        self.step_of_change(request, work, now)
     }
 
-    fn send_proposal(
-        &mut self,
-        slot: usize,
-        work: &mut ChangeWork,
-        op: &ProposeOp<'_>,
-        delta: Option<&Delta>,
-    ) {
+    fn send_proposal(&mut self, work: &mut ChangeWork, op: &ProposeOp<'_>, delta: Option<&Delta>) {
         let targets = work.targets;
         let peers = targets.all() & !targets.bit(self.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
@@ -134,7 +107,7 @@ impl Coordinator {
             .or_else(|| any(targets.filter(in_reach, |owner| self.waits_for(owner))))
             .unwrap_or(peers);
         let proposal = PeerOp::Propose(*op);
-        let call = self.operations.call(slot);
+        let call = self.operations.call(work.slot);
         for (bit, owner) in targets.among(whom) {
             if self.push_change(owner, call, &proposal, delta) {
                 work.open |= bit;
@@ -151,7 +124,7 @@ impl Coordinator {
     }
 
     /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
-    pub(super) fn hedge_proposal(&mut self, slot: usize, work: &mut ChangeWork) {
+    pub(super) fn hedge_proposal(&mut self, work: &mut ChangeWork) {
         let Some(withheld) = work.withheld.filter(|_| !work.refused && work.done == 0) else {
             return;
         };
@@ -167,7 +140,7 @@ impl Coordinator {
             has_value: withheld.has_value,
             write,
         });
-        let call = self.operations.call(slot);
+        let call = self.operations.call(work.slot);
         let mut sent = 0;
         for (bit, owner) in targets.among(whom) {
             if self.push(owner, Lane::Data, call, &op) {
@@ -193,71 +166,5 @@ impl Coordinator {
             let answer = self.accept(work.hash, op.configuration, Some(op.base), &op.write, now);
             self.note_accepted(work, me, &op.write, &answer, now);
         }
-    }
-
-    /// Promises and accepts a peer's proposal, or refuses it for good.
-    pub(in crate::cluster) fn handle_proposal(
-        &mut self,
-        hash: KeyHash,
-        op: &ProposeOp<'_>,
-        now: UnixMs,
-    ) -> Answer<'static> {
-        let ballot = (op.write.version, op.write.origin);
-        let (held, holding) = self.report(hash, op.write.key, now);
-        if held.is_some_and(|held| held.stamp() == ballot) {
-            if planted(Mutation::RepairIsAccepted) {
-                return Answer::Stored { holding };
-            }
-            // A duplicate frame, or a repair has overtaken it. A newer promise still binds.
-            return self.accept(hash, op.configuration, Some(op.base), &op.write, now);
-        }
-        let is_final = self.changes.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
-        let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
-            && !is_final
-            && (self.fits_base(op, held, now) || planted(Mutation::SkipBaseCheck))
-            && self.has_room_for(&op.write, now)
-            && self.changes.turns.is_next(hash, ballot.1, now);
-        let answer = if !may_accept {
-            Answer::Refused(Refusal::Busy)
-        } else if !self.is_configured(hash, op.configuration) {
-            Answer::Refused(Refusal::Reconfigured)
-        } else {
-            let item = held.as_ref().map(Held::stamp);
-            match self.give_promise(hash, op.write.key, ballot, false, item, now) {
-                // Nothing comes between the promise and its write, so the item is still older.
-                Ok(()) => self.store_promised(hash, op.base, &op.write, now),
-                Err(refusal) => refusal,
-            }
-        };
-        if !matches!(answer, Answer::Stored { .. }) {
-            self.changes.promises.withdraw(hash, ballot);
-            let mut refusals = std::mem::take(&mut self.changes.refusals);
-            // A late write is refused anyway.
-            refusals.0.retain(|known| !self.is_late(known.0, now));
-            refusals.add(ballot);
-            self.changes.refusals = refusals;
-        }
-        answer
-    }
-
-    /// Whether a proposer that also knew this owner's item would have used the same base.
-    fn fits_base(&self, op: &ProposeOp<'_>, held: Option<Held<'_>>, now: UnixMs) -> bool {
-        let Some(held) = held.or_else(|| self.cleared(op.write.key, now)) else {
-            return true;
-        };
-        let is_item = held.origin < Origin::DENIAL;
-        match op.base.1 {
-            Origin::DENIAL => !is_item && held.version <= op.base.0,
-            // A tag has invalidated the base, and the proposer does not know yet.
-            _ if held.stamp() == op.base => !op.has_value || held.body != HeldBody::Tombstone,
-            _ => held.stamp() < op.base,
-        }
-    }
-
-    /// False if the write is to be kept from eviction, and this owner would have objected.
-    fn has_room_for(&self, write: &WriteOp<'_>, now: UnixMs) -> bool {
-        let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
-        !write.attributes.is_kept()
-            || tier().is_none_or(|tier| !self.local.shard().full_tiers().contains(tier))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::Coordinator;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
 use crate::commands::change::Made;
 use crate::store::{Attributes, Resident, Tier, Tiers};
 
@@ -12,11 +12,6 @@ use crate::store::{Attributes, Resident, Tier, Tiers};
 pub(super) struct NoRoom;
 
 impl Coordinator {
-    /// Sets whether a lock that cannot be kept from eviction is refused instead of stored.
-    pub fn set_refuses_unkept_locks(&mut self, refuses: bool) {
-        self.changes.refuses_unkept_locks = refuses;
-    }
-
     /// Sets or clears the kept flag of a new item. `kept` is the kept value that it replaces, if
     /// any, and `full` the tiers in which an owner has no room.
     pub(super) fn protect(
@@ -36,7 +31,7 @@ impl Coordinator {
             kept.and_then(|kept| Tier::of(Attributes::KEPT, kept.version, kept.expires_at));
         let stays = former.is_some_and(|former| former.is_lock() == tier.is_lock());
         let has_room = stays || !full.contains(tier);
-        if !has_room && tier.is_lock() && self.changes.refuses_unkept_locks {
+        if !has_room && tier.is_lock() && self.refuses_unkept_locks {
             self.counters.locks_refused += 1;
             return Err(NoRoom);
         }

@@ -13,10 +13,10 @@
 //! stays unconfirmed until that write is committed. A new ballot replaces the change's outcome, so
 //! that is unknown if the earlier write then turns up after all.
 
-use super::{ChangeWork, Round, Step, committed};
+use super::rounds::{ChangeWork, Round, Step, committed};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::coordinator::Coordinator;
-use crate::cluster::coordinator::best::Best;
+use crate::cluster::env::Best;
 use crate::commands::{Command, Outcome};
 use crate::mutation::{Mutation, planted};
 

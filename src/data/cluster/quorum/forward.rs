@@ -8,9 +8,11 @@
 //! The choice ignores which frames are open. One node thus reads a key from one owner while that is
 //! well, and does not see a write in progress come and go.
 
+use super::Work;
 use super::reads::NOBODY;
-use super::{Call, Coordinator, Lane, Targets, Work, found};
 use crate::clock::UnixMs;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Call, Lane, Targets, found};
 use crate::cluster::membership::State;
 use crate::cluster::message::PeerOp;
 use crate::cluster::view::{NodeIx, View};
@@ -54,7 +56,7 @@ pub(super) fn peers_in_ring_order(view: &View) -> Vec<NodeIx> {
 }
 
 impl Coordinator {
-    pub(super) fn start_forward(
+    pub(in crate::cluster) fn start_forward(
         &mut self,
         command: &Command<'_>,
         place: (usize, usize),
@@ -64,7 +66,7 @@ impl Coordinator {
         let call = self.operations.next_call();
         let mut work = ForwardWork::default();
         if self.forward(command, &mut work, call) {
-            self.operations.wait(place, Work::Forward(work));
+            self.wait(place, Work::Forward(work));
             return None;
         }
         if self.knows(command, &work) {
@@ -75,12 +77,7 @@ impl Coordinator {
     }
 
     /// Asks the next owner: same zone first, then slow ones; stalled, suspect or draining last. False if none is left.
-    pub(super) fn forward(
-        &mut self,
-        command: &Command<'_>,
-        work: &mut ForwardWork,
-        call: Call,
-    ) -> bool {
+    fn forward(&mut self, command: &Command<'_>, work: &mut ForwardWork, call: Call) -> bool {
         let (partition, key) = (command.hash.partition(), command.key);
         while let Some((bit, owner, steps_in)) = self.next_owner(partition, work) {
             work.tried |= bit;
@@ -124,11 +121,14 @@ impl Coordinator {
     }
 
     fn preference(&self, owner: NodeIx) -> Preference {
-        let link = self.peers.links.get(owner.index());
-        link.map(|link| link.preference).unwrap_or_default()
+        self.quorum
+            .preferences
+            .get(owner.index())
+            .copied()
+            .unwrap_or_default()
     }
 
-    /// An owner's place in the order of [`Coordinator::forward`].
+    /// An owner's place in the order of `forward`.
     fn turn_of(&self, owner: NodeIx) -> usize {
         let node = self.view.node(owner);
         let is_well = node.is_some_and(|node| node.state == State::Alive && !node.draining);
@@ -140,44 +140,46 @@ impl Coordinator {
     }
 
     /// Asks another owner too if a forwarded read waits for a stalled one. Returns whether it did.
-    pub(super) fn hedge_read(&mut self, slot: usize) -> bool {
-        let Work::Forward(work) = &self.operations.pending[slot].work else {
+    pub(in crate::cluster) fn hedge_read(&mut self, slot: usize) -> bool {
+        let Work::Forward(work) = &self.quorum.work[slot] else {
             return false;
         };
         let (mut work, call) = (*work, self.operations.call(slot));
-        let (batch, index) = self.operations.pending[slot].place;
-        let asked = self.with_batch(batch, |this, batch| {
-            let command = batch.command(index);
-            let owners = Targets::of(&this.view, command.hash.partition());
-            let mut untried = owners.among(owners.reading & !work.tried);
-            let is_prompt = |owner| owner != this.view.me() && this.turn_of(owner) < LAST_TURN;
-            this.is_stalled(work.last)
-                && untried.any(|(_, owner)| is_prompt(owner))
-                && this.forward(&command, &mut work, call)
-        });
-        self.operations.pending[slot].work = Work::Forward(work);
-        asked == Some(true)
+        let (batch, index) = self.operations.place(slot);
+        let Some(held) = self.operations.batches[batch].take() else {
+            return false;
+        };
+        let command = held.batch.command(index);
+        let owners = Targets::of(&self.view, command.hash.partition());
+        let mut untried = owners.among(owners.reading & !work.tried);
+        let is_prompt = |owner| owner != self.view.me() && self.turn_of(owner) < LAST_TURN;
+        let asked = self.is_stalled(work.last)
+            && untried.any(|(_, owner)| is_prompt(owner))
+            && self.forward(&command, &mut work, call);
+        self.operations.batches[batch] = Some(held);
+        self.quorum.work[slot] = Work::Forward(work);
+        asked
     }
 
     /// Whether the local store can answer once all owners were tried: either this node is an owner
     /// that has the key or holds its partition, or no owner failed.
-    pub(super) fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
+    fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
         let resident = self.local.resident(command.hash, command.key);
         let partition = command.hash.partition();
-        let is_informed = resident.is_some() || self.sync.holds(partition);
+        let is_informed = resident.is_some() || self.replica.holds(partition);
         self.view.owns(partition) && is_informed || !work.failed
     }
 
     /// Tries the next owner after one could not answer.
     pub(super) fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
         let call = self.operations.call(slot);
-        let Work::Forward(work) = &mut self.operations.pending[slot].work else {
+        let Work::Forward(work) = &mut self.quorum.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
         work.open -= 1;
-        let (batch, index) = self.operations.pending[slot].place;
+        let (batch, index) = self.operations.place(slot);
         let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
@@ -185,7 +187,7 @@ impl Coordinator {
         let asked = self.forward(&command, &mut work, call);
         let knows = !asked && self.knows(&command, &work);
         self.operations.batches[batch] = Some(held);
-        self.operations.pending[slot].work = Work::Forward(work);
+        self.quorum.work[slot] = Work::Forward(work);
         if asked || work.open > 0 && !work.met_behind {
             return;
         }

@@ -12,18 +12,17 @@
 //! A hit costs nothing extra, and a miss one message. If an owner fails or is behind, the next is
 //! tried.
 
-use super::operations::Pending;
+use super::Work;
 use super::reads::{NOBODY, visible};
-use super::{Coordinator, Lane, Targets, Work, found};
 use crate::clock::{SteadyMs, UnixMs};
-use crate::cluster::leases::{LeaseAnswer, Leases};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{HeldBatch, Lane, Targets, found};
+use crate::cluster::leases::LeaseAnswer;
 use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, LeaseOp, PeerOp, Refusal};
-use crate::cluster::replica::shown;
 use crate::cluster::view::NodeIx;
 use crate::commands::lease::{LeaseAsk, LeaseToken};
-use crate::commands::{Command, Consistency, Found, Outcome};
-use crate::hash::KeyHash;
+use crate::commands::{Command, Found, Outcome};
 use crate::store::ValueView;
 
 /// A read that asks for a lease.
@@ -37,7 +36,7 @@ pub(super) struct LeaseWork {
     met_behind: bool,
     /// Whether no other owner is left, so that one that is behind must do.
     insists: bool,
-    /// The owner that was asked last, and when by the [`WaitClock`](super::lagging::WaitClock).
+    /// The owner that was asked last, and when by the `WaitClock`.
     pub(super) grantor: NodeIx,
     pub(super) since: SteadyMs,
 }
@@ -54,67 +53,23 @@ enum Grantor {
 }
 
 impl Coordinator {
-    /// This core's leases and waiting readers.
-    pub fn leases(&self) -> &Leases {
-        self.local.leases()
-    }
-
-    /// Mutable access, to queue or wake readers.
-    pub fn leases_mut(&mut self) -> &mut Leases {
-        self.local.leases_mut()
-    }
-
-    /// Whether this core can serve a read alone, with a value that needs no recomputing.
-    pub fn has_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
-        let partition = command.hash.partition();
-        let is_own = partition.core(self.config.cores) == self.config.core;
-        if !is_own || !self.answers_alone(partition, command.consistency) {
-            return false;
-        }
-        let shard = self.local.shard_mut();
-        shard.heed_soft_marks(command.hash, command.key, now);
-        let item = shard.peek(command.hash, command.key, now);
-        item.is_some_and(|item| !ask.is_due(item.version, item.attributes, item.expires_at, now))
-    }
-
-    /// Reads a key if [`Coordinator::has_fresh`].
-    pub fn get_fresh(
-        &mut self,
-        command: &Command<'_>,
-        ask: &LeaseAsk,
-        now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
-        let is_fresh = self.has_fresh(command, ask, now);
-        is_fresh.then(|| found(self.local.get(command.hash, command.key, now)))
-    }
-
-    pub(super) fn start_lease(
+    /// Starts a read with a lease that needs no quorum.
+    pub(in crate::cluster) fn start_lease(
         &mut self,
         command: &Command<'_>,
         ask: LeaseAsk,
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let (hash, key, consistency) = (command.hash, command.key, command.consistency);
-        let is_alone = self.answers_alone(hash.partition(), consistency);
-        if !is_alone && consistency != Consistency::One {
-            match self.start_read(command, place, now)? {
-                Outcome::TooFewOwners { reached, needed } => {
-                    return Some(Outcome::TooFewOwners { reached, needed });
-                }
-                // This node is the only owner.
-                _ => return Some(self.lease_here(command, ask, now)),
-            }
-        }
-        if self.has_fresh(command, &ask, now) {
-            return Some(found(self.local.get(hash, key, now)));
+        if self.is_fresh(command, &ask, now) {
+            return Some(found(self.local.get(command.hash, command.key, now)));
         }
         let mut work = LeaseWork::default();
         match self.ask_grantor(command, ask, &mut work, None) {
             Grantor::Here => Some(self.lease_here(command, ask, now)),
             Grantor::There => {
                 self.counters.forward_get += 1;
-                self.operations.wait(place, Work::Lease(work));
+                self.wait(place, Work::Lease(work));
                 None
             }
             Grantor::Nobody => {
@@ -125,7 +80,7 @@ impl Coordinator {
     }
 
     /// Reads a key locally, and grants its lease if that is due and free.
-    fn lease_here(
+    pub(in crate::cluster) fn lease_here(
         &mut self,
         command: &Command<'_>,
         ask: LeaseAsk,
@@ -168,7 +123,7 @@ impl Coordinator {
                 });
                 if owner == self.view.me() {
                     // A node that came back empty does not know whether the key has a value.
-                    if self.sync.holds(partition) {
+                    if self.replica.holds(partition) {
                         return Grantor::Here;
                     }
                 } else if self.push(owner, Lane::Data, call, &op) {
@@ -192,7 +147,7 @@ impl Coordinator {
 
     /// Asks the next owner if the one that a slot waits for has been left behind.
     pub(super) fn pass_over_grantor(&mut self, slot: usize, now: UnixMs) {
-        let Pending { place, work, .. } = &self.operations.pending[slot];
+        let (place, work) = (self.operations.place(slot), &self.quorum.work[slot]);
         let (Work::Lease(work), Some(held)) = (work, &self.operations.batches[place.0]) else {
             return;
         };
@@ -203,7 +158,7 @@ impl Coordinator {
         if self.waits_for(work.grantor) || !has_other {
             return;
         }
-        if let Work::Lease(work) = &mut self.operations.pending[slot].work {
+        if let Work::Lease(work) = &mut self.quorum.work[slot] {
             work.met_behind = true;
         }
         self.operations.renew_call(slot);
@@ -217,19 +172,20 @@ impl Coordinator {
             has_read: true,
             ..LeaseWork::default()
         };
-        let asked = self.with_batch(batch, |this, batch| {
-            this.operations.context = batch.context(index);
-            let command = batch.command(index);
-            let grantor = this.ask_grantor(&command, ask, &mut work, None);
-            this.operations.context = None;
-            if grantor == Grantor::Here {
-                let lease = this.lease_after_read(&command, ask, now);
-                batch.set_due(index, lease);
-            }
-            grantor
-        });
-        match asked {
-            Some(Grantor::There) => self.operations.wait((batch, index), Work::Lease(work)),
+        let Some(mut held) = self.operations.batches[batch].take() else {
+            return;
+        };
+        self.operations.context = held.batch.context(index);
+        let command = held.batch.command(index);
+        let grantor = self.ask_grantor(&command, ask, &mut work, None);
+        self.operations.context = None;
+        if grantor == Grantor::Here {
+            let lease = self.lease_after_read(&command, ask, now);
+            held.batch.set_due(index, lease);
+        }
+        self.operations.batches[batch] = Some(held);
+        match grantor {
+            Grantor::There => self.wait((batch, index), Work::Lease(work)),
             _ => self.operations.count_completed(batch),
         }
     }
@@ -248,8 +204,13 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn lease_answered(&mut self, slot: usize, answer: &Answer<'_>, now: UnixMs) {
-        let Work::Lease(work) = &mut self.operations.pending[slot].work else {
+    pub(in crate::cluster) fn lease_answered(
+        &mut self,
+        slot: usize,
+        answer: &Answer<'_>,
+        now: UnixMs,
+    ) {
+        let Work::Lease(work) = &mut self.quorum.work[slot] else {
             return;
         };
         work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
@@ -281,36 +242,38 @@ impl Coordinator {
     }
 
     /// Tries the next owner after one failed or could not answer.
-    pub(super) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
-        let Work::Lease(work) = &mut self.operations.pending[slot].work else {
+    pub(in crate::cluster) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
+        let Work::Lease(work) = &mut self.quorum.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
-        let (batch, index) = self.operations.pending[slot].place;
+        let (batch, index) = self.operations.place(slot);
         let has_read = work.has_read;
-        let grantor = self.with_batch(batch, |this, batch| {
+        let mut held = self.operations.batches[batch].take();
+        let grantor = held.as_mut().and_then(|HeldBatch { batch, .. }| {
             let ask = batch.lease_ask(index)?;
             let command = batch.command(index);
-            let grantor = this.ask_grantor(&command, ask, &mut work, Some(slot));
+            let grantor = self.ask_grantor(&command, ask, &mut work, Some(slot));
             match grantor {
                 Grantor::Here if has_read => {
-                    let lease = this.lease_after_read(&command, ask, now);
+                    let lease = self.lease_after_read(&command, ask, now);
                     batch.set_due(index, lease);
                 }
                 Grantor::Here => {
-                    let outcome = this.lease_here(&batch.command(index), ask, now);
+                    let outcome = self.lease_here(&batch.command(index), ask, now);
                     batch.finish(index, outcome);
                 }
                 Grantor::Nobody if !has_read => {
-                    this.counters.read_quorum_failures += 1;
+                    self.counters.read_quorum_failures += 1;
                     batch.finish(index, NOBODY);
                 }
                 _ => {}
             }
             Some(grantor)
         });
-        if grantor.flatten() == Some(Grantor::There) {
-            self.operations.pending[slot].work = Work::Lease(work);
+        self.operations.batches[batch] = held;
+        if grantor == Some(Grantor::There) {
+            self.quorum.work[slot] = Work::Lease(work);
             return;
         }
         if self.release(slot).is_some() {
@@ -326,33 +289,5 @@ impl Coordinator {
             }
             self.operations.count_completed(batch);
         }
-    }
-
-    /// Serves a peer's read, and grants it the lease if that is due and free.
-    pub(in crate::cluster) fn handle_lease(
-        &mut self,
-        op: &LeaseOp<'_>,
-        now: UnixMs,
-        reply: &mut Vec<u8>,
-    ) {
-        if op.unless_behind && self.is_behind() {
-            return Answer::Refused(Refusal::Behind).encode(reply);
-        }
-        let hash = KeyHash::of(op.key);
-        if !self.sync.holds(hash.partition()) {
-            let (holding, held) = (false, None);
-            return Answer::Read { holding, held }.encode(reply);
-        }
-        let lease = match self.local.ask_lease(hash, op.key, &op.ask, now) {
-            LeaseAnswer::NotDue => return self.handle_read(hash, op.key, op.value, now, reply),
-            LeaseAnswer::Taken => None,
-            LeaseAnswer::Given(token) => Some(token),
-        };
-        let item = match op.value {
-            true => self.local.get(hash, op.key, now),
-            false => None,
-        };
-        let held = item.map(shown);
-        Answer::Due { lease, held }.encode(reply);
     }
 }

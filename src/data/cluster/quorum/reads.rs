@@ -4,46 +4,23 @@
 //! A read at ONE also comes here if every owner that it reached is behind. It then settles for fewer
 //! responses if it must.
 
-use super::best::{Best, BestBody};
-use super::{Call, Coordinator, Targets, Work, found};
+use super::Work;
 use crate::clock::{Origin, SteadyMs, UnixMs};
-use crate::cluster::coordinator::Lane;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{
+    Best, BestBody, COLLECTED_BYTES_MAX, Call, Lane, Link, PeerAnswer, Stamp, Targets, found,
+};
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
-use crate::cluster::promises::Stamp;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Copies, Heat, ValueView};
-
-/// Per-core limit on value bytes buffered while waiting for other owners.
-pub const COLLECTED_BYTES_MAX: usize = 32 << 20;
+use crate::store::{Attributes, Heat, ValueView};
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
     reached: 0,
     needed: 1,
 };
-
-/// What a core keeps for its reads.
-#[derive(Debug)]
-pub(super) struct Reads {
-    /// Copies of other cores' hot items.
-    pub(super) copies: Copies,
-    /// Bytes of values buffered while waiting for other owners.
-    pub(super) collected_bytes: usize,
-    /// Set while a peer has left this core behind.
-    pub(super) behind_until: Option<SteadyMs>,
-}
-
-impl Reads {
-    pub(super) fn new(copies_bytes_max: usize) -> Self {
-        Self {
-            copies: Copies::new(copies_bytes_max),
-            collected_bytes: 0,
-            behind_until: None,
-        }
-    }
-}
 
 /// A read that compares the answers of several owners.
 #[derive(Debug, Default)]
@@ -81,7 +58,7 @@ impl Coordinator {
         self.finish(slot, Outcome::TooFewOwners { reached, needed });
     }
 
-    pub(super) fn start_collect(
+    pub(in crate::cluster) fn start_collect(
         &mut self,
         command: &Command<'_>,
         place: (usize, usize),
@@ -101,7 +78,7 @@ impl Coordinator {
                 needed: work.needed,
             });
         }
-        self.operations.wait(place, Work::Collect(work));
+        self.wait(place, Work::Collect(work));
         None
     }
 
@@ -156,45 +133,49 @@ impl Coordinator {
             patience: self.patience(),
             ..CollectWork::default()
         };
-        self.operations.pending[slot].work = Work::Collect(work);
+        self.quorum.work[slot] = Work::Collect(work);
         self.collect_again(slot, now);
     }
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
     pub(super) fn collect_again(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.operations.pending[slot].work else {
+        let Work::Collect(work) = &mut self.quorum.work[slot] else {
             return;
         };
         let patience = work.patience;
-        self.reads.collected_bytes -= work.best_bytes();
+        self.operations.collected_bytes -= work.best_bytes();
         work.best = None;
-        let (batch, index) = self.operations.pending[slot].place;
+        let (batch, index) = self.operations.place(slot);
         let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
         let call = self.operations.renew_call(slot);
         let work = self.collect(&held.batch.command(index), call, patience, now);
         self.operations.batches[batch] = Some(held);
-        self.operations.pending[slot].work = Work::Collect(work);
+        self.quorum.work[slot] = Work::Collect(work);
         self.check_collect(slot, now);
     }
 
-    pub(super) fn read_answered(
+    pub(in crate::cluster) fn read_answered(
         &mut self,
         slot: usize,
-        node: NodeIx,
-        answer: &Answer<'_>,
-        agrees: bool,
+        peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
+        let PeerAnswer {
+            node,
+            answer,
+            agrees,
+            ..
+        } = *peer;
         let is_refused = matches!(
             answer,
             Answer::Refused(Refusal::NotOwner | Refusal::NotJoined)
         );
-        if let Work::Collect(work) = &mut self.operations.pending[slot].work {
+        if let Work::Collect(work) = &mut self.quorum.work[slot] {
             work.refused |= is_refused || !agrees;
         }
-        if let Work::Forward(work) = &mut self.operations.pending[slot].work {
+        if let Work::Forward(work) = &mut self.quorum.work[slot] {
             work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
         }
         let Answer::Read { holding, held } = *answer else {
@@ -208,8 +189,8 @@ impl Coordinator {
             self.read_failed(slot, now);
             return;
         }
-        match &mut self.operations.pending[slot].work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Spread(_) | Work::Vacant => {}
+        match &mut self.quorum.work[slot] {
+            Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(slot, &held, now),
                 None if holding => {
@@ -229,7 +210,7 @@ impl Coordinator {
                             self.finish(slot, Outcome::Missing);
                             return;
                         }
-                        self.reads.collected_bytes += best.bytes();
+                        self.operations.collected_bytes += best.bytes();
                         work.best = Some(best);
                         self.conclude(slot, now);
                     }
@@ -246,19 +227,19 @@ impl Coordinator {
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
-                    self.reads.collected_bytes -= work.best_bytes();
-                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.reads.collected_bytes);
+                    self.operations.collected_bytes -= work.best_bytes();
+                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.operations.collected_bytes);
                     work.best = Some(Best::from_held(held, node, room));
-                    self.reads.collected_bytes += work.best_bytes();
+                    self.operations.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(slot, now);
             }
         }
     }
 
-    pub(super) fn read_failed(&mut self, slot: usize, now: UnixMs) {
-        match &mut self.operations.pending[slot].work {
-            Work::Write(_) | Work::Change(_) | Work::Lease(_) | Work::Spread(_) | Work::Vacant => {}
+    pub(in crate::cluster) fn read_failed(&mut self, slot: usize, now: UnixMs) {
+        match &mut self.quorum.work[slot] {
+            Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(slot, true, now),
             // Other owners may have the value: a quorum has just answered.
             Work::Collect(work) if work.fetching && self.steady.now() < work.patience => {
@@ -276,9 +257,10 @@ impl Coordinator {
     }
 
     fn check_collect(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &self.operations.pending[slot].work else {
+        let Work::Collect(work) = &self.quorum.work[slot] else {
             return;
         };
+        debug_assert!(work.got <= work.seen.len(), "only an answer counts");
         let has_any = work.is_lenient && !work.seen.is_empty();
         if work.got >= work.needed || has_any && work.open == 0 {
             self.conclude(slot, now);
@@ -295,23 +277,24 @@ impl Coordinator {
 
     /// Finishes a read with enough responses: fetches the value if needed and does read repair.
     fn conclude(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.operations.pending[slot].work else {
+        let Work::Collect(work) = &mut self.quorum.work[slot] else {
             return;
         };
         let Some(mut best) = work.best.take() else {
             self.finish(slot, Outcome::Missing);
             return;
         };
-        self.reads.collected_bytes -= best.bytes();
+        self.operations.collected_bytes -= best.bytes();
         if best.is_denial() && work.has_kept && work.is_lenient {
             return self.finish_from_local(slot, now);
         }
         if best.is_denial() && work.has_kept {
             // A lock must not look free because one owner denies it.
-            return self.read_by_vote(slot);
+            self.quorum.work[slot] = Work::Disputed;
+            return;
         }
         let seen = std::mem::take(&mut work.seen);
-        let (batch, index) = self.operations.pending[slot].place;
+        let (batch, index) = self.operations.place(slot);
         let Some(held) = self.operations.batches[batch].take() else {
             return;
         };
@@ -332,7 +315,7 @@ impl Coordinator {
         {
             let asked = self.fetch(slot, node, command.key);
             self.operations.batches[batch] = Some(held);
-            if let Work::Collect(work) = &mut self.operations.pending[slot].work {
+            if let Work::Collect(work) = &mut self.quorum.work[slot] {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
             if !asked {
@@ -340,13 +323,13 @@ impl Coordinator {
             }
             return;
         }
-        self.repair(&command, &best, &seen, now);
+        self.repair_owners(&command, &best, &seen, now);
         self.operations.batches[batch] = Some(held);
         self.finish_with_best(slot, &best, now);
     }
 
     /// Finishes with the newest item, whose value must be on this core.
-    pub(super) fn finish_with_best(&mut self, slot: usize, best: &Best, now: UnixMs) {
+    pub(in crate::cluster) fn finish_with_best(&mut self, slot: usize, best: &Best, now: UnixMs) {
         match &best.body {
             _ if !best.is_visible(now) => self.finish(slot, Outcome::Missing),
             BestBody::Value(value) => {
@@ -377,7 +360,7 @@ impl Coordinator {
     }
 
     /// Read repair: sends the newest item to the outdated owners.
-    fn repair(
+    fn repair_owners(
         &mut self,
         command: &Command<'_>,
         best: &Best,
@@ -394,7 +377,7 @@ impl Coordinator {
         if has_ended && !self.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
             return;
         }
-        // A copy, because pushing needs the rest of self.
+        // A copy, because the store is borrowed again below.
         let copy;
         let (value, attributes) = match &best.body {
             _ if has_ended => (None, &best.attributes),
@@ -420,7 +403,7 @@ impl Coordinator {
         };
         for &(node, _) in seen.iter().filter(is_older) {
             self.counters.read_repair += 1;
-            let waits = |link: &super::Link| !link.data.is_idle();
+            let waits = |link: &Link| !link.data.is_idle();
             let coalesced = self.peers.links.get(node.index()).is_some_and(waits);
             if node == self.view.me() {
                 self.take_in(hash, &write, now);

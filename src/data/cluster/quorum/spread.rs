@@ -3,10 +3,12 @@
 //!
 //! The outcome is final by then, and the key's next change goes ahead. An owner that refused the
 //! write, for a promise or a different base, gets it again as a repair. An owner that cannot be
-//! reached gets a hint, and one that takes too long is left behind (`lagging`).
+//! reached gets a hint, and one that takes too long is left behind (`env::lagging`).
 
-use super::{Coordinator, Lane, Targets, Work};
+use super::Work;
 use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Lane, Runner, Targets};
 use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
@@ -16,13 +18,13 @@ use crate::store::ValueView;
 
 /// The owners that lack a write in progress, and a copy of it for when it is committed.
 #[derive(Debug, Default)]
-pub(super) struct Missed {
-    pub(super) owners: u32,
+pub struct Missed {
+    pub owners: u32,
     write: Vec<u8>,
 }
 
 impl Missed {
-    pub(super) fn note(&mut self, owners: u32, write: &WriteOp<'_>) {
+    pub fn note(&mut self, owners: u32, write: &WriteOp<'_>) {
         self.owners |= owners;
         if self.write.is_empty() {
             write.encode(&mut self.write);
@@ -30,7 +32,7 @@ impl Missed {
     }
 
     #[inline]
-    pub(super) fn write(&self) -> Option<WriteOp<'_>> {
+    pub fn write(&self) -> Option<WriteOp<'_>> {
         let is_noted = !self.write.is_empty();
         is_noted.then(|| Items(&self.write).iter().next())?
     }
@@ -43,7 +45,7 @@ pub(super) struct SpreadWork {
     version: Version,
     /// Owners that have yet to respond.
     open: u32,
-    /// When the write was committed, by the [`WaitClock`](super::lagging::WaitClock).
+    /// When the write was committed, by the `WaitClock`.
     pub(super) since: SteadyMs,
     /// The batch of each further operation that shares the write.
     followers: Vec<usize>,
@@ -57,23 +59,24 @@ impl SpreadWork {
 
 /// A write that has just reached its quorum.
 #[derive(Debug)]
-pub(super) struct Committed {
-    pub(super) targets: Targets,
-    pub(super) version: Version,
+pub struct Committed {
+    pub targets: Targets,
+    pub version: Version,
     /// Owners that have yet to respond to the slot's current call.
-    pub(super) open: u32,
-    pub(super) missed: Missed,
+    pub open: u32,
+    pub missed: Missed,
+    /// The batch of each further operation that shares the write.
+    pub followers: Vec<usize>,
 }
 
 impl Coordinator {
-    /// Sets the outcome of a slot's operation. Its batch and those in `followers` go on once the
+    /// Sets the outcome of a slot's operation. Its batch and those of its followers go on once the
     /// write has spread.
-    pub(super) fn spread(
+    pub(in crate::cluster) fn spread(
         &mut self,
         slot: usize,
         committed: Committed,
         outcome: Outcome<ValueView<'_>>,
-        followers: Vec<usize>,
         now: UnixMs,
     ) {
         let mut work = SpreadWork {
@@ -81,7 +84,7 @@ impl Coordinator {
             version: committed.version,
             open: committed.open,
             since: self.peers.wait_clock.now(),
-            followers,
+            followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
@@ -92,12 +95,9 @@ impl Coordinator {
                 }
             }
         }
-        if let Some(change) = self.take_change(slot) {
-            self.change_released(change);
-        }
-        let pending = &mut self.operations.pending[slot];
-        let (batch, index) = pending.place;
-        pending.work = Work::Spread(work);
+        let (batch, index) = self.operations.place(slot);
+        self.operations.hand_to(slot, Runner::Quorum);
+        self.quorum.put(slot, Work::Spread(work));
         if let Some(held) = &mut self.operations.batches[batch] {
             held.batch.finish(index, outcome);
         }
@@ -118,7 +118,7 @@ impl Coordinator {
     }
 
     /// Handles an owner's response to a committed write, or the failure of the call (`None`).
-    pub(super) fn spread_answered(
+    pub(in crate::cluster) fn spread_answered(
         &mut self,
         slot: usize,
         node: NodeIx,
@@ -135,7 +135,7 @@ impl Coordinator {
                 .write()
                 .is_some_and(|write| self.resend(slot, node, write)),
         };
-        if !is_resent && let Work::Spread(work) = &mut self.operations.pending[slot].work {
+        if !is_resent && let Work::Spread(work) = &mut self.quorum.work[slot] {
             work.open &= !work.targets.bit(node);
             self.check_spread(slot);
         }
@@ -143,7 +143,7 @@ impl Coordinator {
 
     /// Releases the reply unless an awaited owner has yet to respond.
     pub(super) fn check_spread(&mut self, slot: usize) {
-        let Work::Spread(work) = &self.operations.pending[slot].work else {
+        let Work::Spread(work) = &self.quorum.work[slot] else {
             return;
         };
         if work.open_owners().any(|owner| self.waits_for(owner))
@@ -153,12 +153,10 @@ impl Coordinator {
         }
         if work.version.is_conditional() {
             for owner in work.open_owners() {
-                self.peers.links[owner.index()]
-                    .committed
-                    .insert(work.version);
+                self.quorum.committed[owner.index()].insert(work.version);
             }
         }
-        if let Work::Spread(work) = &mut self.operations.pending[slot].work {
+        if let Work::Spread(work) = &mut self.quorum.work[slot] {
             for batch in std::mem::take(&mut work.followers) {
                 self.operations.count_completed(batch);
             }
@@ -170,7 +168,7 @@ impl Coordinator {
 
     /// Keeps a hint if an owner failed to store a conditional write or a repair that no operation
     /// waits for any more. Only a committed write may be hinted: any other could be resurrected.
-    pub(super) fn hint_if_committed(
+    pub(in crate::cluster) fn hint_if_committed(
         &mut self,
         node: NodeIx,
         op: &PeerOp<'_>,
@@ -179,7 +177,7 @@ impl Coordinator {
         let Some(write) = op.write() else {
             return;
         };
-        let committed = &mut self.peers.links[node.index()].committed;
+        let committed = &mut self.quorum.committed[node.index()];
         let is_committed = !committed.is_empty() && committed.remove(&write.version)
             || matches!(op, PeerOp::Apply(_))
             || planted(Mutation::HintUncommitted);

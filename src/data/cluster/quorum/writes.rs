@@ -26,16 +26,16 @@
 //! that one before it sent the write. If too few count, the write is restamped and resent.
 //!
 //! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
-//! [`Config::ack_window_ms`](super::Config::ack_window_ms) ago. Either is restamped, and never counts as overwritten.
+//! [`Config::ack_window_ms`](crate::cluster::env::Config::ack_window_ms) ago. Either is restamped, and never counts as overwritten.
 
+use super::Work;
 use super::spread::{Committed, Missed};
-use super::{Call, Coordinator, PeerView, Targets, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::coordinator::Lane;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Call, Lane, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
 use crate::cluster::view::{Configuration, NodeIx};
-use crate::commands::Consistency;
-use crate::commands::{Action, Command, Outcome};
+use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, TooLarge, ValueIn, ValueView};
 
@@ -123,7 +123,8 @@ impl WriteWork {
 }
 
 impl Coordinator {
-    pub(super) fn write_alone(
+    /// Puts or deletes a key whose only owner is this node.
+    pub(in crate::cluster) fn write_alone(
         &mut self,
         command: &Command<'_>,
         now: UnixMs,
@@ -141,8 +142,7 @@ impl Coordinator {
                     .put(hash, key, value, attributes, expires_at, now)
                     .map_or_else(Outcome::TooLarge, Outcome::Stored)
             }
-            Action::Change(..) => self.change_alone(command, now),
-            Action::Get | Action::Lease(_) => Outcome::Missing,
+            Action::Get | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
             Action::Delete => match self.local.delete(hash, key, now) {
                 Ok(version) => Outcome::Deleted(version),
                 Err(too_large) => Outcome::TooLarge(too_large),
@@ -150,7 +150,7 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn start_write(
+    pub(in crate::cluster) fn start_write(
         &mut self,
         command: &Command<'_>,
         place: (usize, usize),
@@ -160,7 +160,7 @@ impl Coordinator {
         let targets = Targets::of(&self.view, partition);
         let primary = self.view.owners(partition).first().copied();
         self.counters.write_attempts += 1;
-        if targets.as_slice() == [self.view.me()] && self.sync.holds(partition) {
+        if targets.as_slice() == [self.view.me()] && self.replica.holds(partition) {
             self.counters.write_acks += 1;
             return Some(self.write_alone(command, now));
         }
@@ -209,22 +209,8 @@ impl Coordinator {
             self.counters.write_quorum_failures += 1;
             return Some(targets.shortage(work.level, answers.stored, answers.held));
         }
-        self.operations.wait(place, Work::Write(work));
+        self.wait(place, Work::Write(work));
         None
-    }
-
-    /// Bitmask of the reachable targets.
-    pub(super) fn in_reach(&self, targets: &Targets) -> u32 {
-        let owners = targets.as_slice().iter().enumerate();
-        owners.fold(0, |bits, (position, &owner)| {
-            let link = self.peers.links.get(owner.index());
-            let is_up = link.is_some_and(|link| link.data.is_up());
-            let is_here = owner == self.view.me();
-            match is_here || is_up && self.view.reachable(owner) {
-                true => bits | 1 << position,
-                false => bits,
-            }
-        })
     }
 
     /// Applies a write locally if this node is a target, and sends or hints it to the others.
@@ -256,7 +242,7 @@ impl Coordinator {
         if me != 0 {
             self.local.apply(write.clone(), now)?;
             answers.stored |= me;
-            if self.sync.holds(hash.partition()) {
+            if self.replica.holds(hash.partition()) {
                 answers.held |= me;
             }
         } else {
@@ -279,14 +265,8 @@ impl Coordinator {
         Ok(answers)
     }
 
-    pub(super) fn keep_hint(&mut self, node: NodeIx, write: &WriteOp<'_>) {
-        if self.view.node(node).is_some_and(|node| node.placed) {
-            self.hints.add(node, write, self.steady.now());
-        }
-    }
-
     /// Queues a hint if the owner rejected a write that it will eventually need.
-    pub(super) fn keep_hint_of_untaken(
+    pub(in crate::cluster) fn keep_hint_of_untaken(
         &mut self,
         node: NodeIx,
         write: &WriteOp<'_>,
@@ -301,17 +281,16 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn write_answered(
+    pub(in crate::cluster) fn write_answered(
         &mut self,
         slot: usize,
-        node: NodeIx,
         write: &WriteOp<'_>,
-        answer: &Answer<'_>,
-        peer: PeerView,
+        peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
+        let PeerAnswer { node, answer, .. } = *peer;
         let (version, own_origin) = (write.version, write.origin);
-        let Work::Write(work) = &mut self.operations.pending[slot].work else {
+        let Work::Write(work) = &mut self.quorum.work[slot] else {
             return;
         };
         if work.version != version {
@@ -372,14 +351,14 @@ impl Coordinator {
         self.check_write(slot, now);
     }
 
-    pub(super) fn write_failed(
+    pub(in crate::cluster) fn write_failed(
         &mut self,
         slot: usize,
         node: NodeIx,
         version: Version,
         now: UnixMs,
     ) {
-        if let Work::Write(work) = &mut self.operations.pending[slot].work
+        if let Work::Write(work) = &mut self.quorum.work[slot]
             && work.version == version
         {
             work.answers.open &= !work.targets.bit(node);
@@ -388,11 +367,25 @@ impl Coordinator {
     }
 
     fn check_write(&mut self, slot: usize, now: UnixMs) {
-        let (batch, index) = self.operations.pending[slot].place;
-        let Work::Write(work) = &mut self.operations.pending[slot].work else {
+        let (batch, index) = self.operations.place(slot);
+        let Work::Write(work) = &mut self.quorum.work[slot] else {
             return;
         };
-        let Answers { stored, held, .. } = work.answers;
+        let Answers {
+            stored,
+            held,
+            stale,
+            open,
+            ..
+        } = work.answers;
+        debug_assert!(
+            held & !stored == 0,
+            "only an owner that stored the write counts"
+        );
+        debug_assert!(
+            open & (stored | stale) == 0,
+            "an owner answers a version once"
+        );
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
             let batch = self.operations.batches[batch].as_ref();
@@ -408,8 +401,10 @@ impl Coordinator {
                 version: work.version,
                 open: work.answers.open,
                 missed: std::mem::take(&mut work.missed),
+                followers: Vec::new(),
             };
-            self.spread(slot, committed, outcome, Vec::new(), now);
+            self.quorum.work[slot] = Work::Vacant;
+            self.spread(slot, committed, outcome, now);
         } else if work.is_answered() && !spent {
             self.counters.write_restamps += 1;
             work.restamps += 1;
@@ -430,12 +425,12 @@ impl Coordinator {
     /// only its hint had won a tie.)
     pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
         let version = self.local.stamp(now);
-        let Work::Write(work) = &mut self.operations.pending[slot].work else {
+        let Work::Write(work) = &mut self.quorum.work[slot] else {
             return;
         };
         (work.version, work.missed) = (version, Missed::default());
-        let (batch_slot, index) = self.operations.pending[slot].place;
-        // Take the batch out so it can be read while `self` is mutated.
+        let (batch_slot, index) = self.operations.place(slot);
+        // Take the batch out so it can be read while the write is sent.
         let Some(held) = self.operations.batches[batch_slot].take() else {
             return;
         };
@@ -445,7 +440,7 @@ impl Coordinator {
         let call = self.operations.renew_call(slot);
         let sent = self.send_write(&command, version, &targets, call, now);
         self.operations.batches[batch_slot] = Some(held);
-        if let Work::Write(work) = &mut self.operations.pending[slot].work {
+        if let Work::Write(work) = &mut self.quorum.work[slot] {
             work.targets = targets;
             work.configuration = self.view.configuration(partition);
             // If the write no longer fits, no owner has this version.
@@ -455,7 +450,7 @@ impl Coordinator {
     }
 }
 
-pub(super) fn attributes_of<'a>(given: &'a Option<ValueIn<'_>>) -> Attributes<'a> {
+pub fn attributes_of<'a>(given: &'a Option<ValueIn<'_>>) -> Attributes<'a> {
     let bytes = given.as_ref().map(ValueIn::bytes);
     bytes.map_or(Attributes::NONE, Attributes::of)
 }

@@ -9,17 +9,19 @@
 
 use std::collections::VecDeque;
 
-use super::super::coordinator::{Call, Coordinator, Lane};
-use super::super::message::{
+use super::Session;
+use super::floors::PeerFloor;
+use super::serve::HANDED_ITEMS_MAX;
+use super::sweep::Outcome;
+use crate::clock::{UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Call, Lane, PeerAnswer};
+use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-use super::super::replica::{HANDED_ITEMS_MAX, stored_write};
-use super::super::view::NodeIx;
-use super::Session;
-use super::floors::PeerFloor;
-use super::sweep::Outcome;
-use crate::clock::{UnixMs, Version};
+use crate::cluster::replica::stored_write;
+use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Digest, Span, StoredItem};
@@ -80,13 +82,13 @@ pub(super) struct Fetching {
 impl Coordinator {
     pub(in crate::cluster) fn sync_answered(
         &mut self,
-        node: NodeIx,
         number: u32,
         op: &PeerOp<'_>,
-        answer: &Answer<'_>,
+        peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
-        let session = self.sync.session(node);
+        let PeerAnswer { node, answer, .. } = *peer;
+        let session = self.repair.session(node);
         if !session.active || session.number != number {
             return;
         }
@@ -136,8 +138,9 @@ impl Coordinator {
                         },
                     ) if done > 0 => {
                         let refused = self.pull(node, partition, items, now);
-                        let is_missing = self.sync.is_missing(partition) && self.view.has_floors();
-                        let mut fetching = self.sync.session(node).fetching.iter_mut();
+                        let is_missing =
+                            self.repair.is_missing(partition) && self.view.has_floors();
+                        let mut fetching = self.repair.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
                             one.holding &= holding;
@@ -150,7 +153,7 @@ impl Coordinator {
                     }
                     _ => {
                         session.failed = true;
-                        self.sync.copied(partition, node);
+                        self.repair.copied(partition, node);
                     }
                 }
             }
@@ -159,11 +162,11 @@ impl Coordinator {
             _ => {}
         }
         self.go_on(node, now);
-        if self.sync.missing_count > 0 {
+        if self.repair.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
             for index in 0..self.peers.links.len() {
                 let other = NodeIx(index as u16);
-                if self.sync.session(other).waits_for_others() {
+                if self.repair.session(other).waits_for_others() {
                     self.go_on(other, now);
                 }
             }
@@ -171,10 +174,11 @@ impl Coordinator {
     }
 
     fn compared(&mut self, node: NodeIx, partition: PartitionId, verdict: Verdict, now: UnixMs) {
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         match verdict {
             Verdict::Same { holding } => {
-                self.same(partition.into(), node, holding, Version::ZERO, now)
+                let same = Outcome::same(holding, Version::ZERO);
+                self.span_done(node, partition.into(), same, now);
             }
             Verdict::Differs => session.steps.push_back(Step::Compare(partition.into())),
             // The peer does not know yet that it is an owner, or no longer is one.
@@ -184,11 +188,13 @@ impl Coordinator {
 
     fn span_compared(&mut self, node: NodeIx, span: Span, answer: &Answer<'_>, now: UnixMs) {
         match *answer {
-            Answer::Same { holding, floor } => self.same(span, node, holding, floor, now),
+            Answer::Same { holding, floor } => {
+                self.span_done(node, span, Outcome::same(holding, floor), now)
+            }
             Answer::Differs { holding: false, .. } | Answer::Large { holding: false, .. }
-                if span.is_whole() && self.sync.leaves_copying_to(node, span.partition()) =>
+                if span.is_whole() && self.leaves_copying_to(node, span.partition()) =>
             {
-                self.sync.session(node).skipped = true;
+                self.repair.session(node).skipped = true;
             }
             Answer::Large { floor, .. } => self.halve(node, span, floor),
             Answer::Differs { floor, .. } if self.is_large(span) => self.halve(node, span, floor),
@@ -196,16 +202,16 @@ impl Coordinator {
                 holding,
                 floor,
                 leaves,
-            } => {
-                let leaves = leaves.differing(&self.leaf_digests(span, now));
-                self.leaves_compared(node, span, holding, floor, leaves, now);
-            }
-            _ => self.sync.session(node).failed = true,
+            } => match leaves.differing(&self.leaf_digests(span, now)) {
+                0 => self.span_done(node, span, Outcome::same(holding, floor), now),
+                leaves => self.queue_exchange(node, span, floor, leaves),
+            },
+            _ => self.repair.session(node).failed = true,
         }
     }
 
     /// Whether a span has too many keys to scan in one step, and can be halved.
-    pub(in crate::cluster) fn is_large(&self, span: Span) -> bool {
+    pub(super) fn is_large(&self, span: Span) -> bool {
         self.local.shard().stored_len(span) > self.config.span_keys_max && span.halves().is_some()
     }
 
@@ -222,8 +228,8 @@ impl Coordinator {
     fn halve(&mut self, node: NodeIx, span: Span, floor: Version) {
         let partition = span.partition();
         let own_floor = self.local.shard().floor(partition);
-        let last_write = self.sync.retired.last_write(partition);
-        let session = self.sync.session(node);
+        let last_write = self.replica.retired().last_write(partition);
+        let session = self.repair.session(node);
         session.floors.retain(|(other, _)| *other != span);
         if span.is_whole() {
             session.sweeps.begin(partition, own_floor, last_write);
@@ -241,16 +247,16 @@ impl Coordinator {
     /// Records that a span is done. After the last of its partition, adopts the peer's floor.
     fn span_done(&mut self, node: NodeIx, span: Span, outcome: Outcome, now: UnixMs) {
         let partition = span.partition();
-        let is_missing = self.sync.is_missing(partition);
-        let last_write = self.sync.retired.last_write(partition);
-        let sweeps = &mut self.sync.session(node).sweeps;
+        let is_missing = self.repair.is_missing(partition);
+        let last_write = self.replica.retired().last_write(partition);
+        let sweeps = &mut self.repair.session(node).sweeps;
         let Some((outcome, is_final)) = sweeps.finish(span, outcome, is_missing, last_write) else {
             return;
         };
         if outcome.refused {
             // A refused item leaves the partition incomplete, and the floor would deny it.
-            self.sync.session(node).pending_horizon = None;
-            return self.sync.copied(partition, node);
+            self.repair.session(node).pending_horizon = None;
+            return self.repair.copied(partition, node);
         }
         let peer = PeerFloor {
             floor: outcome.floor,
@@ -258,46 +264,26 @@ impl Coordinator {
         };
         self.adopt_floor(partition.into(), &peer, now);
         if !is_final {
-            let steps = &mut self.sync.session(node).steps;
+            let steps = &mut self.repair.session(node).steps;
             return steps.push_front(Step::Compare(partition.into()));
         }
-        self.sync.copied(partition, node);
+        self.repair.copied(partition, node);
         if !outcome.wants {
-            self.sync.retired.in_step(partition, node, outcome.holding);
+            self.replica
+                .retired_mut()
+                .in_step(partition, node, outcome.holding);
         }
         self.in_step(partition, node, outcome.holding);
     }
 
-    /// Records that both nodes have the same items in a span, and adopts the peer's floor.
-    fn same(&mut self, span: Span, node: NodeIx, holding: bool, floor: Version, now: UnixMs) {
-        let outcome = Outcome {
-            floor,
-            holding,
-            wants: false,
-            refused: false,
-        };
-        self.span_done(node, span, outcome, now);
-    }
-
-    /// Queues the exchange of the `leaves` that differ, or adopts the peer's floor if none does.
-    fn leaves_compared(
-        &mut self,
-        node: NodeIx,
-        span: Span,
-        holding: bool,
-        floor: Version,
-        leaves: u64,
-        now: UnixMs,
-    ) {
-        if leaves == 0 {
-            return self.same(span, node, holding, floor, now);
-        }
+    /// Queues the exchange of the `leaves` that differ. `floor` is the peer's.
+    fn queue_exchange(&mut self, node: NodeIx, span: Span, floor: Version, leaves: u64) {
         let leaves = if self.needs_whole(span, floor) {
             u64::MAX
         } else {
             leaves
         };
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         session.floors.retain(|(other, _)| *other != span);
         session.floors.push((span, floor));
         session.steps.push_front(Step::Exchange(span, leaves));
@@ -306,7 +292,7 @@ impl Coordinator {
     /// Whether all leaves must be exchanged. A new holder has to inherit the peer's items and
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
     fn needs_whole(&self, span: Span, floor: Version) -> bool {
-        self.sync.is_missing(span.partition())
+        self.repair.is_missing(span.partition())
             && self.view.has_floors()
             && floor > self.local.shard().floor(span.partition())
     }
@@ -324,8 +310,8 @@ impl Coordinator {
             items,
         } = *answer
         else {
-            self.sync.session(node).failed = true;
-            self.sync.copied(partition, node);
+            self.repair.session(node).failed = true;
+            self.repair.copied(partition, node);
             return;
         };
         if planted(Mutation::AdoptBeforeFetch) {
@@ -334,14 +320,14 @@ impl Coordinator {
         let is_whole = op.leaves == u64::MAX;
         let gave_up = !is_whole && self.needs_whole(span, floor);
         let refused = self.pull(node, partition, items, now);
-        self.sync.leave_keys(u64::from(kept_back));
+        self.repair.leave_keys(u64::from(kept_back));
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
             hashes.filter(|&hash| span.contains(hash)).collect()
         };
         let wants = wanted.iter().next().is_some();
-        let is_retired = self.sync.retired.contains(partition);
-        let session = self.sync.session(node);
+        let is_retired = self.replica.retired().contains(partition);
+        let session = self.repair.session(node);
         // The other leaves are known to be equal only under the floor that came with their digests.
         let compared = session
             .floors
@@ -378,7 +364,7 @@ impl Coordinator {
     /// Queues the next fetch for a span, or finishes its exchange.
     fn fetch_more(&mut self, node: NodeIx, span: Span, now: UnixMs) {
         let shard = self.local.shard();
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
             return;
@@ -395,7 +381,7 @@ impl Coordinator {
         }
         let done = session.fetching.swap_remove(at);
         if span.is_whole() {
-            self.sync.copied(span.partition(), node);
+            self.repair.copied(span.partition(), node);
         }
         // Finding what the peer denies takes a scan, for which the span may have grown too large.
         let is_too_large = done.floor.floor > Version::ZERO && self.is_large(span);
@@ -403,7 +389,7 @@ impl Coordinator {
             self.adopt_floor(span, &done.floor, now);
         }
         if !done.refused && (done.gave_up || is_too_large) {
-            let steps = &mut self.sync.session(node).steps;
+            let steps = &mut self.repair.session(node).steps;
             return steps.push_front(Step::Compare(span));
         }
         let outcome = Outcome {
@@ -442,36 +428,36 @@ impl Coordinator {
         let bytes = items.0.len();
         self.charge(bytes);
         let is_primary = self.view.owners(partition).first() == Some(&self.view.me());
-        let counters = &mut self.sync.counters;
+        let counters = &mut self.repair.counters;
         counters.keys_pulled += pulled;
-        if self.sync.missing[partition.index()].is_some() && bytes > 0 {
+        if self.repair.missing[partition.index()].is_some() && bytes > 0 {
             counters.keys_copied += pulled;
             counters.keys_copied_as_primary += if is_primary { pulled } else { 0 };
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
             if !refused {
-                self.sync.progressed = self.steady.now();
+                self.repair.progressed = self.steady.now();
             }
-            let told = &mut self.sync.session(node).told;
+            let told = &mut self.repair.session(node).told;
             told.copied += pulled;
             told.copied_bytes += bytes as u64;
         }
-        self.sync.session(node).told.pulled += pulled;
+        self.repair.session(node).told.pulled += pulled;
         refused
     }
 
     /// Sends as many requests as allowed, and ends the session when no work is left.
     pub(super) fn go_on(&mut self, node: NodeIx, now: UnixMs) {
-        while self.sync.session(node).active {
+        while self.repair.session(node).active {
             match self.next_request(node, now) {
                 Some(true) => {}
                 Some(false) => {
-                    self.sync.session(node).failed = true;
+                    self.repair.session(node).failed = true;
                     self.end_session(node);
                 }
-                None if self.sync.is_throttled() => return,
-                None if !self.sync.session(node).is_idle() => return,
-                None if self.sync.session(node).waits_for_others() => return,
+                None if self.repair.is_throttled() => return,
+                None if !self.repair.session(node).is_idle() => return,
+                None if self.repair.session(node).waits_for_others() => return,
                 None => self.end_session(node),
             }
         }
@@ -480,10 +466,10 @@ impl Coordinator {
     /// Sends the next request. Returns `None` if none can be sent now, and `Some(false)` if the
     /// peer is unreachable.
     fn next_request(&mut self, node: NodeIx, now: UnixMs) -> Option<bool> {
-        if self.sync.is_throttled() {
+        if self.repair.is_throttled() {
             return None;
         }
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         let call = Call::Sync {
             session: session.number,
         };
@@ -494,14 +480,14 @@ impl Coordinator {
         if let Some((at, step)) = self.next_step(node) {
             let keys = self.scan_cost(step.span());
             if open == 0 || open < EXCHANGES_MAX && (open + 1) * keys <= OPEN_KEYS_MAX {
-                let session = self.sync.session(node);
+                let session = self.repair.session(node);
                 session.steps.remove(at);
                 session.exchanges_open += 1;
                 return Some(self.take_step(node, call, step, now));
             }
             return None;
         }
-        let session = self.sync.session(node);
+        let session = self.repair.session(node);
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
             return Some(self.compare_next(node, call));
@@ -514,10 +500,10 @@ impl Coordinator {
     fn next_step(&mut self, node: NodeIx) -> Option<(usize, Step)> {
         let Session {
             steps, fetching, ..
-        } = self.sync.sessions.get_mut(node.index())?;
+        } = self.repair.sessions.get_mut(node.index())?;
         let at = steps.iter_mut().position(|step| {
             let span = step.span();
-            let missing = self.sync.missing[span.partition().index()].as_ref();
+            let missing = self.repair.missing[span.partition().index()].as_ref();
             let waits = missing.is_some_and(|missing| missing.is_copied_from_another(node));
             if waits {
                 if matches!(step, Step::Fetch(_)) {
@@ -531,7 +517,7 @@ impl Coordinator {
     }
 
     fn compare_next(&mut self, node: NodeIx, call: Call) -> bool {
-        let to_compare = &mut self.sync.session(node).to_compare;
+        let to_compare = &mut self.repair.session(node).to_compare;
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
         let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
         for (partition, digest) in &mut digests {
@@ -563,7 +549,7 @@ impl Coordinator {
             }
             Step::Exchange(span, leaves) => {
                 let partition = span.partition();
-                self.sync.copy_from(partition, node);
+                self.repair.copy_from(partition, node);
                 let mut bytes = Vec::new();
                 self.for_each_entry(span, leaves, now, |entry, _| {
                     put_entry(&mut bytes, entry);
@@ -571,7 +557,7 @@ impl Coordinator {
                 let op = PeerOp::Exchange(ExchangeOp {
                     span,
                     leaves,
-                    takes: match self.sync.retired.contains(partition) {
+                    takes: match self.replica.retired().contains(partition) {
                         true => Takes::Nothing,
                         false if self.view.has_floors() => {
                             Takes::Above(self.local.shard().floor(partition))
@@ -589,7 +575,7 @@ impl Coordinator {
 
     fn fetch_next(&mut self, node: NodeIx, call: Call, span: Span) -> bool {
         let mut bytes = Vec::new();
-        let fetching = self.sync.session(node).fetching.iter();
+        let fetching = self.repair.session(node).fetching.iter();
         for one in fetching.filter(|one| one.span == span) {
             for &hash in one.hashes.iter().take(HANDED_ITEMS_MAX) {
                 put_hash(&mut bytes, hash);
@@ -607,7 +593,7 @@ impl Coordinator {
             if bytes.len() >= OFFERED_BYTES_MAX {
                 break;
             }
-            let Some(hash) = self.sync.session(node).wanted.pop_front() else {
+            let Some(hash) = self.repair.session(node).wanted.pop_front() else {
                 break;
             };
             for item in self.with_hash(hash, now) {
@@ -617,13 +603,13 @@ impl Coordinator {
         self.charge(bytes.len());
         for write in Items(&bytes).iter() {
             let partition = KeyHash::of(write.key).partition();
-            let is_retired = self.sync.retired.contains(partition);
-            self.sync.counters.keys_handed_over += u64::from(is_retired);
+            let is_retired = self.replica.retired().contains(partition);
+            self.repair.counters.keys_handed_over += u64::from(is_retired);
             if !self.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
                 return false;
             }
-            self.sync.counters.keys_pushed += 1;
-            let session = self.sync.session(node);
+            self.repair.counters.keys_pushed += 1;
+            let session = self.repair.session(node);
             session.offers_open += 1;
             session.told.pushed += 1;
             session.told.handed_over += u64::from(is_retired);
@@ -632,7 +618,7 @@ impl Coordinator {
     }
 
     /// The digests of a span's leaves.
-    pub(in crate::cluster) fn leaf_digests(&mut self, span: Span, now: UnixMs) -> [Digest; LEAVES] {
+    pub(super) fn leaf_digests(&mut self, span: Span, now: UnixMs) -> [Digest; LEAVES] {
         let mut leaves = [Digest::default(); LEAVES];
         self.scan(span, now, |item| {
             let leaf = &mut leaves[leaf_of(span, KeyHash::of(item.key()))];
@@ -642,7 +628,7 @@ impl Coordinator {
     }
 
     /// Visits the entries in the given leaves of a span.
-    pub(in crate::cluster) fn for_each_entry(
+    pub(super) fn for_each_entry(
         &mut self,
         span: Span,
         leaves: u64,
@@ -665,7 +651,7 @@ impl Coordinator {
 
     fn scan(&mut self, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = self.local.shard();
-        self.sync.counters.keys_scanned += shard.stored_len(span) as u64;
+        self.repair.counters.keys_scanned += shard.stored_len(span) as u64;
         let has_floors = self.view.has_floors();
         shard.scan_stored(span, |item| {
             if let Some(item) = as_compared(item, has_floors, now) {
@@ -675,7 +661,7 @@ impl Coordinator {
     }
 
     /// The items with this key hash, as replicas compare them.
-    pub(in crate::cluster) fn with_hash(
+    pub(super) fn with_hash(
         &self,
         hash: KeyHash,
         now: UnixMs,

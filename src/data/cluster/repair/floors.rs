@@ -10,11 +10,11 @@
 //! co-owners, less a margin for cluster times that differ. If they differ by more than the margin, a
 //! write may be lost, but none comes back.
 
-use super::super::coordinator::Coordinator;
-use super::super::coordinator::disputes::is_claim;
-use super::super::message::{WriteOp, leaf_of};
-use super::super::view::NodeIx;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::message::{WriteOp, leaf_of};
+use crate::cluster::replica::disputes::is_claim;
+use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Digest, Resident, Span};
@@ -34,20 +34,12 @@ pub(super) struct PeerFloor {
 
 impl Coordinator {
     /// The digest by which replicas compare a span. That of a whole partition covers the floor.
-    pub(in crate::cluster) fn compared_digest(&self, span: Span) -> Digest {
+    pub(super) fn compared_digest(&self, span: Span) -> Digest {
         let shard = self.local.shard();
         match shard.floor(span.partition()) {
             floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
             floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
         }
-    }
-
-    /// Whether a write is too old to acknowledge: a co-owner's horizon may have passed it.
-    #[inline]
-    pub(in crate::cluster) fn is_late(&self, version: Version, now: UnixMs) -> bool {
-        version.later(self.config.ack_window_ms) < Version::at(now)
-            && self.view.has_floors()
-            && !planted(Mutation::AckLateWrites)
     }
 
     /// The horizon that a complete session supports if it starts now.
@@ -62,7 +54,7 @@ impl Coordinator {
         for partition in self.own_partitions() {
             let is_shared =
                 self.view.takes(self.view.me(), partition) && self.view.takes(node, partition);
-            if !is_shared || !self.sync.holds(partition) {
+            if !is_shared || !self.replica.holds(partition) {
                 continue;
             }
             let supported = self.view.co_owners(partition).map(|owner| {
@@ -71,7 +63,7 @@ impl Coordinator {
                 } else {
                     owner
                 };
-                self.sync.sessions.get(owner.index())?.horizon
+                self.repair.sessions.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
                 self.local.shard_mut().set_horizon(partition, Some(horizon));
@@ -80,17 +72,17 @@ impl Coordinator {
     }
 
     /// Tells the shard whether this node holds a partition, and whether it is the only owner.
-    pub(in crate::cluster) fn follow_holding(&mut self, partition: PartitionId) {
+    pub(super) fn follow_holding(&mut self, partition: PartitionId) {
         let is_alone = self.view.owns(partition) && self.view.co_owners(partition).next().is_none();
         let shard = self.local.shard_mut();
         let horizon = match shard.horizon(partition) {
-            _ if !self.sync.holds(partition) => None,
+            _ if !self.replica.holds(partition) => None,
             _ if is_alone => Some(Version::MAX),
             None | Some(Version::MAX) => Some(Version::ZERO),
             known => known,
         };
         shard.set_horizon(partition, horizon);
-        if self.sync.missing_count == 0 {
+        if self.repair.missing_count == 0 {
             shard.reset_presumed();
         }
     }
@@ -99,11 +91,11 @@ impl Coordinator {
     /// peer's.
     pub(super) fn adopt_floor(&mut self, span: Span, peer: &PeerFloor, now: UnixMs) {
         let partition = span.partition();
-        let is_ignored = planted(Mutation::FloorNotInherited) && !self.sync.holds(partition);
+        let is_ignored = planted(Mutation::FloorNotInherited) && !self.replica.holds(partition);
         if peer.floor == Version::ZERO
             || !peer.floor.is_credible(now)
             || !self.view.has_floors()
-            || self.sync.retired.contains(partition)
+            || self.replica.retired().contains(partition)
             || is_ignored
         {
             return;
@@ -134,7 +126,7 @@ impl Coordinator {
     }
 
     /// Applies a peer's denial to each of these keys.
-    pub(in crate::cluster) fn deny(&mut self, keys: &[Vec<u8>], floor: Version, now: UnixMs) {
+    pub(super) fn deny(&mut self, keys: &[Vec<u8>], floor: Version, now: UnixMs) {
         for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
             let denial = WriteOp::tombstone(key, Resident::denial(floor));
             self.take_in(KeyHash::of(key), &denial, now);

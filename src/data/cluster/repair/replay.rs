@@ -1,43 +1,99 @@
 //! Hinted handoff: sends a peer the writes that it missed.
 
-use super::{Call, Coordinator, Lane};
-use crate::clock::UnixMs;
+use crate::clock::{SteadyMs, UnixMs};
 use crate::cluster::activity::{Activity, Done};
-use crate::cluster::message::PeerOp;
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::{Call, Lane, PeerAnswer};
+use crate::cluster::message::{Answer, PeerOp, Refusal};
 use crate::cluster::view::NodeIx;
 use crate::mutation::{Mutation, planted};
 
+/// Maximum hints expired per node and tick.
+const EXPIRE_STEPS: usize = 256;
+
+/// The current replay to one peer.
+#[derive(Debug, Default)]
+pub struct Replay {
+    /// Hints that still await a response.
+    open: usize,
+    sent: u64,
+    taken: u64,
+    began: SteadyMs,
+}
+
 impl Coordinator {
-    pub(super) fn replay_hints(&mut self, node: NodeIx, now: UnixMs) {
+    /// Drops expired hints, and replays the others if that is due.
+    pub(in crate::cluster) fn tick_hints(&mut self, now: UnixMs) {
+        let steady = self.steady.now();
+        self.peers.hints.expire(steady, EXPIRE_STEPS);
+        for node in self.peers.hints.take_lost() {
+            self.repair.hurry(node);
+        }
+        if self.repair.next_replay <= steady {
+            self.repair.next_replay = steady.later(self.config.hint_replay_ms);
+            self.repair
+                .replays
+                .resize_with(self.peers.links.len(), Replay::default);
+            for index in 0..self.peers.links.len() {
+                self.replay_hints(NodeIx(index as u16), now);
+            }
+        }
+    }
+
+    fn replay_hints(&mut self, node: NodeIx, now: UnixMs) {
         let link = &mut self.peers.links[node.index()];
-        if link.replaying > 0 || !link.bulk.is_up() || !self.view.reachable(node) {
+        let replay = &mut self.repair.replays[node.index()];
+        if replay.open > 0 || !link.bulk.is_up() || !self.view.reachable(node) {
             return;
         }
         let fresh = planted(Mutation::RestampHints).then(|| self.local.stamp(now));
-        for (number, mut write) in self.hints.oldest(node) {
+        for (number, mut write) in self.peers.hints.oldest(node) {
             write.version = fresh.unwrap_or(write.version);
             if !link.bulk.push(Call::Hint { number }, &PeerOp::Apply(write)) {
                 break;
             }
-            link.replaying += 1;
+            replay.open += 1;
         }
-        if link.replaying > 0 {
-            link.replay_sent = link.replaying as u64;
-            link.replay_taken = 0;
-            link.replay_began = self.steady.now();
+        if replay.open > 0 {
+            replay.sent = replay.open as u64;
+            replay.taken = 0;
+            replay.began = self.steady.now();
             self.peers.dirty.push((node, Lane::Bulk));
         }
     }
 
+    pub(in crate::cluster) fn hint_answered(
+        &mut self,
+        number: u64,
+        op: &PeerOp<'_>,
+        peer: &PeerAnswer<'_>,
+        now: UnixMs,
+    ) {
+        let PeerAnswer { node, answer, .. } = *peer;
+        let taken = matches!(answer, Answer::Stored { .. } | Answer::Stale { .. });
+        self.repair.replays[node.index()].taken += u64::from(taken);
+        let partition = op.partition();
+        match answer {
+            _ if taken => self.peers.hints.replayed(node, number),
+            // Temporary: keep the hint for the next replay.
+            Answer::Refused(Refusal::Skewed | Refusal::NotJoined) => {}
+            // The peer may not know yet that it is an owner.
+            Answer::Refused(Refusal::NotOwner) if self.view.takes(node, partition) => {}
+            _ => self.peers.hints.refused(node, number),
+        }
+        self.hint_done(node, now);
+    }
+
     /// Completes one hint. After the last, replays more at once unless the peer accepted none.
-    pub(super) fn hint_done(&mut self, node: NodeIx, now: UnixMs) {
-        let link = &mut self.peers.links[node.index()];
-        link.replaying -= 1;
-        if link.replaying > 0 {
+    pub(in crate::cluster) fn hint_done(&mut self, node: NodeIx, now: UnixMs) {
+        let replay = &mut self.repair.replays[node.index()];
+        debug_assert!(replay.open > 0, "a hint is answered once");
+        replay.open -= 1;
+        if replay.open > 0 {
             return;
         }
-        let (sent, taken) = (link.replay_sent, link.replay_taken);
-        let took_ms = self.steady.now().since(link.replay_began);
+        let (sent, taken) = (replay.sent, replay.taken);
+        let took_ms = self.steady.now().since(replay.began);
         self.activities.add(Activity {
             node: Some(node),
             took_ms,

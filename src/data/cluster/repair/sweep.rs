@@ -11,7 +11,7 @@
 //!   its span came up. And an item that this floor denies may have arrived in a span that was done.
 //!   So if its floor rose, it sweeps once more. No such item can arrive then.
 
-use super::super::replica::HANDED_ITEMS_MAX;
+use super::serve::HANDED_ITEMS_MAX;
 use crate::clock::Version;
 use crate::hash::{PartitionId, Placement};
 use crate::mutation::{Mutation, planted};
@@ -39,6 +39,18 @@ pub(super) struct Outcome {
     pub(super) refused: bool,
 }
 
+impl Outcome {
+    /// Both nodes have the same items.
+    pub(super) fn same(holding: bool, floor: Version) -> Self {
+        Self {
+            floor,
+            holding,
+            wants: false,
+            refused: false,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Sweep {
     partition: PartitionId,
@@ -49,7 +61,7 @@ struct Sweep {
     highest_floor: Version,
     /// This node's floor when the sweep began.
     own_floor: Version,
-    /// [`Retired::last_write`](super::super::retire::Retired::last_write) when the sweep began.
+    /// [`Retired::last_write`](crate::cluster::replica::retired::Retired::last_write) when the sweep began.
     last_write: Option<u64>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! An ordinary value loses to a denial, which at worst causes a miss. For a lock it would cause a
 //! second holder. But the denial may be right: the lock may have been overwritten, and that write
-//! forgotten. Only a quorum can tell (`changes::denials`), so the owner starts a round that rewrites
+//! forgotten. Only a quorum can tell (`paxos::denials`), so the owner starts a round that rewrites
 //! the value, or deletes it, above all floors.
 //!
 //! A node that copies a partition and hears both sides must not tip the balance, because its former
@@ -11,11 +11,10 @@
 
 use std::collections::VecDeque;
 
-use super::{Coordinator, HeldBatch};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::Stamp;
 use crate::cluster::message::{Answer, Held, Refusal, WriteOp};
-use crate::cluster::promises::Stamp;
-use crate::commands::{Action, Command, Consistency, Fanout};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, LOCK_MS_MAX, Resident, StoredItem};
@@ -25,7 +24,7 @@ const WAITING_MAX: usize = 256;
 
 /// The keys to settle, each with the stamp of its disputed item.
 #[derive(Debug, Default)]
-pub(super) struct Disputes(VecDeque<(Box<[u8]>, Stamp)>);
+pub struct Disputes(VecDeque<(Box<[u8]>, Stamp)>);
 
 impl Disputes {
     pub(super) fn is_empty(&self) -> bool {
@@ -34,7 +33,7 @@ impl Disputes {
 }
 
 /// Whether a denial may not remove this item: it is an unexpired kept value or doubt.
-pub(in crate::cluster) fn is_claim(item: StoredItem<'_>, now: UnixMs) -> bool {
+pub fn is_claim(item: StoredItem<'_>, now: UnixMs) -> bool {
     let known = item.resident();
     let claims = match known.tombstone {
         true => known.origin == Origin::DOUBT,
@@ -52,7 +51,7 @@ impl Coordinator {
         key: &[u8],
         now: UnixMs,
     ) -> (Option<Held<'static>>, bool) {
-        let holding = self.sync.holds(hash.partition());
+        let holding = self.replica.holds(hash.partition());
         let shard = self.local.shard();
         let Some(item) = shard.entry(hash, key) else {
             let denial = shard.denial(hash, key);
@@ -73,7 +72,7 @@ impl Coordinator {
 
     /// Handles a denial or a doubt that last-writer-wins must not decide. `None` for other writes.
     #[inline]
-    pub(in crate::cluster) fn take_disputed(
+    pub(super) fn take_disputed(
         &mut self,
         hash: KeyHash,
         write: &WriteOp<'_>,
@@ -82,7 +81,7 @@ impl Coordinator {
         if !matches!(write.origin, Origin::DENIAL | Origin::DOUBT) {
             return None;
         }
-        let holds = self.sync.holds(hash.partition());
+        let holds = self.replica.holds(hash.partition());
         let item = self.local.shard().entry(hash, write.key);
         let claim = item
             .filter(|item| is_claim(*item, now))
@@ -119,7 +118,7 @@ impl Coordinator {
         };
         if claims
             && write.expires_at.is_none_or(|at| at > now)
-            && !self.sync.holds(hash.partition())
+            && !self.replica.holds(hash.partition())
             && let Some(known) = self.local.known(hash, write.key)
             && known.origin == Origin::DENIAL
             && known.version >= write.version
@@ -153,45 +152,27 @@ impl Coordinator {
             ..WriteOp::tombstone(key, doubt)
         };
         self.local.restore(write.for_store(hash), now);
-        if self.sync.holds(hash.partition()) {
+        if self.replica.holds(hash.partition()) {
             self.dispute(key, doubt);
         }
     }
 
     fn dispute(&mut self, key: &[u8], item: Resident) {
-        let waiting = &mut self.changes.disputes.0;
+        let waiting = &mut self.replica.disputes.0;
         if waiting.len() < WAITING_MAX && waiting.iter().all(|(other, _)| **other != *key) {
             waiting.push_back((key.into(), (item.version, item.origin)));
         }
     }
 
-    /// Starts a round for each dispute that no write has ended meanwhile.
-    pub(super) fn settle_disputes(&mut self, now: UnixMs) {
-        while let Some((key, stamp)) = self.changes.disputes.0.pop_front() {
-            let command = Command::new(&key, Action::Get, Consistency::Linearizable);
-            let item = self.local.resident(command.hash, &key);
-            let stands = item
-                .is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now));
-            if stands && !self.view.fenced() && !self.is_settling(command.hash) {
-                self.counters.disputes += 1;
-                self.settle(command, stamp.0);
+    /// Takes the next dispute that no write has ended meanwhile: its key and disputed version.
+    pub(in crate::cluster) fn next_dispute(&mut self, now: UnixMs) -> Option<(Box<[u8]>, Version)> {
+        while let Some((key, stamp)) = self.replica.disputes.0.pop_front() {
+            let item = self.local.resident(KeyHash::of(&key), &key);
+            if item.is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now))
+            {
+                return Some((key, stamp.0));
             }
         }
-    }
-
-    fn settle(&mut self, command: Command<'_>, disputed: Version) {
-        let hash = command.hash;
-        let mut fanout = Fanout::new(self.config.cores);
-        fanout.add(self.config.core, command);
-        let Some(batch) = fanout.take(0) else {
-            return;
-        };
-        let slot = self.operations.batch_slot();
-        self.operations.batches[slot] = Some(HeldBatch {
-            batch,
-            reply_to: None,
-            open: 1,
-        });
-        self.start_settling(hash, disputed, (slot, 0));
+        None
     }
 }

@@ -3,7 +3,7 @@
 //! **Each key is a CASPaxos register** (Rystsov, "CASPaxos: replicated state machines without
 //! logs", 2018) with versions as ballots. A proposer gets a quorum of owners to *promise* to refuse
 //! anything older than its ballot. It computes the new value from the newest item they report, and
-//! gets a quorum to *accept* it under the ballot ([`super::coordinator`], `changes`). Plain writes
+//! gets a quorum to *accept* it under the ballot (`cluster::paxos`). Plain writes
 //! still take one round trip, but respect promises.
 //!
 //! An owner's rules:
@@ -43,10 +43,11 @@ use std::collections::VecDeque;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-use super::coordinator::Coordinator;
-use super::message::{Answer, Held, HeldBody, PrepareOp, Refusal, WriteOp};
-use super::view::Configuration;
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::Stamp;
+use crate::cluster::message::{Answer, Held, HeldBody, PrepareOp, Refusal, WriteOp};
+use crate::cluster::view::Configuration;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Tiers};
@@ -65,9 +66,6 @@ pub const PROMISES_MAX: usize = 65_536;
 pub const TURN_MS: u64 = 100;
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
-
-/// Uniquely identifies a write to a key.
-pub(super) type Stamp = (Version, Origin);
 
 #[derive(Clone, Copy, Debug)]
 struct Promise {
@@ -148,7 +146,7 @@ impl Promises {
 
     /// Loads the promises of these keys into the CPU cache.
     #[inline]
-    pub(super) fn prefetch(&self, hashes: &[KeyHash]) {
+    pub(in crate::cluster) fn prefetch(&self, hashes: &[KeyHash]) {
         if !self.is_empty() {
             let found = hashes.iter().filter_map(|&hash| self.get(hash));
             std::hint::black_box(found.fold(0, |seen, promise| seen ^ promise.since.0));
@@ -171,6 +169,7 @@ impl Promises {
         {
             Entry::Occupied(mut known) => {
                 let known = known.get_mut();
+                debug_assert!(ballot.0 > known.ballot.0, "a key's promises only rise");
                 if item >= known.binding() {
                     known.told = item;
                 }
@@ -191,6 +190,7 @@ impl Promises {
                 self.order.push_back((hash, now));
             }
         }
+        debug_assert_eq!(self.order.len(), self.table.len(), "each is queued once");
         true
     }
 
@@ -209,6 +209,7 @@ impl Promises {
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp) {
         let same = |promise: &Promise| promise.hash == hash;
         if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+            debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
             promise.accepted = Some((write, made_from));
         }
     }
@@ -257,14 +258,9 @@ impl Promises {
 }
 
 impl Coordinator {
-    /// The promises this core keeps.
-    pub fn promises(&self) -> &Promises {
-        &self.changes.promises
-    }
-
-    pub(super) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
+    pub(in crate::cluster) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
         let shard = self.local.shard();
-        self.changes
+        self.replica
             .promises
             .forget(steps, self.config.promises_kept, now, |hash| {
                 let items = shard.stored_with_hash(hash).map(|item| item.resident());
@@ -282,14 +278,14 @@ impl Coordinator {
     /// The answer to a write or ballot that is not newer than this stamp.
     pub(super) fn stale(&self, hash: KeyHash, (version, origin): Stamp) -> Answer<'static> {
         Answer::Stale {
-            holding: self.sync.holds(hash.partition()),
+            holding: self.replica.holds(hash.partition()),
             version,
             origin,
         }
     }
 
     /// Promises the ballot, if there is one, and reports the key's item.
-    pub(super) fn promise(
+    pub(in crate::cluster) fn promise(
         &mut self,
         hash: KeyHash,
         op: &PrepareOp<'_>,
@@ -300,7 +296,7 @@ impl Coordinator {
         }
         let (held, holding) = self.report(hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
-        let promise = self.changes.promises.get(hash);
+        let promise = self.replica.promises.get(hash);
         let made_from = promise.and_then(|promise| promise.made_from(item));
         let told = Answer::Promised {
             holding,
@@ -318,7 +314,7 @@ impl Coordinator {
             self.local.shard_mut().touch(hash);
             return told;
         };
-        match self.give_promise(hash, op.key, ballot, op.queues, item, now) {
+        match self.give_promise((hash, op.key), ballot, op.queues, item, now) {
             Ok(()) => told,
             Err(refusal) => refusal,
         }
@@ -328,8 +324,7 @@ impl Coordinator {
     /// `queues` whether a refused proposer joins the key's line.
     pub(super) fn give_promise(
         &mut self,
-        hash: KeyHash,
-        key: &[u8],
+        (hash, key): (KeyHash, &[u8]),
         ballot: Stamp,
         queues: bool,
         item: Option<Stamp>,
@@ -345,8 +340,8 @@ impl Coordinator {
             return Err(Answer::Refused(Refusal::Skewed));
         }
         self.forget_promises(MAKE_ROOM_STEPS, now);
-        let floor = (self.changes.promises.floor, Origin(u32::MAX));
-        let promised = self.changes.promises.get(hash);
+        let floor = (self.replica.promises.floor, Origin(u32::MAX));
+        let promised = self.replica.promises.get(hash);
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
         let newer = known.or((floor >= ballot).then_some(floor));
@@ -356,15 +351,15 @@ impl Coordinator {
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
             is_open && other.ballot.1 != ballot.1 && age_ms < self.config.turn_ms
         });
-        let turns = &mut self.changes.turns;
-        if newer.is_some() || is_taken || queues && !turns.is_next(hash, ballot.1, now) {
-            turns.note_refusal(hash, queues.then_some(ballot.1), now);
+        let lines = &mut self.replica.lines;
+        if newer.is_some() || is_taken || queues && !lines.is_next(hash, ballot.1, now) {
+            lines.note_refusal(hash, queues.then_some(ballot.1), now);
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
-        turns.leave_line(hash, ballot.1);
+        lines.leave_line(hash, ballot.1);
         if !planted(Mutation::ForgetPromises)
-            && !self.changes.promises.give(hash, ballot, item, now)
+            && !self.replica.promises.give(hash, ballot, item, now)
         {
             return Err(Answer::Refused(Refusal::Busy));
         }
@@ -373,23 +368,23 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Handles [`PeerOp::Withdraw`](super::message::PeerOp::Withdraw).
-    pub(super) fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
+    /// Handles [`PeerOp::Withdraw`](crate::cluster::message::PeerOp::Withdraw).
+    pub(in crate::cluster) fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
         match ballot.0 {
-            Version::ZERO => self.changes.turns.leave_line(hash, ballot.1),
-            _ => self.changes.promises.withdraw(hash, ballot),
+            Version::ZERO => self.replica.lines.leave_line(hash, ballot.1),
+            _ => self.replica.promises.withdraw(hash, ballot),
         }
     }
 
-    /// Runs [`Coordinator::promise`] for a peer and encodes the response.
-    pub(super) fn handle_prepare(
+    /// Runs `promise` for a peer and encodes the response.
+    pub(in crate::cluster) fn handle_prepare(
         &mut self,
         hash: KeyHash,
         op: &PrepareOp<'_>,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        if op.queues && self.is_behind() {
+        if op.queues && self.replica.is_behind() {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
         let mut answer = self.promise(hash, op, now);
@@ -422,7 +417,7 @@ impl Coordinator {
 
     /// With `made_from`, stores a write whose ballot was promised here and records its predecessor.
     /// Without, stores a write-back of an existing item unless a newer ballot was promised.
-    pub(super) fn accept(
+    pub(in crate::cluster) fn accept(
         &mut self,
         hash: KeyHash,
         configuration: Configuration,
@@ -439,7 +434,7 @@ impl Coordinator {
         let stamp = (write.version, write.origin);
         let known = self.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
-        let promise = self.changes.promises.get(hash);
+        let promise = self.replica.promises.get(hash);
         let is_promised = promise.is_some_and(|promise| {
             promise.ballot == stamp && now.0.saturating_sub(promise.since.0) < ACCEPTED_MS
         });
@@ -447,7 +442,7 @@ impl Coordinator {
         match newest {
             Some(newest) if newest > stamp => {
                 if planted(Mutation::NewerIsStored) {
-                    let holding = self.sync.holds(hash.partition());
+                    let holding = self.replica.holds(hash.partition());
                     return Answer::Stored { holding };
                 }
                 self.stale(hash, newest)
@@ -475,7 +470,7 @@ impl Coordinator {
         let answer = self.take_in(hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             let stamp = (write.version, write.origin);
-            self.changes.promises.note_accepted(hash, stamp, made_from);
+            self.replica.promises.note_accepted(hash, stamp, made_from);
         }
         answer
     }
@@ -488,7 +483,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Answer<'static> {
         let stamp = (write.version, write.origin);
-        if let Some(ballot) = self.changes.promises.above(hash, stamp)
+        if let Some(ballot) = self.replica.promises.above(hash, stamp)
             && !planted(Mutation::IgnorePromises)
         {
             // The restamp must also exceed any item written since the promise. Report that version
@@ -499,8 +494,8 @@ impl Coordinator {
         }
         match self.take_in(hash, write, now) {
             // A forgotten promise may have covered a newer conditional write to this key.
-            Answer::Stale { version, .. } if write.version <= self.changes.promises.floor => {
-                let newest = self.changes.promises.floor.max(version.conditional());
+            Answer::Stale { version, .. } if write.version <= self.replica.promises.floor => {
+                let newest = self.replica.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))
             }
             answer => answer,

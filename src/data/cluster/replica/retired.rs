@@ -10,18 +10,12 @@
 //! New owners copy all writes acknowledged at QUORUM before a partition is retired. Anti-entropy
 //! hands over data that only this node has, from writes at ONE or a separately founded cluster. A
 //! partition is dropped once it is synced to enough holders to intersect every quorum. A full shard
-//! skips the grace period. Dropping is incremental ([`DROPPED_KEYS_MAX`]) to protect client
-//! latency.
+//! skips the grace period. Dropping is incremental, to protect client latency.
 
-use super::coordinator::Coordinator;
-use super::membership::Stage;
-use super::view::{NodeIx, View};
 use crate::clock::SteadyMs;
+use crate::cluster::view::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId};
-
-/// Maximum keys dropped per tick.
-pub(super) const DROPPED_KEYS_MAX: usize = 500;
 
 /// The partitions of one core that have other owners now.
 #[derive(Debug)]
@@ -66,11 +60,11 @@ impl Retired {
         self.dropped
     }
 
-    pub(super) fn contains(&self, partition: PartitionId) -> bool {
+    pub(in crate::cluster) fn contains(&self, partition: PartitionId) -> bool {
         self.partitions[partition.index()].is_some()
     }
 
-    pub(super) fn add(&mut self, partition: PartitionId, since: SteadyMs) {
+    pub(in crate::cluster) fn add(&mut self, partition: PartitionId, since: SteadyMs) {
         let place = &mut self.partitions[partition.index()];
         if place.is_none() {
             let in_step = Vec::new();
@@ -85,14 +79,26 @@ impl Retired {
         }
     }
 
-    pub(super) fn remove(&mut self, partition: PartitionId) {
+    pub(in crate::cluster) fn remove(&mut self, partition: PartitionId) {
         if self.partitions[partition.index()].take().is_some() {
             self.count -= 1;
         }
     }
 
+    /// Removes a partition whose last item is gone.
+    pub(in crate::cluster) fn note_dropped(&mut self, partition: PartitionId) {
+        debug_assert!(self.contains(partition));
+        self.remove(partition);
+        self.dropped += 1;
+    }
+
     /// Whether a partition is retired and still has to be synced to its owner `node`.
-    pub(super) fn is_offered_to(&self, partition: PartitionId, node: NodeIx, view: &View) -> bool {
+    pub(in crate::cluster) fn is_offered_to(
+        &self,
+        partition: PartitionId,
+        node: NodeIx,
+        view: &View,
+    ) -> bool {
         let place = &self.partitions[partition.index()];
         place.as_ref().is_some_and(|retirement| {
             view.owners(partition).contains(&node) && !retirement.in_step.contains(&node)
@@ -100,14 +106,14 @@ impl Retired {
     }
 
     /// Discards sync progress with `node`, which may have lost its data.
-    pub(super) fn forget(&mut self, node: NodeIx) {
+    pub(in crate::cluster) fn forget(&mut self, node: NodeIx) {
         for retirement in self.partitions.iter_mut().flatten() {
             retirement.in_step.retain(|known| *known != node);
         }
     }
 
     /// Discards a partition's sync progress after a write, which the owners may lack.
-    pub(super) fn touch(&mut self, partition: PartitionId) {
+    pub(in crate::cluster) fn touch(&mut self, partition: PartitionId) {
         if let Some(retirement) = &mut self.partitions[partition.index()] {
             retirement.in_step.clear();
             self.writes += 1;
@@ -116,12 +122,16 @@ impl Retired {
     }
 
     /// A number that changes whenever a retired partition takes a write.
-    pub(super) fn last_write(&self, partition: PartitionId) -> Option<u64> {
+    pub(in crate::cluster) fn last_write(&self, partition: PartitionId) -> Option<u64> {
         Some(self.partitions[partition.index()].as_ref()?.written)
     }
 
     /// How many non-empty retired partitions are not yet synced to enough owners.
-    pub(super) fn unoffered(&self, view: &View, is_empty: impl Fn(PartitionId) -> bool) -> usize {
+    pub(in crate::cluster) fn unoffered(
+        &self,
+        view: &View,
+        is_empty: impl Fn(PartitionId) -> bool,
+    ) -> usize {
         let partitions = PartitionId::all().filter(|partition| self.contains(*partition));
         partitions
             .filter(|&partition| !is_empty(partition) && !self.is_in_step(partition, view))
@@ -129,7 +139,12 @@ impl Retired {
     }
 
     /// Records that `node` has all local data of a partition. Counts only if it is `holding`.
-    pub(super) fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
+    pub(in crate::cluster) fn in_step(
+        &mut self,
+        partition: PartitionId,
+        node: NodeIx,
+        holding: bool,
+    ) {
         if holding
             && let Some(retirement) = &mut self.partitions[partition.index()]
             && !retirement.in_step.contains(&node)
@@ -138,7 +153,7 @@ impl Retired {
         }
     }
 
-    fn may_be_dropped(
+    pub(in crate::cluster) fn may_be_dropped(
         &self,
         partition: PartitionId,
         is_empty: bool,
@@ -161,38 +176,5 @@ impl Retired {
             let in_step = owners.filter(|owner| retirement.in_step.contains(owner));
             in_step.count() >= needed
         })
-    }
-}
-
-impl Coordinator {
-    /// Drops some keys of retired partitions, once this node has settled.
-    pub(super) fn drop_retired(&mut self) {
-        if self.sync.retired.is_empty() || self.view.stage() != Stage::Settled {
-            return;
-        }
-        let now = self.steady.now();
-        let grace = match self.local.shard().is_full() {
-            true => 0,
-            false => self.config.drop_grace_ms,
-        };
-        let before = SteadyMs(now.0.saturating_sub(grace));
-        let mut left = DROPPED_KEYS_MAX;
-        for partition in self.own_partitions() {
-            if left == 0 {
-                return;
-            }
-            let is_empty = self.local.shard().stored_len(partition) == 0;
-            let retired = &self.sync.retired;
-            if !retired.may_be_dropped(partition, is_empty, &self.view, before) {
-                continue;
-            }
-            // What is left of the partition no longer says which keys are absent.
-            self.sync.disown(partition);
-            left -= self.local.shard_mut().drop_step(partition, left);
-            if self.local.shard().stored_len(partition) == 0 {
-                self.sync.retired.remove(partition);
-                self.sync.retired.dropped += 1;
-            }
-        }
     }
 }

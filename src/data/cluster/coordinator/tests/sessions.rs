@@ -2,11 +2,12 @@
 //! that costs.
 
 use super::*;
+use crate::clock::SteadyMs;
 use crate::cluster::message::{
     Hashes, Items, Verdict, partition_digests, put_hash, put_partition_digests,
 };
-use crate::cluster::replica::{HANDED_BYTES_MAX, HANDED_ITEMS_MAX, SCANNED_KEYS_MAX};
-use crate::cluster::retire::DROPPED_KEYS_MAX;
+use crate::cluster::repair::DROPPED_KEYS_MAX;
+use crate::cluster::repair::serve::{HANDED_BYTES_MAX, HANDED_ITEMS_MAX, SCANNED_KEYS_MAX};
 use crate::hash::PARTITION_COUNT;
 use crate::store::{Content, Digest, Write};
 
@@ -266,14 +267,17 @@ fn one_tick_drops_few_keys_of_a_partition_that_others_own() {
         let stored = local.apply(from_elsewhere(hash, key, version, content()), NOW);
         stored.unwrap();
     }
-    cluster.sync.retired.add(partition, SteadyMs(0));
+    cluster.replica.retired_mut().add(partition, SteadyMs(0));
     let owner = view.owners(partition)[0];
-    cluster.sync.retired.in_step(partition, owner, true);
+    cluster
+        .replica
+        .retired_mut()
+        .in_step(partition, owner, true);
     for second in 1..=3 {
         cluster.steady.advance(UnixMs(NOW.0 + 1_000 * second));
     }
     let mut lens = Vec::new();
-    while cluster.sync.retired().contains(partition) {
+    while cluster.retired().contains(partition) {
         cluster.drop_retired();
         lens.push(cluster.local().shard().stored_len(partition));
     }
@@ -465,7 +469,7 @@ fn a_node_that_deals_with_nothing_is_not_asked_for_ever() {
     }
     assert_eq!(pair.nodes[0].sync().counters().failed, 1);
     let partition = KeyHash::of(&keys_of_one_partition(1)[0]).partition();
-    assert!(!pair.nodes[0].sync().holds(partition));
+    assert!(!pair.nodes[0].holds(partition));
 }
 
 #[test]

@@ -1,0 +1,119 @@
+//! Starts clients' commands, each in the part that runs it.
+
+use super::Coordinator;
+use crate::clock::UnixMs;
+use crate::cluster::env::{HeldBatch, found};
+use crate::commands::{Action, Batch, Command, Consistency, Outcome, ReplyTo};
+use crate::hash::KeyHash;
+use crate::store::{PREFETCHED_MAX, ValueView};
+
+impl Coordinator {
+    /// The number of operations waiting for other nodes.
+    pub fn waiting(&self) -> usize {
+        self.operations.waiting()
+    }
+
+    /// Starts every operation of a batch. Returns the batch if none needs another node; otherwise
+    /// [`Coordinator::take_finished`] returns it later.
+    pub fn run(
+        &mut self,
+        mut batch: Box<Batch>,
+        reply_to: ReplyTo,
+        now: UnixMs,
+    ) -> Option<Box<Batch>> {
+        // The frames that this batch causes are timed from now.
+        self.steady.advance(now);
+        let slot = self.operations.batch_slot();
+        let mut open = 0;
+        for index in 0..batch.len() {
+            if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
+                let mut hashes = [KeyHash(0); PREFETCHED_MAX];
+                let count = batch.hashes_from(index, &mut hashes);
+                self.local.shard().prefetch(&hashes[..count]);
+                self.replica.promises().prefetch(&hashes[..count]);
+            }
+            self.operations.context = batch.context(index);
+            match self.start(batch.command(index), (slot, index), now) {
+                Some(outcome) => {
+                    batch.finish(index, outcome);
+                    self.lend(&mut batch, index, now);
+                }
+                None => {
+                    batch.forwarded(index);
+                    open += 1;
+                }
+            }
+        }
+        self.operations.context = None;
+        if open == 0 {
+            self.operations.batches_free.push(slot);
+            return Some(batch);
+        }
+        self.operations.batches[slot] = Some(HeldBatch {
+            batch,
+            reply_to: Some(reply_to),
+            open,
+        });
+        self.run_ready(now);
+        None
+    }
+
+    /// Takes the completed batches.
+    pub fn take_finished(&mut self, into: &mut Vec<(Box<Batch>, ReplyTo)>) {
+        into.append(&mut self.operations.finished);
+    }
+
+    fn start(
+        &mut self,
+        command: Command<'_>,
+        place: (usize, usize),
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        if !self.view.joined() {
+            return Some(Outcome::Joining);
+        }
+        let (partition, level) = (command.hash.partition(), command.consistency);
+        let changes = matches!(command.action, Action::Change(..));
+        if self.view.fenced() && (changes || level != Consistency::One) {
+            self.counters.fenced += 1;
+            let owners = self.view.owners(partition).len();
+            let needed = level.needed(owners);
+            return Some(Outcome::TooFewOwners { reached: 0, needed });
+        }
+        match command.action {
+            Action::Get => self.start_read(&command, place, now),
+            Action::Lease(ask)
+                if level == Consistency::One || self.answers_alone(partition, level) =>
+            {
+                self.start_lease(&command, ask, place, now)
+            }
+            // The lease is requested when the read has ended.
+            Action::Lease(ask) => match self.start_read(&command, place, now)? {
+                Outcome::TooFewOwners { reached, needed } => {
+                    Some(Outcome::TooFewOwners { reached, needed })
+                }
+                // This node is the only owner.
+                _ => Some(self.lease_here(&command, ask, now)),
+            },
+            Action::Put { .. } | Action::Delete => self.start_write(&command, place, now),
+            Action::Change(..) => self.start_change(&command, place, now),
+        }
+    }
+
+    fn start_read(
+        &mut self,
+        command: &Command<'_>,
+        place: (usize, usize),
+        now: UnixMs,
+    ) -> Option<Outcome<ValueView<'_>>> {
+        let partition = command.hash.partition();
+        match command.consistency {
+            level if self.answers_alone(partition, level) => {
+                Some(found(self.local.get(command.hash, command.key, now)))
+            }
+            Consistency::One => self.start_forward(command, place, now),
+            Consistency::Linearizable => self.start_change(command, place, now),
+            Consistency::Quorum | Consistency::All => self.start_collect(command, place, now),
+        }
+    }
+}

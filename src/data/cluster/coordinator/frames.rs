@@ -1,0 +1,180 @@
+//! Serves a peer's frame: routes each operation to the part that answers it. Every response is
+//! immediate. Operations beyond the frame's [`Budget`] get [`Refusal::Later`] and are resent in the
+//! next frame.
+
+use super::Coordinator;
+use crate::clock::UnixMs;
+use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
+use crate::cluster::repair::serve::Budget;
+use crate::hash::KeyHash;
+use crate::store::PREFETCHED_MAX;
+
+/// The next operations of a frame. They are decoded together, so that their cache misses overlap.
+#[derive(Default)]
+struct Chunk<'a> {
+    /// Each with the hash of its key, if it has one. `None` if it cannot be decoded.
+    ops: [(Option<PeerOp<'a>>, KeyHash); PREFETCHED_MAX],
+    len: usize,
+    /// The hashes to prefetch: only those of real keys, since any other may be another core's.
+    hashes: [KeyHash; PREFETCHED_MAX],
+    keys: usize,
+}
+
+impl<'a> Chunk<'a> {
+    /// Replaces the operations by the next ones. Returns whether the frame may have more.
+    fn refill(&mut self, bodies: &mut Frames<'a>) -> Result<bool, Malformed> {
+        (self.len, self.keys) = (0, 0);
+        for (op, hash) in &mut self.ops {
+            let Some(body) = bodies.next() else {
+                return Ok(false);
+            };
+            *op = PeerOp::decode(body?).ok();
+            if let Some(key) = op.as_ref().and_then(PeerOp::key) {
+                *hash = KeyHash::of(key);
+                self.hashes[self.keys] = *hash;
+                self.keys += 1;
+            }
+            self.len += 1;
+        }
+        Ok(true)
+    }
+}
+
+impl Coordinator {
+    /// Executes a frame of operations for this core and appends the response to `reply`.
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`] if the framing is invalid. Operations before the error have been executed.
+    pub fn handle_frame(
+        &mut self,
+        frame: &[u8],
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Malformed> {
+        self.steady.advance(now);
+        let begin = reply.len();
+        let mut budget = Budget::new(begin);
+        begin_answers(reply, self.view.terms());
+        let mut bodies = Frames::new(frame)?;
+        let mut chunk = Chunk::default();
+        loop {
+            // The operations before a framing error are executed.
+            let has_more = chunk.refill(&mut bodies);
+            if chunk.keys > 1 {
+                self.local.shard().prefetch(&chunk.hashes[..chunk.keys]);
+                self.replica
+                    .promises()
+                    .prefetch(&chunk.hashes[..chunk.keys]);
+            }
+            for (op, hash) in &chunk.ops[..chunk.len] {
+                self.counters.peer_operations_served += 1;
+                match op {
+                    Some(op) if self.admits(&budget, op, reply) => {
+                        self.handle_one(op, *hash, &mut budget, now, reply);
+                    }
+                    Some(_) => Answer::Refused(Refusal::Later).encode(reply),
+                    None => Answer::Refused(Refusal::Unknown).encode(reply),
+                }
+            }
+            if !has_more? {
+                break;
+            }
+        }
+        self.run_ready(now);
+        self.counters.peer_bytes_received += frame.len() as u64;
+        self.counters.peer_bytes_sent += (reply.len() - begin) as u64;
+        Ok(())
+    }
+
+    fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
+        let admits_scan = |span| budget.admits_keys(self.scan_cost(span));
+        match op {
+            PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
+                budget.admits_reply(reply)
+            }
+            PeerOp::Compare { span, .. } => admits_scan(*span),
+            PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.span),
+            PeerOp::Fetch { .. } => budget.admits_item(),
+            // The answers to all others are small and quick.
+            _ => true,
+        }
+    }
+
+    /// `hash` is that of the operation's key, if it has one.
+    fn handle_one(
+        &mut self,
+        op: &PeerOp<'_>,
+        hash: KeyHash,
+        budget: &mut Budget,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        let refusal = match op {
+            // These name many partitions, which are checked one by one.
+            PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
+            _ if op.key().is_some() => self.refusal(hash.partition()),
+            _ => self.refusal(op.partition()),
+        };
+        if let Some(refusal) = refusal {
+            Answer::Refused(refusal).encode(reply);
+            return;
+        }
+        match *op {
+            PeerOp::Write(write) => {
+                let configuration = self.view.configuration(hash.partition());
+                self.handle_write(hash, &write, now)
+                    .encode_with(configuration, reply);
+            }
+            PeerOp::Apply(write) => self.take_in(hash, &write, now).encode(reply),
+            PeerOp::Offer(write) => self.take_offered(hash, &write, now).encode(reply),
+            PeerOp::Read { key, value } => self.handle_read(hash, key, value, now, reply),
+            PeerOp::Get { key } => self.handle_get(hash, key, now, reply),
+            PeerOp::Behind => {
+                self.handle_notice();
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::Propose(op) => self.handle_proposal(hash, &op, now).encode(reply),
+            PeerOp::Delta(op) => {
+                match (
+                    PeerOp::decode(op.body),
+                    self.restore_value(hash, &op.write, now),
+                ) {
+                    (Ok(op), Some(value)) => {
+                        self.handle_one(&op.with_value(&value), hash, budget, now, reply)
+                    }
+                    _ => Answer::Refused(Refusal::NoBase).encode(reply),
+                }
+            }
+            PeerOp::Prepare(op) => self.handle_prepare(hash, &op, now, reply),
+            PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
+            PeerOp::Accept {
+                configuration,
+                made_from,
+                write,
+            } => {
+                let answer = self.accept(hash, configuration, made_from, &write, now);
+                answer.encode(reply);
+                self.paxos.wake(hash);
+            }
+            PeerOp::Withdraw { ballot, .. } => {
+                self.take_withdrawal(hash, ballot);
+                let holding = self.replica.holds(hash.partition());
+                Answer::Stored { holding }.encode(reply);
+                self.paxos.wake(hash);
+            }
+            PeerOp::Touch { hashes } => {
+                self.handle_touch(hashes);
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),
+            PeerOp::Compare { span, digest } => {
+                self.handle_compare((span, digest), budget, now, reply)
+            }
+            PeerOp::Exchange(op) => self.handle_exchange(&op, budget, now, reply),
+            PeerOp::Fetch { partition, hashes } => {
+                self.handle_fetch(partition, hashes, budget, now, reply);
+            }
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The transport's side of a coordinator: hands out frames, and takes their answers.
+
+use super::Coordinator;
+use crate::clock::UnixMs;
+use crate::cluster::env::{Call, Lane, PeerAnswer};
+use crate::cluster::message::{self, Answer, PeerOp, Refusal};
+use crate::cluster::outbox::{Frame, Outbox};
+use crate::cluster::view::NodeIx;
+use crate::trace_context::Context;
+
+/// A frame in flight to a peer.
+#[derive(Clone, Copy, Debug)]
+pub struct Travelling<'a> {
+    /// The encoded frame.
+    pub bytes: &'a [u8],
+    /// How many operations it carries.
+    pub operations: usize,
+    /// Trace contexts of some of its operations.
+    pub contexts: &'a [Context],
+}
+
+impl Coordinator {
+    /// Frames and operations sent to peers so far.
+    pub fn sent(&self) -> (u64, u64) {
+        let outboxes = self
+            .peers
+            .links
+            .iter()
+            .flat_map(|link| [&link.data, &link.bulk]);
+        outboxes.fold((0, 0), |(frames, operations), outbox| {
+            (
+                frames + outbox.frames_sent,
+                operations + outbox.operations_sent,
+            )
+        })
+    }
+
+    /// Takes the outboxes to poll: they have nothing in flight and may have something to send.
+    pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
+        into.append(&mut self.peers.dirty);
+    }
+
+    /// The next frame for a peer, with its sequence number.
+    pub fn poll(&mut self, node: NodeIx, lane: Lane) -> Option<(u64, &[u8])> {
+        if !self.view.reachable(node) {
+            // `set_view` has already failed everything queued for this peer.
+            return None;
+        }
+        let now = self.steady.now();
+        let link = self.peers.links.get_mut(node.index())?;
+        let crosses_zones = link.crosses_zones;
+        let polled = match lane {
+            Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
+            Lane::Bulk => link.bulk.poll(now)?,
+        };
+        self.counters.peer_bytes_sent += polled.1.len() as u64;
+        if crosses_zones {
+            self.counters.peer_bytes_cross_zone += polled.1.len() as u64;
+        }
+        Some(polled)
+    }
+
+    /// The frame that [`Coordinator::poll`] returned last and that is not answered yet.
+    pub fn in_flight(&self, node: NodeIx, lane: Lane) -> Option<Travelling<'_>> {
+        let frame = self.outbox(node, lane)?.in_flight()?;
+        Some(Travelling {
+            bytes: frame.bytes(),
+            operations: frame.len(),
+            contexts: frame.contexts(),
+        })
+    }
+
+    /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.
+    pub fn retry_is_due(&self, node: NodeIx, lane: Lane) -> bool {
+        let retry_at = self.outbox(node, lane).and_then(Outbox::retry_at);
+        retry_at.is_some_and(|at| at <= self.steady.now())
+    }
+
+    fn outbox(&self, node: NodeIx, lane: Lane) -> Option<&Outbox<Call>> {
+        self.peers.links.get(node.index()).map(|link| match lane {
+            Lane::Data => &link.data,
+            Lane::Bulk => &link.bulk,
+        })
+    }
+
+    /// Handles a peer's response to a frame.
+    pub fn answered(
+        &mut self,
+        node: NodeIx,
+        lane: Lane,
+        sequence: u64,
+        answer: &[u8],
+        now: UnixMs,
+    ) {
+        self.take_answers(node, (lane, sequence), answer, false, now);
+    }
+
+    /// Like `answered`, for a frame resent after its connection broke. The peer may have accepted
+    /// the first copy and refused the second.
+    pub fn answered_again(
+        &mut self,
+        node: NodeIx,
+        lane: Lane,
+        sequence: u64,
+        answer: &[u8],
+        now: UnixMs,
+    ) {
+        self.take_answers(node, (lane, sequence), answer, true, now);
+    }
+
+    fn take_answers(
+        &mut self,
+        node: NodeIx,
+        (lane, sequence): (Lane, u64),
+        answer: &[u8],
+        was_repeated: bool,
+        now: UnixMs,
+    ) {
+        let Some(link) = self.peers.links.get_mut(node.index()) else {
+            return;
+        };
+        let Some(frame) = link.lane(lane).answered(sequence) else {
+            return;
+        };
+        let steady = self.steady.advance(now);
+        if lane == Lane::Data {
+            link.latency.ended(steady, self.peers.late_ms);
+        }
+        self.peers.dirty.push((node, lane));
+        self.counters.peer_bytes_received += answer.len() as u64;
+        if link.crosses_zones {
+            self.counters.peer_bytes_cross_zone += answer.len() as u64;
+        }
+        let (theirs, bodies) = message::answers(answer).ok().unzip();
+        let mut bodies = bodies.into_iter().flatten();
+        let agrees = theirs.is_some_and(|theirs| self.view.terms().agree(theirs));
+        for (call, op) in frame.operations() {
+            let body = bodies.next().and_then(Result::ok);
+            let answer = body.and_then(|body| Answer::decode(body).ok());
+            // Refusing a resent Accept proves nothing: the first copy may have been stored.
+            let may_be_done = |answer: &Answer<'_>| {
+                was_repeated
+                    && matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_))
+                    && !matches!(answer, Answer::Stored { .. })
+            };
+            match answer {
+                Some(answer) if may_be_done(&answer) => self.call_failed(node, *call, &op, now),
+                Some(Answer::Refused(Refusal::NoBase)) => {
+                    self.counters.deltas_refused += 1;
+                    if !self.push(node, lane, *call, &op) {
+                        self.call_failed(node, *call, &op, now);
+                    }
+                }
+                Some(answer) => {
+                    let peer = PeerAnswer {
+                        node,
+                        answer: &answer,
+                        agrees,
+                        configuration: body.and_then(Answer::configuration),
+                    };
+                    self.call_answered(*call, &op, &peer, now);
+                }
+                None => {
+                    self.counters.peer_malformed += 1;
+                    self.call_failed(node, *call, &op, now);
+                }
+            }
+        }
+        self.peers.links[node.index()].lane(lane).recycle(frame);
+        self.run_ready(now);
+    }
+
+    /// Handles a frame that could not be sent or timed out.
+    pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
+        let Some(link) = self.peers.links.get_mut(node.index()) else {
+            return;
+        };
+        let steady = self.steady.advance(now);
+        let frames = link.lane(lane).failed(sequence, steady, &mut self.rng);
+        if lane == Lane::Data && !frames.is_empty() {
+            link.latency.ended(steady, self.peers.late_ms);
+        }
+        self.counters.peer_failures += u64::from(!frames.is_empty());
+        for frame in &frames {
+            self.fail_frame(node, frame, now);
+        }
+        self.run_ready(now);
+        self.peers.dirty.push((node, lane));
+    }
+
+    pub(super) fn fail_frame(&mut self, node: NodeIx, frame: &Frame<Call>, now: UnixMs) {
+        for (call, op) in frame.operations() {
+            self.call_failed(node, *call, &op, now);
+        }
+    }
+}

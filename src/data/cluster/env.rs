@@ -1,0 +1,72 @@
+//! What every part of a coordinator gets as an argument: the view, the store, the outboxes and the
+//! operations that wait. The rules of replication are in the parts.
+
+mod best;
+mod config;
+mod counters;
+mod lagging;
+mod links;
+mod operations;
+mod targets;
+mod touches;
+
+use super::coordinator::Coordinator;
+use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use crate::hash::PartitionId;
+use crate::mutation::{Mutation, planted};
+
+pub use best::{Best, BestBody};
+pub use config::{ACK_WINDOW_MS, Config};
+pub use counters::Counters;
+pub use lagging::{DELAY_MS, NOTICES};
+pub use links::{Call, Lane, Link, PeerAnswer, Peers};
+pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
+pub use targets::Targets;
+
+/// Uniquely identifies a write to a key.
+pub type Stamp = (Version, Origin);
+
+impl Coordinator {
+    /// Applies the namespace's TTL rules to the expiry that a client requested.
+    #[inline]
+    pub(super) fn end_of(
+        &self,
+        key: &[u8],
+        expires_at: Option<UnixMs>,
+        now: UnixMs,
+    ) -> Option<UnixMs> {
+        if self.namespace_ttls.is_empty() {
+            return expires_at;
+        }
+        // 0 means no expiry, so an expiry in the past counts as 1 ms.
+        let asked_ms = expires_at.map_or(0, |at| at.0.saturating_sub(now.0).max(1));
+        match self.namespace_ttls.of(key, asked_ms) {
+            ttl_ms if ttl_ms == asked_ms => expires_at,
+            ttl_ms => Some(UnixMs(now.0.saturating_add(ttl_ms))),
+        }
+    }
+
+    pub(super) fn own_partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        let (core, cores) = (self.config.core, self.config.cores);
+        PartitionId::all().filter(move |partition| partition.core(cores) == core)
+    }
+
+    /// Whether a partition is this core's.
+    #[inline]
+    pub(super) fn is_here(&self, partition: PartitionId) -> bool {
+        partition.core(self.config.cores) == self.config.core
+    }
+
+    /// The retry deadline for an operation that starts now.
+    pub(super) fn patience(&self) -> SteadyMs {
+        self.steady.now().later(self.config.patience_ms)
+    }
+
+    /// Whether a write is too old to acknowledge: a co-owner's horizon may have passed it.
+    #[inline]
+    pub(super) fn is_late(&self, version: Version, now: UnixMs) -> bool {
+        version.later(self.config.ack_window_ms) < Version::at(now)
+            && self.view.has_floors()
+            && !planted(Mutation::AckLateWrites)
+    }
+}

@@ -1,0 +1,189 @@
+//! Plain reads and writes that wait for other owners, and the replies of all operations that waited.
+//!
+//! | module | job |
+//! |---|---|
+//! | `forward`, `reads` | reads served by one other owner, and by a quorum |
+//! | `writes` | plain writes |
+//! | `spread` | holds a write's reply until all prompt owners have it |
+//! | `leases` | reads that request a lease |
+
+mod forward;
+mod leases;
+mod reads;
+pub mod spread;
+pub mod writes;
+
+use std::collections::HashSet;
+
+use super::coordinator::Coordinator;
+use super::env::{Runner, found};
+use super::view::NodeIx;
+use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::commands::{LeaseAsk, Outcome};
+use crate::store::ValueView;
+use forward::{ForwardWork, Preference, peers_in_ring_order};
+use leases::LeaseWork;
+use reads::CollectWork;
+use spread::SpreadWork;
+use writes::WriteWork;
+
+/// One core's plain operations in progress.
+#[derive(Debug, Default)]
+pub struct Quorum {
+    /// By slot.
+    work: Vec<Work>,
+    /// By [`NodeIx`].
+    preferences: Vec<Preference>,
+    /// By [`NodeIx`]: the ballots of committed writes whose answer no operation waits for.
+    committed: Vec<HashSet<Version>>,
+}
+
+#[derive(Debug, Default)]
+enum Work {
+    /// The slot is free or another part's.
+    #[default]
+    Vacant,
+    Write(WriteWork),
+    Collect(CollectWork),
+    Forward(ForwardWork),
+    Lease(LeaseWork),
+    Spread(SpreadWork),
+    /// A read that has met a dispute, until [`Quorum::take_disputed`].
+    Disputed,
+}
+
+impl Quorum {
+    fn put(&mut self, slot: usize, work: Work) {
+        if self.work.len() <= slot {
+            self.work.resize_with(slot + 1, Work::default);
+        }
+        debug_assert!(!self.runs(slot), "a slot has one operation");
+        self.work[slot] = work;
+    }
+
+    /// Whether this part has work for a slot.
+    pub fn runs(&self, slot: usize) -> bool {
+        !matches!(self.work.get(slot), None | Some(Work::Vacant))
+    }
+
+    /// Whether a slot's write is committed, and only its reply waits.
+    #[inline]
+    pub fn is_spreading(&self, slot: usize) -> bool {
+        matches!(self.work[slot], Work::Spread(_))
+    }
+
+    /// Gives up a slot's read if it has met a dispute, which only a vote can decide.
+    #[inline]
+    pub fn take_disputed(&mut self, slot: usize) -> bool {
+        let is_disputed = matches!(self.work[slot], Work::Disputed);
+        if is_disputed {
+            self.work[slot] = Work::Vacant;
+        }
+        is_disputed
+    }
+
+    /// The owners that replies wait for, and since when.
+    pub fn awaited_owners(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
+        let spreads = self.work.iter().filter_map(|work| match work {
+            Work::Spread(work) => Some(work),
+            _ => None,
+        });
+        spreads.flat_map(|work| work.open_owners().map(|node| (node, work.since)))
+    }
+
+    /// The owners that were asked for a lease, and since when.
+    pub fn awaited_grantors(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
+        self.work.iter().filter_map(|work| match work {
+            Work::Lease(work) => Some((work.grantor, work.since)),
+            _ => None,
+        })
+    }
+}
+
+impl Coordinator {
+    /// Follows a new view, once its peers have their links.
+    pub(super) fn rank_peers(&mut self) {
+        let count = self.peers.links.len();
+        self.quorum.committed.resize_with(count, HashSet::new);
+        self.quorum
+            .preferences
+            .resize_with(count, Preference::default);
+        for (rank, ix) in peers_in_ring_order(&self.view).into_iter().enumerate() {
+            let is_near = self.view.is_near(ix);
+            self.quorum.preferences[ix.index()] = Preference { rank, is_near };
+        }
+    }
+
+    /// Restarts an operation after a roster change. Returns false if it needs no restart.
+    pub(super) fn restart_plain(&mut self, slot: usize, now: UnixMs) -> bool {
+        match self.quorum.work[slot] {
+            Work::Write(_) => self.send_write_again(slot, now),
+            Work::Collect(_) => self.collect_again(slot, now),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Lets an operation go on without the owners that have been left behind.
+    pub(super) fn pass_over_laggards(&mut self, slot: usize, now: UnixMs) {
+        match self.quorum.work[slot] {
+            Work::Spread(_) => self.check_spread(slot),
+            Work::Lease(_) => self.pass_over_grantor(slot, now),
+            _ => {}
+        }
+    }
+
+    fn wait(&mut self, place: (usize, usize), work: Work) {
+        let slot = self.operations.wait(place, Runner::Quorum);
+        self.quorum.put(slot, work);
+    }
+
+    /// Ends a slot's operation, unless it is a read that goes on to request a lease.
+    pub(super) fn finish(&mut self, slot: usize, outcome: Outcome<ValueView<'_>>) {
+        let may_ask = self.may_ask(slot);
+        if let Some(place) = self.release(slot) {
+            let now = self.steady.told();
+            let ask = self.operations.batches[place.0]
+                .as_mut()
+                .and_then(|held| held.finish(place.1, outcome, may_ask, now));
+            self.complete_or_ask_lease(place, ask);
+        }
+    }
+
+    /// Whether the operation may still request a lease.
+    fn may_ask(&self, slot: usize) -> bool {
+        !matches!(self.quorum.work.get(slot), Some(Work::Lease(_)))
+    }
+
+    fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
+        match ask {
+            None => self.operations.count_completed(place.0),
+            Some(ask) => self.ask_after_read(place, ask),
+        }
+    }
+
+    /// Like `finish`, reading the outcome from the local store.
+    fn finish_from_local(&mut self, slot: usize, now: UnixMs) {
+        let may_ask = self.may_ask(slot);
+        if let Some(place) = self.release(slot) {
+            let mut ask = None;
+            if let Some(held) = &mut self.operations.batches[place.0] {
+                let command = held.batch.command(place.1);
+                let outcome = found(self.local.get(command.hash, command.key, now));
+                ask = held.finish(place.1, outcome, may_ask, now);
+            }
+            self.complete_or_ask_lease(place, ask);
+        }
+    }
+
+    /// Drops a slot's work and frees it. Returns its operation's batch and index.
+    fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
+        if let Some(work) = self.quorum.work.get_mut(slot) {
+            if let Work::Collect(work) = work {
+                self.operations.collected_bytes -= work.best_bytes();
+            }
+            *work = Work::Vacant;
+        }
+        self.operations.release(slot)
+    }
+}

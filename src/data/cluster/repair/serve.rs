@@ -1,0 +1,278 @@
+//! Serves a peer's anti-entropy session. The work for one frame has a [`Budget`].
+
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::coordinator::Coordinator;
+use crate::cluster::local::LocalStore;
+use crate::cluster::message::{
+    Answer, Entries, Entry, ExchangeOp, Hashes, Items, PartitionDigests, Refusal, Takes, Verdict,
+    Verdicts, WriteOp, pack_verdicts, put_differs, put_hash,
+};
+use crate::cluster::replica::disputes::is_claim;
+use crate::cluster::replica::stored_write;
+use crate::hash::{KeyHash, PartitionId};
+use crate::store::{Digest, Span, StoredItem};
+
+/// Maximum size of the response to one frame. One operation may overshoot it.
+pub const REPLY_BYTES_MAX: usize = 8 << 20;
+/// Maximum keys scanned per frame. The first partition is scanned whatever its size.
+pub const SCANNED_KEYS_MAX: usize = 4 << 10;
+/// Maximum items in one anti-entropy response. The receiver applies them without yielding.
+pub const HANDED_ITEMS_MAX: usize = 1 << 10;
+/// Maximum item bytes in one anti-entropy response. One item may overshoot it.
+pub const HANDED_BYTES_MAX: usize = 512 << 10;
+
+/// The work still allowed for one frame.
+pub struct Budget {
+    reply_end: usize,
+    scanned_keys: usize,
+    handed_items: usize,
+    handed_bytes: usize,
+}
+
+impl Budget {
+    pub fn new(reply_start: usize) -> Self {
+        Self {
+            reply_end: reply_start + REPLY_BYTES_MAX,
+            scanned_keys: SCANNED_KEYS_MAX,
+            handed_items: HANDED_ITEMS_MAX,
+            handed_bytes: HANDED_BYTES_MAX,
+        }
+    }
+
+    pub fn admits_reply(&self, reply: &[u8]) -> bool {
+        reply.len() < self.reply_end
+    }
+
+    /// Whether `keys` more keys may be scanned. The first scan is always allowed.
+    pub fn admits_keys(&self, keys: usize) -> bool {
+        self.scanned_keys > keys.min(SCANNED_KEYS_MAX - 1)
+    }
+
+    fn charge_keys(&mut self, keys: usize) {
+        // Looking at a partition costs something even when it is empty.
+        self.scanned_keys = self.scanned_keys.saturating_sub(keys + 1);
+    }
+
+    pub fn admits_item(&self) -> bool {
+        self.handed_items > 0 && self.handed_bytes > 0
+    }
+
+    /// Appends an item to `handed`.
+    fn hand_over(&mut self, item: StoredItem<'_>, handed: &mut Vec<u8>) {
+        let before = handed.len();
+        stored_write(item).encode(handed);
+        self.handed_items = self.handed_items.saturating_sub(1);
+        self.handed_bytes = self.handed_bytes.saturating_sub(handed.len() - before);
+    }
+}
+
+impl Coordinator {
+    pub(in crate::cluster) fn handle_compare_many(
+        &self,
+        digests: PartitionDigests<'_>,
+        reply: &mut Vec<u8>,
+    ) {
+        let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
+            if self.refusal(partition).is_some() {
+                Verdict::Refused
+            } else if self.compared_digest(partition.into()) != digest {
+                Verdict::Differs
+            } else {
+                let holding = self.replica.holds(partition);
+                Verdict::Same { holding }
+            }
+        }));
+        let verdicts = Verdicts(&packed);
+        Answer::Compared { verdicts }.encode(reply);
+    }
+
+    pub(in crate::cluster) fn handle_compare(
+        &mut self,
+        (span, digest): (Span, Digest),
+        budget: &mut Budget,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        let holding = self.replica.holds(span.partition());
+        let floor = self.local.shard().floor(span.partition());
+        let is_same = self.compared_digest(span) == digest;
+        if is_same && span.is_whole() {
+            let floor = Version::ZERO;
+            return Answer::Same { holding, floor }.encode(reply);
+        }
+        budget.charge_keys(self.scan_cost(span));
+        if is_same {
+            Answer::Same { holding, floor }.encode(reply);
+        } else if self.is_large(span) {
+            Answer::Large { holding, floor }.encode(reply);
+        } else {
+            put_differs(reply, holding, floor, &self.leaf_digests(span, now));
+        }
+    }
+
+    pub(in crate::cluster) fn handle_exchange(
+        &mut self,
+        op: &ExchangeOp<'_>,
+        budget: &mut Budget,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        let partition = op.span.partition();
+        budget.charge_keys(self.scan_cost(op.span));
+        let (floor, holding) = (
+            self.local.shard().floor(partition),
+            self.replica.holds(partition),
+        );
+        if self.is_large(op.span) {
+            return Answer::Large { holding, floor }.encode(reply);
+        }
+        let their_floor = match op.takes {
+            Takes::Above(floor) if self.view.has_floors() => floor,
+            _ => Version::ZERO,
+        };
+        let mut theirs = Theirs::new(op.entries);
+        let (mut wanted, mut left, mut handed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut kept_back, mut denied_keys) = (0, Vec::new());
+        // A holder takes no doubts, so asking for them would never end.
+        let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
+        self.for_each_entry(op.span, op.leaves, now, |entry, item| {
+            let own = (entry.version, entry.origin);
+            // A sender that denies a claim must hear of it all the same, to record its doubt.
+            let hands_over = match theirs.take(entry.hash) {
+                Some(known) if known > own => {
+                    if wants(known.1) {
+                        put_hash(&mut wanted, entry.hash);
+                    }
+                    known.1 == Origin::DENIAL && is_claim(item, now)
+                }
+                Some(known) => known < own,
+                None if their_floor > Version::ZERO && entry.version <= their_floor => {
+                    if item.value().is_some() || is_claim(item, now) {
+                        denied_keys.push(item.key().to_vec());
+                    }
+                    is_claim(item, now)
+                }
+                None if op.takes == Takes::Newer && !item.is_kept() => {
+                    kept_back += 1;
+                    false
+                }
+                None => true,
+            };
+            match hands_over && op.takes != Takes::Nothing {
+                true if budget.admits_item() => budget.hand_over(item, &mut handed),
+                true => put_hash(&mut left, entry.hash),
+                false => {}
+            }
+        });
+        self.deny(&denied_keys, their_floor, now);
+        let mut denied = Vec::new();
+        let takes_new_keys = self.takes_new_keys();
+        for entry in theirs.untaken() {
+            if floor > Version::ZERO && entry.version <= floor {
+                put_hash(&mut denied, entry.hash);
+            } else if !takes_new_keys {
+                self.repair.leave_keys(1);
+            } else if wants(entry.origin) {
+                put_hash(&mut wanted, entry.hash);
+            }
+        }
+        let answer = Answer::Exchanged {
+            holding,
+            floor,
+            denied: Hashes(&denied),
+            wanted: Hashes(&wanted),
+            left: Hashes(&left),
+            kept_back,
+            items: Items(&handed),
+        };
+        answer.encode(reply);
+    }
+
+    pub(in crate::cluster) fn handle_fetch(
+        &self,
+        partition: PartitionId,
+        hashes: Hashes<'_>,
+        budget: &mut Budget,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        let mut handed = Vec::new();
+        let mut done = 0;
+        for hash in hashes.iter() {
+            if !budget.admits_item() {
+                break;
+            }
+            done += 1;
+            if hash.partition() == partition {
+                for item in self.with_hash(hash, now) {
+                    budget.hand_over(item, &mut handed);
+                }
+            }
+        }
+        let answer = Answer::Fetched {
+            holding: self.replica.holds(partition),
+            done,
+            items: Items(&handed),
+        };
+        answer.encode(reply);
+    }
+
+    /// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
+    /// items would refill each other forever.
+    fn takes_new_keys(&self) -> bool {
+        self.view.has_floors() || !self.local.shard().is_full()
+    }
+
+    /// Applies a write from anti-entropy.
+    pub(in crate::cluster) fn take_offered(
+        &mut self,
+        hash: KeyHash,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> Answer<'static> {
+        let shard = self.local.shard();
+        if !self.takes_new_keys()
+            && shard.resident(hash, write.key).is_none()
+            && !shard.can_keep(&write.for_store(hash))
+        {
+            self.repair.leave_keys(1);
+            return Answer::Refused(Refusal::Full);
+        }
+        self.doubt_if_denied(hash, write, now);
+        let answer = self.take_in_with(LocalStore::apply_copied, hash, write, now);
+        if matches!(answer, Answer::Stored { .. }) {
+            self.local.shard_mut().set_heat(hash, write.key, write.heat);
+        }
+        answer
+    }
+}
+
+/// The peer's entries in an exchange.
+struct Theirs {
+    /// Sorted by hash. The flag is set if we also have the key.
+    entries: Vec<(Entry, bool)>,
+}
+
+impl Theirs {
+    fn new(entries: Entries<'_>) -> Self {
+        let mut entries: Vec<_> = entries.iter().map(|entry| (entry, false)).collect();
+        entries.sort_unstable_by_key(|(entry, _)| entry.hash);
+        Self { entries }
+    }
+
+    /// Returns the peer's stamp for `hash` and marks the entry as matched.
+    fn take(&mut self, hash: KeyHash) -> Option<(Version, Origin)> {
+        let found = self
+            .entries
+            .binary_search_by_key(&hash, |(entry, _)| entry.hash);
+        let (entry, taken) = self.entries.get_mut(found.ok()?)?;
+        *taken = true;
+        Some((entry.version, entry.origin))
+    }
+
+    /// The entries that only the peer has.
+    fn untaken(&self) -> impl Iterator<Item = Entry> {
+        let untaken = self.entries.iter().filter(|(_, taken)| !taken);
+        untaken.map(|(entry, _)| *entry)
+    }
+}

@@ -1,0 +1,78 @@
+//! Which node's turn it is to change a key.
+//!
+//! The key's first owner keeps a *line* of the nodes that it has refused, and admits them in order.
+//! This is only for speed and fairness: refusing is always safe.
+
+use std::collections::{HashMap, VecDeque};
+
+use super::promises::TURN_MS;
+use crate::clock::{Origin, UnixMs};
+use crate::hash::KeyHash;
+
+/// A node that has not asked again within this time loses its place in a line.
+const PLACE_MS: u64 = TURN_MS / 2;
+/// Maximum contended keys per core. Beyond it, nodes compete for a key in no order.
+const CONTENDED_MAX: usize = 4096;
+
+/// One core's lines.
+#[derive(Debug, Default)]
+pub struct Lines {
+    contended: HashMap<KeyHash, Contention>,
+}
+
+/// A key that several nodes want to change.
+#[derive(Debug, Default)]
+struct Contention {
+    last_refusal: UnixMs,
+    /// Each node with the time when it last asked.
+    line: VecDeque<(Origin, UnixMs)>,
+}
+
+impl Lines {
+    /// Whether a change of the key was refused recently, by this core or to it.
+    pub fn is_contended(&self, hash: KeyHash) -> bool {
+        !self.contended.is_empty() && self.contended.contains_key(&hash)
+    }
+
+    /// Records a refusal. A `waiting` node joins the line, or keeps its place there.
+    pub fn note_refusal(&mut self, hash: KeyHash, waiting: Option<Origin>, now: UnixMs) {
+        if self.contended.len() >= CONTENDED_MAX && !self.is_contended(hash) {
+            return;
+        }
+        let contention = self.contended.entry(hash).or_default();
+        contention.last_refusal = now;
+        if let Some(node) = waiting {
+            match contention.line.iter_mut().find(|place| place.0 == node) {
+                Some(place) => place.1 = now,
+                None => contention.line.push_back((node, now)),
+            }
+        }
+    }
+
+    /// Whether no other node is ahead of this one in the key's line.
+    pub fn is_next(&self, hash: KeyHash, node: Origin, now: UnixMs) -> bool {
+        if !self.is_contended(hash) {
+            return true;
+        }
+        let mut line = self.contended[&hash].line.iter();
+        let next = line.find(|(other, asked)| *other == node || asked.0 + PLACE_MS > now.0);
+        next.is_none_or(|(other, _)| *other == node)
+    }
+
+    pub fn leave_line(&mut self, hash: KeyHash, node: Origin) {
+        if !self.contended.is_empty()
+            && let Some(contention) = self.contended.get_mut(&hash)
+        {
+            contention.line.retain(|(other, _)| *other != node);
+        }
+    }
+
+    /// Forgets the contention that has ended.
+    pub fn tick(&mut self, now: UnixMs) {
+        self.contended.retain(|_, contention| {
+            let is_recent = |time: UnixMs| time.0.abs_diff(now.0) < TURN_MS;
+            contention.line.retain(|(_, asked)| is_recent(*asked));
+            is_recent(contention.last_refusal)
+        });
+    }
+}
