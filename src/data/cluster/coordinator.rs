@@ -63,7 +63,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::activity::{Activities, Activity};
-use super::env::{Call, Link, Operations, Peers};
+use super::env::{Call, Env, Link, Operations, Peers};
 use super::hints::Hints;
 use super::leases::Leases;
 use super::local::LocalStore;
@@ -101,19 +101,7 @@ const STEADY_STEP_MS_MAX: u64 = 1_000;
 /// See the module's comment.
 #[derive(Debug)]
 pub struct Coordinator {
-    pub(super) config: Config,
-    pub(super) view: Arc<View>,
-    pub(super) local: LocalStore,
-    /// TTL rules for client writes.
-    pub(super) namespace_ttls: NamespaceTtls,
-    /// Whether a lock that cannot be kept from eviction is refused instead of stored.
-    pub(super) refuses_unkept_locks: bool,
-    pub(super) operations: Operations,
-    pub(super) peers: Peers,
-    pub(super) steady: SteadyClock,
-    pub(super) rng: Rng,
-    pub(super) counters: Counters,
-    pub(super) activities: Activities,
+    pub(super) env: Env,
     pub(super) replica: Replica,
     pub(super) repair: Repair,
     pub(super) quorum: Quorum,
@@ -133,17 +121,19 @@ impl Coordinator {
             paxos: Paxos::default(),
             snapshots: Snapshots::default(),
             copies: Copies::new(config.copies_bytes_max),
-            view: Arc::clone(&view),
-            local,
-            namespace_ttls: NamespaceTtls::default(),
-            refuses_unkept_locks: false,
-            operations: Operations::default(),
-            peers: Peers::new(config.hints),
-            steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
-            rng: Rng::new(seed),
-            counters: Counters::default(),
-            activities: Activities::default(),
-            config,
+            env: Env {
+                view: Arc::clone(&view),
+                local,
+                namespace_ttls: NamespaceTtls::default(),
+                refuses_unkept_locks: false,
+                operations: Operations::default(),
+                peers: Peers::new(config.hints),
+                steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
+                rng: Rng::new(seed),
+                counters: Counters::default(),
+                activities: Activities::default(),
+                config,
+            },
         };
         coordinator.set_view(view, now);
         coordinator
@@ -152,23 +142,23 @@ impl Coordinator {
     /// The fixed settings.
     #[inline]
     pub fn config(&self) -> &Config {
-        &self.config
+        &self.env.config
     }
 
     /// This core's items.
     pub fn local(&self) -> &LocalStore {
-        &self.local
+        &self.env.local
     }
 
     /// This core's items, for housekeeping.
     pub fn local_mut(&mut self) -> &mut LocalStore {
-        &mut self.local
+        &mut self.env.local
     }
 
     /// The cluster as this core knows it.
     #[inline]
     pub fn view(&self) -> &View {
-        &self.view
+        &self.env.view
     }
 
     /// This core's copies of other cores' items.
@@ -178,12 +168,12 @@ impl Coordinator {
 
     /// The cumulative counters.
     pub fn counters(&self) -> &Counters {
-        &self.counters
+        &self.env.counters
     }
 
     /// The hints this core keeps.
     pub fn hints(&self) -> &Hints {
-        &self.peers.hints
+        &self.env.peers.hints
     }
 
     /// This core's anti-entropy and bootstrap state.
@@ -213,32 +203,32 @@ impl Coordinator {
 
     /// This core's leases and waiting readers.
     pub fn leases(&self) -> &Leases {
-        self.local.leases()
+        self.env.local.leases()
     }
 
     /// Mutable access, to queue or wake readers.
     pub fn leases_mut(&mut self) -> &mut Leases {
-        self.local.leases_mut()
+        self.env.local.leases_mut()
     }
 
     /// The shard's statistics.
     pub fn stats(&self) -> &ShardStats {
-        self.local.shard().stats()
+        self.env.local.shard().stats()
     }
 
     /// Counts the work this core still owes live peers: hints, pending client operations and, while
     /// this node drains, partitions not yet handed over.
     pub fn unsent(&self) -> usize {
-        let nodes = self.view.nodes();
+        let nodes = self.env.view.nodes();
         let hints = nodes
             .filter(|(_, node)| node.state == State::Alive)
-            .map(|(ix, _)| self.peers.hints.len_for(ix));
-        let me = self.view.node(self.view.me());
+            .map(|(ix, _)| self.env.peers.hints.len_for(ix));
+        let me = self.env.view.node(self.env.view.me());
         let offers = match me.is_some_and(|node| node.draining) {
             true => {
-                let shard = self.local.shard();
+                let shard = self.env.local.shard();
                 let is_empty = |partition| shard.stored_len(partition) == 0;
-                self.replica.retired().unoffered(&self.view, is_empty)
+                self.replica.retired().unoffered(&self.env.view, is_empty)
             }
             false => 0,
         };
@@ -247,12 +237,12 @@ impl Coordinator {
 
     /// Sets the TTL rules for future client writes.
     pub fn set_namespace_ttls(&mut self, namespace_ttls: NamespaceTtls) {
-        self.namespace_ttls = namespace_ttls;
+        self.env.namespace_ttls = namespace_ttls;
     }
 
     /// Sets whether a lock that cannot be kept from eviction is refused instead of stored.
     pub fn set_refuses_unkept_locks(&mut self, refuses: bool) {
-        self.refuses_unkept_locks = refuses;
+        self.env.refuses_unkept_locks = refuses;
     }
 
     /// Streams this core's snapshot to `write`.
@@ -285,34 +275,36 @@ impl Coordinator {
 
     /// Switches to a new view.
     pub fn set_view(&mut self, view: Arc<View>, now: UnixMs) {
-        self.steady.advance(now);
+        self.env.steady.advance(now);
         // Under the new view, this core may no longer serve the same keys alone.
-        self.local.shard_mut().revoke_permits();
-        let old = std::mem::replace(&mut self.view, view);
-        if self.view.differs_only_in_marks(&old) {
+        self.env.local.shard_mut().revoke_permits();
+        let old = std::mem::replace(&mut self.env.view, view);
+        if self.env.view.differs_only_in_marks(&old) {
             // Each invalidation makes a view. It must not cost a look at every partition.
             return self.follow_clearing(now);
         }
-        self.local.set_number(self.view.number());
-        let shard = self.local.shard_mut();
-        shard.enable_floors(self.view.has_floors());
-        shard.share_hits(self.view.has_floors() && self.view.joined() && !self.view.solo());
+        self.env.local.set_number(self.env.view.number());
+        let shard = self.env.local.shard_mut();
+        shard.enable_floors(self.env.view.has_floors());
+        shard.share_hits(
+            self.env.view.has_floors() && self.env.view.joined() && !self.env.view.solo(),
+        );
         self.follow_clearing(now);
-        if self.view.joined() && !old.joined() {
+        if self.env.view.joined() && !old.joined() {
             self.complete_restore(now);
         }
-        let view = Arc::clone(&self.view);
+        let view = Arc::clone(&self.env.view);
         let count = view.nodes().map(|(ix, _)| ix.index() + 1).max();
-        self.peers.links.resize_with(
-            self.peers.links.len().max(count.unwrap_or(0)),
+        self.env.peers.links.resize_with(
+            self.env.peers.links.len().max(count.unwrap_or(0)),
             Link::default,
         );
         self.rank_peers();
-        for index in 0..self.peers.links.len() {
+        for index in 0..self.env.peers.links.len() {
             let ix = NodeIx(index as u16);
-            self.peers.links[index].crosses_zones = view.is_far(ix);
+            self.env.peers.links[index].crosses_zones = view.is_far(ix);
             if !view.reachable(ix) {
-                let link = &mut self.peers.links[index];
+                let link = &mut self.env.peers.links[index];
                 for frame in link.data.give_up().into_iter().chain(link.bulk.give_up()) {
                     self.fail_frame(ix, &frame, now);
                 }
@@ -321,10 +313,10 @@ impl Coordinator {
                 let is = view.node(ix);
                 if is.map(|node| node.incarnation) != was.map(|node| node.incarnation) {
                     for lane in Lane::ALL {
-                        self.peers.links[index]
+                        self.env.peers.links[index]
                             .lane(lane)
-                            .retry_now(self.steady.now());
-                        self.peers.dirty.push((ix, lane));
+                            .retry_now(self.env.steady.now());
+                        self.env.peers.dirty.push((ix, lane));
                     }
                 }
                 if is.map(|node| node.process) != was.map(|node| node.process) {
@@ -335,7 +327,7 @@ impl Coordinator {
                 }
             }
             if !view.node(ix).is_some_and(|node| node.placed) {
-                self.peers.hints.forget_node(ix);
+                self.env.peers.hints.forget_node(ix);
             }
         }
         self.sync_view_changed(&old);
@@ -347,21 +339,21 @@ impl Coordinator {
 
     /// Takes the background activities recorded since the last call.
     pub fn take_activities(&mut self) -> Vec<Activity> {
-        self.activities.take()
+        self.env.activities.take()
     }
 
     /// Applies the view's clears and marks to the local store.
     fn follow_clearing(&mut self, now: UnixMs) {
-        let cleared = self.view.cleared();
+        let cleared = self.env.view.cleared();
         if cleared > Version::ZERO {
-            self.local.clear(cleared, now);
+            self.env.local.clear(cleared, now);
         }
-        self.local.follow_marks(self.view.marks(), now);
+        self.env.local.follow_marks(self.env.view.marks(), now);
     }
 
     /// Updates the clock after a long gap since [`Coordinator::tick`].
     pub fn catch_up(&mut self, now: UnixMs) {
-        self.steady.advance(now);
+        self.env.steady.advance(now);
     }
 
     /// Advances the changes that an event has made ready. Every event ends with it.
@@ -373,16 +365,16 @@ impl Coordinator {
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
     /// [`Coordinator::quiet_ms`], but at least once a second.
     pub fn tick(&mut self, now: UnixMs) {
-        self.steady.advance(now);
-        self.local.shard_mut().clear_step(CLEAR_STEPS, now);
+        self.env.steady.advance(now);
+        self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
         self.tick_hints(now);
-        self.tick_touches();
+        self.env.tick_touches();
         self.sync_tick(now);
         while let Some((key, disputed)) = self.next_dispute(now) {
             self.settle(&key, disputed);
         }
         self.forget_promises(FORGET_STEPS, now);
-        self.local.leases_mut().tick(now);
+        self.env.local.leases_mut().tick(now);
         self.hedge();
         self.expire_notice();
         self.leave_laggards(now);
@@ -396,15 +388,16 @@ impl Coordinator {
     /// view arrives first. `None` while anything is in progress.
     pub fn quiet_ms(&self, now: UnixMs) -> Option<u64> {
         let is_still = |outbox: &Outbox<Call>| outbox.is_up() && outbox.is_idle();
-        let links = self.peers.links.iter().enumerate();
-        let mut links = links.filter(|(index, _)| self.view.node(NodeIx(*index as u16)).is_some());
-        let shard = self.local.shard();
-        let is_quiet = self.operations.is_empty()
+        let links = self.env.peers.links.iter().enumerate();
+        let mut links =
+            links.filter(|(index, _)| self.env.view.node(NodeIx(*index as u16)).is_some());
+        let shard = self.env.local.shard();
+        let is_quiet = self.env.operations.is_empty()
             && !self.replica.has_disputes()
             && !shard.has_hits()
-            && !self.local.leases().is_awaited()
-            && self.peers.hints.is_empty()
-            && self.activities.is_empty()
+            && !self.env.local.leases().is_awaited()
+            && self.env.peers.hints.is_empty()
+            && self.env.activities.is_empty()
             && !shard.is_clearing(now)
             && links.all(|(_, link)| {
                 is_still(&link.data)

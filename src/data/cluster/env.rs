@@ -10,10 +10,16 @@ mod operations;
 mod targets;
 mod touches;
 
-use super::coordinator::Coordinator;
-use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use std::sync::Arc;
+
+use super::activity::Activities;
+use super::local::LocalStore;
+use super::rng::Rng;
+use super::view::View;
+use crate::clock::{Origin, SteadyClock, SteadyMs, UnixMs, Version};
 use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
+use crate::namespace::NamespaceTtls;
 
 pub use best::{Best, BestBody};
 pub use config::{ACK_WINDOW_MS, Config};
@@ -26,15 +32,28 @@ pub use targets::Targets;
 /// Uniquely identifies a write to a key.
 pub type Stamp = (Version, Origin);
 
-impl Coordinator {
+/// The surroundings of one core's parts.
+#[derive(Debug)]
+pub struct Env {
+    pub config: Config,
+    pub view: Arc<View>,
+    pub local: LocalStore,
+    /// TTL rules for client writes.
+    pub namespace_ttls: NamespaceTtls,
+    /// Whether a lock that cannot be kept from eviction is refused instead of stored.
+    pub refuses_unkept_locks: bool,
+    pub operations: Operations,
+    pub peers: Peers,
+    pub steady: SteadyClock,
+    pub rng: Rng,
+    pub counters: Counters,
+    pub activities: Activities,
+}
+
+impl Env {
     /// Applies the namespace's TTL rules to the expiry that a client requested.
     #[inline]
-    pub(super) fn end_of(
-        &self,
-        key: &[u8],
-        expires_at: Option<UnixMs>,
-        now: UnixMs,
-    ) -> Option<UnixMs> {
+    pub fn end_of(&self, key: &[u8], expires_at: Option<UnixMs>, now: UnixMs) -> Option<UnixMs> {
         if self.namespace_ttls.is_empty() {
             return expires_at;
         }
@@ -46,25 +65,25 @@ impl Coordinator {
         }
     }
 
-    pub(super) fn own_partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
+    pub fn own_partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
         let (core, cores) = (self.config.core, self.config.cores);
         PartitionId::all().filter(move |partition| partition.core(cores) == core)
     }
 
     /// Whether a partition is this core's.
     #[inline]
-    pub(super) fn is_here(&self, partition: PartitionId) -> bool {
+    pub fn is_here(&self, partition: PartitionId) -> bool {
         partition.core(self.config.cores) == self.config.core
     }
 
     /// The retry deadline for an operation that starts now.
-    pub(super) fn patience(&self) -> SteadyMs {
+    pub fn patience(&self) -> SteadyMs {
         self.steady.now().later(self.config.patience_ms)
     }
 
     /// Whether a write is too old to acknowledge: a co-owner's horizon may have passed it.
     #[inline]
-    pub(super) fn is_late(&self, version: Version, now: UnixMs) -> bool {
+    pub fn is_late(&self, version: Version, now: UnixMs) -> bool {
         version.later(self.config.ack_window_ms) < Version::at(now)
             && self.view.has_floors()
             && !planted(Mutation::AckLateWrites)

@@ -108,24 +108,24 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         // A value derived from a stale value is also stale.
-        let shard = self.local.shard_mut();
+        let shard = self.env.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.view, partition);
+        let targets = Targets::of(&self.env.view, partition);
         let reads = command.action.reads();
-        if targets.as_slice() == [self.view.me()] && self.replica.holds(partition) {
+        if targets.as_slice() == [self.env.view.me()] && self.replica.holds(partition) {
             return Some(match reads {
-                true => found(self.local.get(command.hash, command.key, now)),
+                true => found(self.env.local.get(command.hash, command.key, now)),
                 false => self.change_alone(command, now),
             });
         }
-        let in_reach = self.in_reach(&targets);
+        let in_reach = self.env.in_reach(&targets);
         if !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
-            self.counters.changes_refused += 1;
+            self.env.counters.changes_refused += 1;
             return Some(targets.shortage(Consistency::Quorum, 0, 0));
         }
-        self.touch_before_write();
-        let slot = self.operations.wait(place, Runner::Paxos);
+        self.env.touch_before_write();
+        let slot = self.env.operations.wait(place, Runner::Paxos);
         self.new_change(slot, command.hash, &targets).queued = !reads;
         match reads {
             true => self.paxos.queues.ready.push(slot),
@@ -136,12 +136,12 @@ impl Coordinator {
 
     /// Takes over a plain read that has met a dispute, and makes it linearizable.
     pub(super) fn read_by_vote(&mut self, slot: usize) {
-        let (batch, index) = self.operations.place(slot);
-        if let Some(held) = &self.operations.batches[batch] {
+        let (batch, index) = self.env.operations.place(slot);
+        if let Some(held) = &self.env.operations.batches[batch] {
             let hash = held.batch.command(index).hash;
-            self.operations.renew_call(slot);
-            self.operations.hand_to(slot, Runner::Paxos);
-            self.new_change(slot, hash, &Targets::of(&self.view, hash.partition()));
+            self.env.operations.renew_call(slot);
+            self.env.operations.hand_to(slot, Runner::Paxos);
+            self.new_change(slot, hash, &Targets::of(&self.env.view, hash.partition()));
             self.paxos.queues.ready.push(slot);
         }
     }
@@ -151,23 +151,24 @@ impl Coordinator {
         let command = Command::new(key, Action::Get, Consistency::Linearizable);
         let hash = command.hash;
         let mut changes = self.paxos.changes.iter().flatten();
-        if self.view.fenced() || changes.any(|work| work.settles.is_some() && work.hash == hash) {
+        if self.env.view.fenced() || changes.any(|work| work.settles.is_some() && work.hash == hash)
+        {
             return;
         }
-        self.counters.disputes += 1;
-        let mut fanout = Fanout::new(self.config.cores);
-        fanout.add(self.config.core, command);
+        self.env.counters.disputes += 1;
+        let mut fanout = Fanout::new(self.env.config.cores);
+        fanout.add(self.env.config.core, command);
         let Some(batch) = fanout.take(0) else {
             return;
         };
-        let place = (self.operations.batch_slot(), 0);
-        self.operations.batches[place.0] = Some(HeldBatch {
+        let place = (self.env.operations.batch_slot(), 0);
+        self.env.operations.batches[place.0] = Some(HeldBatch {
             batch,
             reply_to: None,
             open: 1,
         });
-        let slot = self.operations.wait(place, Runner::Paxos);
-        let targets = Targets::of(&self.view, hash.partition());
+        let slot = self.env.operations.wait(place, Runner::Paxos);
+        let targets = Targets::of(&self.env.view, hash.partition());
         self.new_change(slot, hash, &targets).settles = Some(disputed);
         self.paxos.queues.ready.push(slot);
     }
@@ -179,7 +180,7 @@ impl Coordinator {
         }
         let mut work = self.paxos.spare.pop().unwrap_or_default();
         (work.slot, work.hash, work.targets) = (slot, hash, *targets);
-        work.patience = self.patience();
+        work.patience = self.env.patience();
         self.paxos.changes[slot].insert(work)
     }
 
@@ -196,7 +197,7 @@ impl Coordinator {
         let Some(mut work) = self.paxos.changes[slot].take() else {
             return;
         };
-        self.operations.collected_bytes -= work.newest_bytes();
+        self.env.operations.collected_bytes -= work.newest_bytes();
         if work.queued {
             debug_assert!(
                 self.paxos.queues.is_first(work.hash, slot),
@@ -228,19 +229,19 @@ impl Coordinator {
         let Some(mut work) = self.paxos.changes[slot].take() else {
             return;
         };
-        let (batch, index) = self.operations.place(slot);
+        let (batch, index) = self.env.operations.place(slot);
         // Take the batch out, so that its commands can be read while the rounds send.
-        let held = self.operations.batches[batch].take();
+        let held = self.env.operations.batches[batch].take();
         let step = held.as_ref().map_or(Step::Wait, |HeldBatch { batch, .. }| {
-            self.operations.context = batch.context(index);
+            self.env.operations.context = batch.context(index);
             let request = Request {
                 command: batch.command(index),
                 batch,
             };
             self.run_rounds(&request, &mut work, now)
         });
-        self.operations.context = None;
-        self.operations.batches[batch] = held;
+        self.env.operations.context = None;
+        self.env.operations.batches[batch] = held;
         let work = self.paxos.changes[slot].insert(work);
         match step {
             Step::Wait | Step::Ask(_) => {}
@@ -249,10 +250,10 @@ impl Coordinator {
                 if work.queued {
                     self.paxos.queues.pause(work.hash);
                 }
-                self.operations.wait_for_rosters(slot);
+                self.env.operations.wait_for_rosters(slot);
             }
             Step::Found => {
-                self.operations.collected_bytes -= work.newest_bytes();
+                self.env.operations.collected_bytes -= work.newest_bytes();
                 let newest = work.newest.take();
                 self.drop_change(slot);
                 match newest {
@@ -304,8 +305,8 @@ impl Coordinator {
             }
             self.count_change(&outcome);
             self.drop_change(follower);
-            if let Some((batch, index)) = self.operations.release(follower)
-                && let Some(held) = &mut self.operations.batches[batch]
+            if let Some((batch, index)) = self.env.operations.release(follower)
+                && let Some(held) = &mut self.env.operations.batches[batch]
             {
                 held.batch.finish(index, outcome);
                 batches.push(batch);
@@ -316,7 +317,7 @@ impl Coordinator {
 
     fn complete_followers(&mut self, slot: usize) {
         for batch in self.finish_followers(slot) {
-            self.operations.count_completed(batch);
+            self.env.operations.count_completed(batch);
         }
     }
 
@@ -337,13 +338,13 @@ impl Coordinator {
     fn count_change(&mut self, outcome: &Outcome<ValueView<'static>>) {
         let counter = match outcome {
             Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
-                &mut self.counters.changes_unmet
+                &mut self.env.counters.changes_unmet
             }
-            Outcome::Unknown => &mut self.counters.changes_unknown,
+            Outcome::Unknown => &mut self.env.counters.changes_unknown,
             Outcome::TooFewOwners { .. } | Outcome::NoRoomForLock => {
-                &mut self.counters.changes_refused
+                &mut self.env.counters.changes_refused
             }
-            _ => &mut self.counters.changes,
+            _ => &mut self.env.counters.changes,
         };
         *counter += 1;
     }
@@ -351,7 +352,7 @@ impl Coordinator {
     /// Takes another look at a change that waits for an owner which has turned slow.
     pub(super) fn review_change(&mut self, slot: usize) {
         if let Some(work) = &self.paxos.changes[slot]
-            && self.slow_among(&work.targets, work.open) != 0
+            && self.env.slow_among(&work.targets, work.open) != 0
             && work.round != Round::Start
         {
             self.paxos.queues.ready.push(slot);

@@ -103,13 +103,13 @@ impl Quorum {
 impl Coordinator {
     /// Follows a new view, once its peers have their links.
     pub(super) fn rank_peers(&mut self) {
-        let count = self.peers.links.len();
+        let count = self.env.peers.links.len();
         self.quorum.committed.resize_with(count, HashSet::new);
         self.quorum
             .preferences
             .resize_with(count, Preference::default);
-        for (rank, ix) in peers_in_ring_order(&self.view).into_iter().enumerate() {
-            let is_near = self.view.is_near(ix);
+        for (rank, ix) in peers_in_ring_order(&self.env.view).into_iter().enumerate() {
+            let is_near = self.env.view.is_near(ix);
             self.quorum.preferences[ix.index()] = Preference { rank, is_near };
         }
     }
@@ -134,7 +134,7 @@ impl Coordinator {
     }
 
     fn wait(&mut self, place: (usize, usize), work: Work) {
-        let slot = self.operations.wait(place, Runner::Quorum);
+        let slot = self.env.operations.wait(place, Runner::Quorum);
         self.quorum.put(slot, work);
     }
 
@@ -142,8 +142,8 @@ impl Coordinator {
     pub(super) fn finish(&mut self, slot: usize, outcome: Outcome<ValueView<'_>>) {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(slot) {
-            let now = self.steady.told();
-            let ask = self.operations.batches[place.0]
+            let now = self.env.steady.told();
+            let ask = self.env.operations.batches[place.0]
                 .as_mut()
                 .and_then(|held| held.finish(place.1, outcome, may_ask, now));
             self.complete_or_ask_lease(place, ask);
@@ -157,7 +157,7 @@ impl Coordinator {
 
     fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
         match ask {
-            None => self.operations.count_completed(place.0),
+            None => self.env.operations.count_completed(place.0),
             Some(ask) => self.ask_after_read(place, ask),
         }
     }
@@ -167,9 +167,9 @@ impl Coordinator {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(slot) {
             let mut ask = None;
-            if let Some(held) = &mut self.operations.batches[place.0] {
+            if let Some(held) = &mut self.env.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
-                let outcome = found(self.local.get(command.hash, command.key, now));
+                let outcome = found(self.env.local.get(command.hash, command.key, now));
                 ask = held.finish(place.1, outcome, may_ask, now);
             }
             self.complete_or_ask_lease(place, ask);
@@ -180,10 +180,10 @@ impl Coordinator {
     fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
         if let Some(work) = self.quorum.work.get_mut(slot) {
             if let Work::Collect(work) = work {
-                self.operations.collected_bytes -= work.best_bytes();
+                self.env.operations.collected_bytes -= work.best_bytes();
             }
             *work = Work::Vacant;
         }
-        self.operations.release(slot)
+        self.env.operations.release(slot)
     }
 }

@@ -394,7 +394,7 @@ impl Coordinator {
     fn void_progress(&mut self, all: bool) {
         for partition in PartitionId::all() {
             if let Some(missing) = &mut self.repair.missing[partition.index()]
-                && (all || self.replica.holds(partition) || !self.view.owns(partition))
+                && (all || self.replica.holds(partition) || !self.env.view.owns(partition))
             {
                 missing.in_step_with.clear();
             }
@@ -406,23 +406,23 @@ impl Coordinator {
     }
 
     pub(super) fn sync_view_changed(&mut self, old: &View) {
-        let now = self.steady.now();
-        let view = Arc::clone(&self.view);
+        let now = self.env.steady.now();
+        let view = Arc::clone(&self.env.view);
         let me = view.me();
         // This node missed a rebalance, or merged into a separately founded cluster.
         let jumped = old.joined() && !view.rosters().writes_to(old.rosters().reading);
         let recopies = view.companions() != old.companions();
         let missing_before = self.repair.missing_count;
         let retired_before = self.replica.retired().len();
-        for partition in self.own_partitions() {
+        for partition in self.env.own_partitions() {
             if jumped {
-                self.local.shard_mut().reset_floor(partition);
+                self.env.local.shard_mut().reset_floor(partition);
             }
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
                 self.repair.forget_missing(partition);
                 // A snapshot may have restored partitions that now have other owners.
-                let returns = !old.joined() && self.local.shard().stored_len(partition) > 0;
+                let returns = !old.joined() && self.env.local.shard().stored_len(partition) > 0;
                 if took || view.joined() && returns {
                     // Nodes with an older view still write here.
                     self.replica.retired_mut().add(partition, now);
@@ -443,7 +443,8 @@ impl Coordinator {
                 self.repair.compare_anew(partition, now);
             }
         }
-        self.own_partitions()
+        self.env
+            .own_partitions()
             .for_each(|partition| self.follow_holding(partition));
         if view.rosters() != old.rosters() || !view.has_same_processes(old) {
             // A write may have moved from an owner not yet asked to one that was.
@@ -459,12 +460,13 @@ impl Coordinator {
             || recopies && self.repair.missing_count > 0
             || self.replica.retired().len() > retired_before;
         if is_busy {
-            for index in 0..self.peers.links.len() {
+            for index in 0..self.env.peers.links.len() {
                 self.repair.hurry(NodeIx(index as u16));
             }
         }
         if self.repair.missing_count > 0 {
-            self.own_partitions()
+            self.env
+                .own_partitions()
                 .for_each(|partition| self.hold_if_in_step(partition));
         }
         debug_assert_eq!(
@@ -479,7 +481,7 @@ impl Coordinator {
     }
 
     pub(super) fn sync_tick(&mut self, now: UnixMs) {
-        if self.view.solo() || !self.view.joined() {
+        if self.env.view.solo() || !self.env.view.joined() {
             return;
         }
         if self.repair.missing_count > 0 {
@@ -488,14 +490,14 @@ impl Coordinator {
         self.drop_retired();
         self.time_copying();
         self.give_credit(now);
-        for index in 0..self.peers.links.len() {
+        for index in 0..self.env.peers.links.len() {
             let node = NodeIx(index as u16);
-            let due = self.steady.now();
+            let due = self.env.steady.now();
             let session = self.repair.session(node);
-            if node != self.view.me()
+            if node != self.env.view.me()
                 && !session.active
                 && session.due <= due
-                && self.view.reachable(node)
+                && self.env.view.reachable(node)
             {
                 self.start_session(node, now);
             }
@@ -507,7 +509,7 @@ impl Coordinator {
 
     /// Milliseconds until the next session; `None` while work is pending.
     pub(super) fn sync_quiet_ms(&self, now: UnixMs) -> Option<u64> {
-        if self.view.solo() || !self.view.joined() {
+        if self.env.view.solo() || !self.env.view.joined() {
             return Some(u64::MAX);
         }
         let is_quiet = self.repair.missing_count == 0
@@ -515,9 +517,9 @@ impl Coordinator {
             && self.replica.retired().is_empty()
             && !self.repair.is_throttled();
         let mut next = u64::MAX;
-        for index in 0..self.peers.links.len() {
+        for index in 0..self.env.peers.links.len() {
             let node = NodeIx(index as u16);
-            if node == self.view.me() || !self.view.reachable(node) {
+            if node == self.env.view.me() || !self.env.view.reachable(node) {
                 continue;
             }
             let session = self
@@ -525,24 +527,24 @@ impl Coordinator {
                 .sessions
                 .get(index)
                 .filter(|session| !session.active)?;
-            next = next.min(session.due.since(self.steady.now()));
+            next = next.min(session.due.since(self.env.steady.now()));
         }
-        let unnoticed_ms = now.0.saturating_sub(self.steady.told().0);
+        let unnoticed_ms = now.0.saturating_sub(self.env.steady.told().0);
         is_quiet.then_some(next.saturating_sub(unnoticed_ms))
     }
 
     /// Whether copying has made no progress for `bootstrap_timeout_ms`.
     pub(super) fn is_copy_stuck(&self) -> bool {
-        let now = self.steady.now();
+        let now = self.env.steady.now();
         let since = self
             .repair
             .copying_since
             .map(|since| since.max(self.repair.progressed));
-        since.is_some_and(|since| now.since(since) >= self.config.bootstrap_timeout_ms)
+        since.is_some_and(|since| now.since(since) >= self.env.config.bootstrap_timeout_ms)
     }
 
     fn time_copying(&mut self) {
-        let now = self.steady.now();
+        let now = self.env.steady.now();
         match (self.repair.missing_count, self.repair.copying_since) {
             (0, Some(since)) => {
                 let took_ms = now.since(since);
@@ -551,7 +553,7 @@ impl Coordinator {
                 if !std::mem::replace(&mut self.repair.bootstrapped, true) {
                     let counters = &self.repair.counters;
                     let (keys, bytes) = (counters.keys_copied, counters.bytes_copied);
-                    self.activities.add(Activity {
+                    self.env.activities.add(Activity {
                         node: None,
                         took_ms,
                         failed: counters.bootstrap_timeouts > 0,
@@ -566,15 +568,15 @@ impl Coordinator {
 
     /// Adds transfer credit for the time since the last call, and resumes throttled sessions.
     fn give_credit(&mut self, now: UnixMs) {
-        let steady = self.steady.now();
-        let rate = i64::try_from(self.config.transfer_rate).unwrap_or(i64::MAX);
+        let steady = self.env.steady.now();
+        let rate = i64::try_from(self.env.config.transfer_rate).unwrap_or(i64::MAX);
         let passed = i64::try_from(steady.since(self.repair.credited)).unwrap_or(i64::MAX);
         let due = rate.saturating_mul(passed.min(CREDIT_MS_MAX)) / 1000;
         self.repair.credited = steady;
         let waited = self.repair.credit < 0;
         self.repair.credit = self.repair.credit.saturating_add(due).min(due);
         if waited && self.repair.credit >= 0 {
-            for index in 0..self.peers.links.len() {
+            for index in 0..self.env.peers.links.len() {
                 self.go_on(NodeIx(index as u16), now);
             }
         }
@@ -582,7 +584,7 @@ impl Coordinator {
 
     /// Charges transferred bytes against the rate limit.
     fn charge(&mut self, bytes: usize) {
-        if self.config.transfer_rate == 0 {
+        if self.env.config.transfer_rate == 0 {
             return;
         }
         let had = self.repair.credit >= 0;
@@ -592,15 +594,15 @@ impl Coordinator {
     }
 
     fn end_overdue_bootstrap(&mut self) {
-        let now = self.steady.now();
-        for partition in self.own_partitions() {
+        let now = self.env.steady.now();
+        for partition in self.env.own_partitions() {
             // A future owner need not time out: the current owners keep serving.
-            let may_end = self.view.owns(partition) && !self.replica.holds(partition);
+            let may_end = self.env.view.owns(partition) && !self.replica.holds(partition);
             let overdue = self.repair.missing[partition.index()]
                 .as_ref()
                 .is_some_and(|missing| {
                     let since = missing.since.max(self.repair.progressed);
-                    now.since(since) >= self.config.bootstrap_timeout_ms
+                    now.since(since) >= self.env.config.bootstrap_timeout_ms
                 });
             if may_end && overdue {
                 self.repair.counters.bootstrap_timeouts += 1;
@@ -612,18 +614,18 @@ impl Coordinator {
 
     /// Starts a session over the partitions shared with `node`.
     fn start_session(&mut self, node: NodeIx, now: UnixMs) {
-        let (view, me) = (&self.view, self.view.me());
+        let (view, me) = (&self.env.view, self.env.view.me());
         let shared = |partition: &PartitionId| {
             view.takes(me, *partition) && view.takes(node, *partition)
                 || self.replica.retired().is_offered_to(*partition, node, view)
         };
-        let mut to_compare: VecDeque<_> = self.own_partitions().filter(shared).collect();
+        let mut to_compare: VecDeque<_> = self.env.own_partitions().filter(shared).collect();
         let is_missing = |partition: &PartitionId| self.repair.missing[partition.index()].is_some();
         to_compare
             .make_contiguous()
             .sort_by_key(|partition| !is_missing(partition));
-        let (steady, interval) = (self.steady.now(), self.config.sync_interval_ms);
-        let counts = self.view.copying();
+        let (steady, interval) = (self.env.steady.now(), self.env.config.sync_interval_ms);
+        let counts = self.env.view.copying();
         let pending_horizon = self.horizon_of_session(now);
         let session = self.repair.session(node);
         debug_assert!(
@@ -660,12 +662,12 @@ impl Coordinator {
     }
 
     fn end_session(&mut self, node: NodeIx) {
-        let now = self.steady.now();
-        let interval = self.config.sync_interval_ms;
-        let longest = self.config.sync_interval_ms_max;
-        let jitter = self.rng.below(interval as usize / 4 + 1) as u64;
+        let now = self.env.steady.now();
+        let interval = self.env.config.sync_interval_ms;
+        let longest = self.env.config.sync_interval_ms_max;
+        let jitter = self.env.rng.below(interval as usize / 4 + 1) as u64;
         let awaited = self.is_awaited(node);
-        let peers = self.view.nodes().skip(1).count() as u64;
+        let peers = self.env.view.nodes().skip(1).count() as u64;
         self.repair.copy_no_more_from(node);
         let session = self.repair.session(node);
         if !session.failed && !session.skipped && session.pending_horizon.is_some() {
@@ -673,7 +675,7 @@ impl Coordinator {
             self.advance_horizons(node);
         }
         // Overdue tombstones wait for the next sessions.
-        let is_due = self.local.shard().overdue_tombstones() > 0;
+        let is_due = self.env.local.shard().overdue_tombstones() > 0;
         let session = self.repair.session(node);
         session.active = false;
         let (started, compared) = (session.started, session.compared);
@@ -693,13 +695,13 @@ impl Coordinator {
             backoff => backoff * (peers / PEERS_PER_INTERVAL).max(1),
         };
         session.due = now.later(match session.hurried {
-            _ if failed || awaited => self.config.rebalance_interval_ms * session.backoff,
+            _ if failed || awaited => self.env.config.rebalance_interval_ms * session.backoff,
             true => 0,
             // If the peer cannot pull, push its items before its bootstrap times out.
-            false if skipped => interval.min(self.config.bootstrap_timeout_ms / 3),
+            false if skipped => interval.min(self.env.config.bootstrap_timeout_ms / 3),
             false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
-        self.activities.add(Activity {
+        self.env.activities.add(Activity {
             node: Some(node),
             took_ms: took,
             failed,
@@ -725,7 +727,7 @@ impl Coordinator {
             && missing
                 .filter_map(|(missing, partition)| Some((missing.as_ref()?, partition)))
                 .any(|(missing, partition)| {
-                    self.view.owners(partition).contains(&node)
+                    self.env.view.owners(partition).contains(&node)
                         && !missing.in_step_with.contains(&(node, true))
                 })
     }
@@ -736,7 +738,7 @@ impl Coordinator {
         session.pending_horizon.take_if(|_| !holding);
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
-        let is_owner = self.view.owns(partition) && !self.replica.holds(partition);
+        let is_owner = self.env.view.owns(partition) && !self.replica.holds(partition);
         let counts = !void && (counts || is_owner);
         let Some(missing) = &mut self.repair.missing[partition.index()] else {
             return;
@@ -753,7 +755,7 @@ impl Coordinator {
         let Some(missing) = &self.repair.missing[partition.index()] else {
             return;
         };
-        let (view, owners) = (&self.view, self.view.owners(partition));
+        let (view, owners) = (&self.env.view, self.env.view.owners(partition));
         let others = || owners.iter().filter(|owner| **owner != view.me());
         let seen = |owner: NodeIx| {
             let mut seen = missing.in_step_with.iter();
@@ -766,7 +768,7 @@ impl Coordinator {
         let all = || others().all(|owner| seen(*owner).is_some() || view.given_up(*owner));
         let may_count_all = view.copying() || own == 0 && view.owns(partition);
         if holders.count() >= needed || may_count_all && all() {
-            self.repair.progressed = self.steady.now();
+            self.repair.progressed = self.env.steady.now();
             self.hold(partition);
             self.follow_holding(partition);
         }
@@ -774,29 +776,29 @@ impl Coordinator {
 
     /// Drops some keys of retired partitions, once this node has settled.
     pub(super) fn drop_retired(&mut self) {
-        if self.replica.retired().is_empty() || self.view.stage() != Stage::Settled {
+        if self.replica.retired().is_empty() || self.env.view.stage() != Stage::Settled {
             return;
         }
-        let now = self.steady.now();
-        let grace = match self.local.shard().is_full() {
+        let now = self.env.steady.now();
+        let grace = match self.env.local.shard().is_full() {
             true => 0,
-            false => self.config.drop_grace_ms,
+            false => self.env.config.drop_grace_ms,
         };
         let before = SteadyMs(now.0.saturating_sub(grace));
         let mut left = DROPPED_KEYS_MAX;
-        for partition in self.own_partitions() {
+        for partition in self.env.own_partitions() {
             if left == 0 {
                 return;
             }
-            let is_empty = self.local.shard().stored_len(partition) == 0;
+            let is_empty = self.env.local.shard().stored_len(partition) == 0;
             let retired = self.replica.retired();
-            if !retired.may_be_dropped(partition, is_empty, &self.view, before) {
+            if !retired.may_be_dropped(partition, is_empty, &self.env.view, before) {
                 continue;
             }
             // What is left of the partition no longer says which keys are absent.
             self.disown(partition);
-            left -= self.local.shard_mut().drop_step(partition, left);
-            if self.local.shard().stored_len(partition) == 0 {
+            left -= self.env.local.shard_mut().drop_step(partition, left);
+            if self.env.local.shard().stored_len(partition) == 0 {
                 self.replica.retired_mut().note_dropped(partition);
             }
         }

@@ -100,12 +100,12 @@ impl Replica {
 impl Coordinator {
     /// Why this core does not serve a partition; `None` if it does.
     pub(super) fn refusal(&self, partition: PartitionId) -> Option<Refusal> {
-        if !self.view.joined() {
+        if !self.env.view.joined() {
             return Some(Refusal::NotJoined);
         }
-        let is_kept =
-            self.view.takes(self.view.me(), partition) || self.replica.retired.contains(partition);
-        (!self.is_here(partition) || !is_kept).then_some(Refusal::NotOwner)
+        let is_kept = self.env.view.takes(self.env.view.me(), partition)
+            || self.replica.retired.contains(partition);
+        (!self.env.is_here(partition) || !is_kept).then_some(Refusal::NotOwner)
     }
 
     pub(super) fn handle_write(
@@ -119,18 +119,18 @@ impl Coordinator {
         {
             return Answer::Stored { holding: true };
         }
-        let known = self.local.resident(hash, write.key);
+        let known = self.env.local.resident(hash, write.key);
         if let Some(known) = known
             && known.version == write.version
             && known.origin != write.origin
         {
             // Each write to a key needs a higher version, so the sender must restamp. Do not store
             // this one, or a duplicate frame would be acknowledged as stored.
-            self.counters.version_tie_breaks += 1;
+            self.env.counters.version_tie_breaks += 1;
             return self.stale(hash, (known.version, known.origin));
         }
         match self.heed_promises(hash, write, now) {
-            Answer::Stored { .. } if self.is_late(write.version, now) => {
+            Answer::Stored { .. } if self.env.is_late(write.version, now) => {
                 self.stale(hash, (Version::at(now), Origin::DENIAL))
             }
             answer => answer,
@@ -156,27 +156,28 @@ impl Coordinator {
     ) -> Answer<'static> {
         let WriteOp { key, version, .. } = *write;
         if !version.is_credible(now) {
-            self.counters.versions_refused += 1;
+            self.env.counters.versions_refused += 1;
             return Answer::Refused(Refusal::Skewed);
         }
         if let Some(answer) = self.take_disputed(hash, write, now) {
             return answer;
         }
         let holding = self.replica.holds(hash.partition());
-        match apply(&mut self.local, write.for_store(hash), now) {
+        match apply(&mut self.env.local, write.for_store(hash), now) {
             Ok(Applied::Stored) => {
                 self.replica.retired.touch(hash.partition());
                 Answer::Stored { holding }
             }
-            Ok(Applied::Stale) => match self.local.known(hash, key) {
+            Ok(Applied::Stale) => match self.env.local.known(hash, key) {
                 Some(known) if (known.version, known.origin) != (version, write.origin) => {
-                    self.counters.version_conflicts += u64::from(known.origin != Origin::DENIAL);
+                    self.env.counters.version_conflicts +=
+                        u64::from(known.origin != Origin::DENIAL);
                     self.stale(hash, (known.version, known.origin))
                 }
                 // The write predates a clear.
-                None if !self.local.shard().keeps(key, version) => {
-                    let kept_from = self.local.shard().kept_from(key);
-                    self.stale(hash, (kept_from, self.local.origin()))
+                None if !self.env.local.shard().keeps(key, version) => {
+                    let kept_from = self.env.local.shard().kept_from(key);
+                    self.stale(hash, (kept_from, self.env.local.origin()))
                 }
                 _ => Answer::Stored { holding },
             },
@@ -193,8 +194,8 @@ impl Coordinator {
         reply: &mut Vec<u8>,
     ) {
         let is_unsure = !self.replica.holds(hash.partition())
-            && self.view.has_floors()
-            && self.local.resident(hash, key).is_some();
+            && self.env.view.has_floors()
+            && self.env.local.resident(hash, key).is_some();
         match self.replica.is_behind() || is_unsure {
             true => Answer::Refused(Refusal::Behind).encode(reply),
             false => self.handle_read(hash, key, true, now, reply),
@@ -210,7 +211,7 @@ impl Coordinator {
         reply: &mut Vec<u8>,
     ) {
         let holding = self.replica.holds(hash.partition());
-        if value && let Some(item) = self.local.get(hash, key, now) {
+        if value && let Some(item) = self.env.local.get(hash, key, now) {
             let held = Some(shown(item));
             Answer::Read { holding, held }.encode(reply);
             return;
@@ -230,13 +231,13 @@ impl Coordinator {
             let (holding, held) = (false, None);
             return Answer::Read { holding, held }.encode(reply);
         }
-        let lease = match self.local.ask_lease(hash, op.key, &op.ask, now) {
+        let lease = match self.env.local.ask_lease(hash, op.key, &op.ask, now) {
             LeaseAnswer::NotDue => return self.handle_read(hash, op.key, op.value, now, reply),
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };
         let item = match op.value {
-            true => self.local.get(hash, op.key, now),
+            true => self.env.local.get(hash, op.key, now),
             false => None,
         };
         let held = item.map(shown);
@@ -250,7 +251,7 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Option<Vec<u8>> {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         let item = shard.peek(hash, write.key, now)?;
         match (item.version, item.origin) == (write.version, write.origin) {
             // A duplicate frame.
@@ -265,14 +266,14 @@ impl Coordinator {
             return;
         }
         if !self.replica.is_behind() {
-            self.local.shard_mut().revoke_permits();
+            self.env.local.shard_mut().revoke_permits();
         }
-        self.replica.behind_until = Some(self.steady.now().later(NOTICE_MS));
+        self.replica.behind_until = Some(self.env.steady.now().later(NOTICE_MS));
     }
 
     /// Ends the time behind once the notices have stopped.
     pub(super) fn expire_notice(&mut self) {
-        let (now, knows_notices) = (self.steady.now(), self.view.protocol() >= NOTICES);
+        let (now, knows_notices) = (self.env.steady.now(), self.env.view.protocol() >= NOTICES);
         self.replica
             .behind_until
             .take_if(|until| now >= *until || !knows_notices);
@@ -281,11 +282,11 @@ impl Coordinator {
     /// Whether the local item answers a read at this level.
     #[inline]
     pub(super) fn answers_alone(&self, partition: PartitionId, consistency: Consistency) -> bool {
-        if self.view.solo() {
-            return self.view.joined();
+        if self.env.view.solo() {
+            return self.env.view.joined();
         }
         consistency == Consistency::One
-            && self.view.owns(partition)
+            && self.env.view.owns(partition)
             && self.replica.holds(partition)
             && !self.replica.is_behind()
     }
@@ -293,10 +294,10 @@ impl Coordinator {
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
     pub(super) fn is_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
         let partition = command.hash.partition();
-        if !self.is_here(partition) || !self.answers_alone(partition, command.consistency) {
+        if !self.env.is_here(partition) || !self.answers_alone(partition, command.consistency) {
             return false;
         }
-        let shard = self.local.shard_mut();
+        let shard = self.env.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
         let item = shard.peek(command.hash, command.key, now);
         item.is_some_and(|item| !ask.is_due(item.version, item.attributes, item.expires_at, now))
@@ -304,11 +305,11 @@ impl Coordinator {
 
     /// Whether an owner may be a key's first owner.
     pub(super) fn may_lead(&self, node: NodeIx) -> bool {
-        if node == self.view.me() {
+        if node == self.env.view.me() {
             return !self.replica.is_behind();
         }
-        let link = self.peers.links.get(node.index());
-        link.is_some_and(|link| link.lag.may_lead(self.steady.now()))
+        let link = self.env.peers.links.get(node.index());
+        link.is_some_and(|link| link.lag.may_lead(self.env.steady.now()))
     }
 }
 

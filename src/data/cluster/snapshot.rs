@@ -232,10 +232,10 @@ impl Coordinator {
         // If the node stops before rejoining, restored tombstones are still deferred.
         self.complete_restore(now);
         let (mut out, seed) = begin(checkpoint);
-        let shard = self.local.shard();
-        let node = u64::from(self.local.origin().0);
+        let shard = self.env.local.shard();
+        let node = u64::from(self.env.local.origin().0);
         let first = splitmix64(node) as usize % PARTITION_COUNT;
-        let partitions: Vec<_> = self.own_partitions().collect();
+        let partitions: Vec<_> = self.env.own_partitions().collect();
         let (later, sooner) =
             partitions.split_at(partitions.partition_point(|partition| partition.index() < first));
         for &partition in sooner.iter().chain(later) {
@@ -274,8 +274,8 @@ impl Coordinator {
 
     fn put_floors(&self, out: &mut Vec<u8>, seed: u64) {
         let mut piece = vec![0; PIECE_HEAD_BYTES];
-        for partition in self.own_partitions() {
-            let floor = self.local.shard().floor(partition);
+        for partition in self.env.own_partitions() {
+            let floor = self.env.local.shard().floor(partition);
             if floor > Version::ZERO && !planted(Mutation::SnapshotWithoutFloor) {
                 piece.extend((partition.index() as u16).to_le_bytes());
                 piece.extend(floor.get().to_le_bytes());
@@ -301,8 +301,8 @@ impl Coordinator {
         while !reader.0.is_empty() {
             let partition = PartitionId::new(usize::from(reader.u16()?)).ok_or(Malformed)?;
             let floor = reader.version()?;
-            if self.is_here(partition) {
-                self.local.raise_floor(partition, floor);
+            if self.env.is_here(partition) {
+                self.env.local.raise_floor(partition, floor);
             }
         }
         Ok(())
@@ -322,9 +322,9 @@ impl Coordinator {
                 return self.restore_floors(saved, at + PIECE_HEAD_BYTES as u64);
             }
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
-            if self.is_here(partition) {
+            if self.env.is_here(partition) {
                 saved.read_payload(&piece, at, &mut payload)?;
-                self.restore_items(&payload, !self.view.joined(), now, restored)?;
+                self.restore_items(&payload, !self.env.view.joined(), now, restored)?;
             }
             at += (PIECE_HEAD_BYTES + piece.length) as u64;
         }
@@ -343,7 +343,7 @@ impl Coordinator {
                 return Err(Malformed);
             };
             let hash = KeyHash::of(write.key);
-            if !self.is_here(hash.partition()) {
+            if !self.env.is_here(hash.partition()) {
                 return Err(Malformed);
             }
             let mut restored = write.for_store(hash);
@@ -358,14 +358,17 @@ impl Coordinator {
                 }
                 // Renew the TTL: other replicas may not have this delete yet.
                 if write.origin != Origin::DOUBT {
-                    *expires_at = self.local.tombstone_expiry(now).max(*expires_at);
+                    *expires_at = self.env.local.tombstone_expiry(now).max(*expires_at);
                 }
             }
-            match self.local.restore(restored, now) {
+            match self.env.local.restore(restored, now) {
                 true => counts.items += 1,
                 false => counts.too_large += 1,
             }
-            self.local.shard_mut().set_heat(hash, write.key, write.heat);
+            self.env
+                .local
+                .shard_mut()
+                .set_heat(hash, write.key, write.heat);
         }
         Ok(())
     }
@@ -373,10 +376,10 @@ impl Coordinator {
     /// Loads the deferred tombstones, whose expiry depends on the cluster time. If the snapshot is
     /// outdated, drops everything instead.
     pub(super) fn complete_restore(&mut self, now: UnixMs) {
-        if self.view.outdated() {
+        if self.env.view.outdated() {
             self.snapshots.tombstones = Vec::new();
-            for partition in self.own_partitions() {
-                self.local.shard_mut().drop_step(partition, usize::MAX);
+            for partition in self.env.own_partitions() {
+                self.env.local.shard_mut().drop_step(partition, usize::MAX);
             }
         }
         let tombstones = std::mem::take(&mut self.snapshots.tombstones);

@@ -20,7 +20,7 @@ impl Coordinator {
         if !self.answers_alone(hash.partition(), consistency) {
             return None;
         }
-        Some(found(self.local.get(hash, key, now)))
+        Some(found(self.env.local.get(hash, key, now)))
     }
 
     /// Reads another core's key from a local copy, if one is valid at this consistency level.
@@ -34,7 +34,7 @@ impl Coordinator {
     ) -> Option<Outcome<ValueView<'_>>> {
         let any_level = consistency != Consistency::One;
         let item = self.copies.get(hash, key, any_level, now)?;
-        self.local.shard_mut().count_copy_hit(key);
+        self.env.local.shard_mut().count_copy_hit(key);
         Some(Outcome::Found(item.into()))
     }
 
@@ -43,14 +43,14 @@ impl Coordinator {
     pub fn prefetch(&self, hashes: &mut [KeyHash]) -> RoughCores {
         let mut own = 0;
         for index in 0..hashes.len() {
-            if hashes[index].partition().core(self.config.cores) == self.config.core {
+            if hashes[index].partition().core(self.env.config.cores) == self.env.config.core {
                 hashes.swap(own, index);
                 own += 1;
             }
         }
         let (own, others) = hashes.split_at(own);
-        self.local.shard().prefetch(own);
-        self.copies.prefetch(others, self.config.cores)
+        self.env.local.shard().prefetch(own);
+        self.copies.prefetch(others, self.env.config.cores)
     }
 
     /// Whether to request a copy of an item that is about to be read from another core.
@@ -79,7 +79,7 @@ impl Coordinator {
     /// Maintains copies and copy permits. Call it about ten times a second.
     pub fn tick_copies(&mut self, now: UnixMs) {
         self.copies.tick(now);
-        self.local.sweep_permits();
+        self.env.local.sweep_permits();
     }
 
     /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.
@@ -89,7 +89,7 @@ impl Coordinator {
         command: &Command<'_>,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.view.solo() || !self.view.joined() {
+        if !self.env.view.solo() || !self.env.view.joined() {
             return None;
         }
         Some(match command.action {
@@ -110,8 +110,8 @@ impl Coordinator {
         if !self.answers_alone(hash.partition(), consistency) {
             return;
         }
-        let any_level = self.view.solo();
-        let shard = self.local.shard_mut();
+        let any_level = self.env.view.solo();
+        let shard = self.env.local.shard_mut();
         if let Some(permit) = shard.lend(hash, command.key, any_level, now) {
             batch.lend(index, permit);
         }
@@ -130,6 +130,6 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let is_fresh = self.is_fresh(command, ask, now);
-        is_fresh.then(|| found(self.local.get(command.hash, command.key, now)))
+        is_fresh.then(|| found(self.env.local.get(command.hash, command.key, now)))
     }
 }

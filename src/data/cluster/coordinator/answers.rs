@@ -22,10 +22,12 @@ impl Coordinator {
             // A denial of a kept value, which is now in dispute.
             (_, Answer::Refused(Refusal::Busy)) => {}
             (PeerOp::Prepare(_) | PeerOp::Lease(_), Answer::Refused(Refusal::Behind)) => {
-                self.peers.links[node.index()].lag.defer(self.steady.now());
+                self.env.peers.links[node.index()]
+                    .lag
+                    .defer(self.env.steady.now());
             }
             (PeerOp::Write(_) | PeerOp::Apply(_) | PeerOp::Offer(_), Answer::Refused(_)) => {
-                self.counters.write_apply_refused += 1;
+                self.env.counters.write_apply_refused += 1;
             }
             _ => {}
         }
@@ -39,14 +41,14 @@ impl Coordinator {
                     PeerOp::Write(write) => self.keep_hint_of_untaken(node, write, answer),
                     _ => self.hint_if_committed(node, op, Some(answer)),
                 }
-                match (self.operations.runner_of_call(slot, generation), op) {
+                match (self.env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
                     (Some(Runner::Quorum), _) if self.quorum.is_spreading(slot) => {
                         self.spread_answered(slot, node, op, Some(answer))
                     }
                     (_, PeerOp::Write(write)) => self.write_answered(slot, write, peer, now),
                     _ if *answer == Answer::Refused(Refusal::Later)
-                        && self.push(node, Lane::Data, call, op) => {}
+                        && self.env.push(node, Lane::Data, call, op) => {}
                     (Some(Runner::Paxos), _) => {
                         self.note_answer(slot, op, peer, now);
                         self.advance_change(slot, now);
@@ -58,7 +60,7 @@ impl Coordinator {
                     }
                 }
             }
-            Call::Repair if matches!(op, PeerOp::Behind) => self.notice_answered(node),
+            Call::Repair if matches!(op, PeerOp::Behind) => self.env.notice_answered(node),
             Call::Repair => {}
             Call::Hint { number } => self.hint_answered(number, op, peer, now),
             Call::Sync { session } => self.sync_answered(session, op, peer, now),
@@ -92,7 +94,7 @@ impl Coordinator {
         else {
             return answer;
         };
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         *held = held.and_then(
             |held| match shard.fate(key, held.version, held.attributes) {
                 Fate::Stale if matches!(held.body, HeldBody::Value(_)) => Some(Held {
@@ -117,14 +119,14 @@ impl Coordinator {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
                 match op {
-                    PeerOp::Write(write) => self.note_missed(node, write),
+                    PeerOp::Write(write) => self.env.note_missed(node, write),
                     _ => self.hint_if_committed(node, op, None),
                 }
                 if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
                     // The peer may have missed a write that is never known to be committed.
                     self.repair.hurry(node);
                 }
-                match (self.operations.runner_of_call(slot, generation), op) {
+                match (self.env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
                     (Some(Runner::Paxos), _) => {
                         self.paxos.note_failure(slot, node, op);

@@ -10,7 +10,7 @@ use crate::store::{PREFETCHED_MAX, ValueView};
 impl Coordinator {
     /// The number of operations waiting for other nodes.
     pub fn waiting(&self) -> usize {
-        self.operations.waiting()
+        self.env.operations.waiting()
     }
 
     /// Starts every operation of a batch. Returns the batch if none needs another node; otherwise
@@ -22,17 +22,17 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Box<Batch>> {
         // The frames that this batch causes are timed from now.
-        self.steady.advance(now);
-        let slot = self.operations.batch_slot();
+        self.env.steady.advance(now);
+        let slot = self.env.operations.batch_slot();
         let mut open = 0;
         for index in 0..batch.len() {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
-                self.local.shard().prefetch(&hashes[..count]);
+                self.env.local.shard().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
-            self.operations.context = batch.context(index);
+            self.env.operations.context = batch.context(index);
             match self.start(batch.command(index), (slot, index), now) {
                 Some(outcome) => {
                     batch.finish(index, outcome);
@@ -44,12 +44,12 @@ impl Coordinator {
                 }
             }
         }
-        self.operations.context = None;
+        self.env.operations.context = None;
         if open == 0 {
-            self.operations.batches_free.push(slot);
+            self.env.operations.batches_free.push(slot);
             return Some(batch);
         }
-        self.operations.batches[slot] = Some(HeldBatch {
+        self.env.operations.batches[slot] = Some(HeldBatch {
             batch,
             reply_to: Some(reply_to),
             open,
@@ -60,7 +60,7 @@ impl Coordinator {
 
     /// Takes the completed batches.
     pub fn take_finished(&mut self, into: &mut Vec<(Box<Batch>, ReplyTo)>) {
-        into.append(&mut self.operations.finished);
+        into.append(&mut self.env.operations.finished);
     }
 
     fn start(
@@ -69,14 +69,14 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.view.joined() {
+        if !self.env.view.joined() {
             return Some(Outcome::Joining);
         }
         let (partition, level) = (command.hash.partition(), command.consistency);
         let changes = matches!(command.action, Action::Change(..));
-        if self.view.fenced() && (changes || level != Consistency::One) {
-            self.counters.fenced += 1;
-            let owners = self.view.owners(partition).len();
+        if self.env.view.fenced() && (changes || level != Consistency::One) {
+            self.env.counters.fenced += 1;
+            let owners = self.env.view.owners(partition).len();
             let needed = level.needed(owners);
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
@@ -109,7 +109,7 @@ impl Coordinator {
         let partition = command.hash.partition();
         match command.consistency {
             level if self.answers_alone(partition, level) => {
-                Some(found(self.local.get(command.hash, command.key, now)))
+                Some(found(self.env.local.get(command.hash, command.key, now)))
             }
             Consistency::One => self.start_forward(command, place, now),
             Consistency::Linearizable => self.start_change(command, place, now),

@@ -52,23 +52,23 @@ impl Coordinator {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) -> Result<(), Malformed> {
-        self.steady.advance(now);
+        self.env.steady.advance(now);
         let begin = reply.len();
         let mut budget = Budget::new(begin);
-        begin_answers(reply, self.view.terms());
+        begin_answers(reply, self.env.view.terms());
         let mut bodies = Frames::new(frame)?;
         let mut chunk = Chunk::default();
         loop {
             // The operations before a framing error are executed.
             let has_more = chunk.refill(&mut bodies);
             if chunk.keys > 1 {
-                self.local.shard().prefetch(&chunk.hashes[..chunk.keys]);
+                self.env.local.shard().prefetch(&chunk.hashes[..chunk.keys]);
                 self.replica
                     .promises()
                     .prefetch(&chunk.hashes[..chunk.keys]);
             }
             for (op, hash) in &chunk.ops[..chunk.len] {
-                self.counters.peer_operations_served += 1;
+                self.env.counters.peer_operations_served += 1;
                 match op {
                     Some(op) if self.admits(&budget, op, reply) => {
                         self.handle_one(op, *hash, &mut budget, now, reply);
@@ -82,8 +82,8 @@ impl Coordinator {
             }
         }
         self.run_ready(now);
-        self.counters.peer_bytes_received += frame.len() as u64;
-        self.counters.peer_bytes_sent += (reply.len() - begin) as u64;
+        self.env.counters.peer_bytes_received += frame.len() as u64;
+        self.env.counters.peer_bytes_sent += (reply.len() - begin) as u64;
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Coordinator {
         }
         match *op {
             PeerOp::Write(write) => {
-                let configuration = self.view.configuration(hash.partition());
+                let configuration = self.env.view.configuration(hash.partition());
                 self.handle_write(hash, &write, now)
                     .encode_with(configuration, reply);
             }
@@ -164,7 +164,7 @@ impl Coordinator {
                 self.paxos.wake(hash);
             }
             PeerOp::Touch { hashes } => {
-                self.handle_touch(hashes);
+                self.env.handle_touch(hashes);
                 Answer::Stored { holding: false }.encode(reply);
             }
             PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),

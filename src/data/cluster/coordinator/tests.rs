@@ -292,7 +292,7 @@ fn a_read_that_was_put_off_is_asked_again() {
     // The first owner that is asked, whichever it is.
     let asked = |cluster: &mut Coordinator| {
         (1..3)
-            .find(|&node| !cluster.peers.links[usize::from(node)].data.is_idle())
+            .find(|&node| !cluster.env.peers.links[usize::from(node)].data.is_idle())
             .expect("an owner is asked")
     };
     let node = asked(&mut cluster);
@@ -324,7 +324,7 @@ fn a_read_at_one_is_forwarded_to_the_owner_in_the_same_zone() {
         let mut cluster = coordinator(&ids[0], &view);
         start(&mut cluster, Action::Get, Consistency::One);
         assert!(
-            !cluster.peers.links[near.index()].data.is_idle(),
+            !cluster.env.peers.links[near.index()].data.is_idle(),
             "{near:?}"
         );
         assert_eq!(cluster.counters().read_primary_promote, 0);

@@ -23,6 +23,7 @@ impl Coordinator {
     /// Frames and operations sent to peers so far.
     pub fn sent(&self) -> (u64, u64) {
         let outboxes = self
+            .env
             .peers
             .links
             .iter()
@@ -37,25 +38,25 @@ impl Coordinator {
 
     /// Takes the outboxes to poll: they have nothing in flight and may have something to send.
     pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
-        into.append(&mut self.peers.dirty);
+        into.append(&mut self.env.peers.dirty);
     }
 
     /// The next frame for a peer, with its sequence number.
     pub fn poll(&mut self, node: NodeIx, lane: Lane) -> Option<(u64, &[u8])> {
-        if !self.view.reachable(node) {
+        if !self.env.view.reachable(node) {
             // `set_view` has already failed everything queued for this peer.
             return None;
         }
-        let now = self.steady.now();
-        let link = self.peers.links.get_mut(node.index())?;
+        let now = self.env.steady.now();
+        let link = self.env.peers.links.get_mut(node.index())?;
         let crosses_zones = link.crosses_zones;
         let polled = match lane {
             Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
             Lane::Bulk => link.bulk.poll(now)?,
         };
-        self.counters.peer_bytes_sent += polled.1.len() as u64;
+        self.env.counters.peer_bytes_sent += polled.1.len() as u64;
         if crosses_zones {
-            self.counters.peer_bytes_cross_zone += polled.1.len() as u64;
+            self.env.counters.peer_bytes_cross_zone += polled.1.len() as u64;
         }
         Some(polled)
     }
@@ -73,14 +74,18 @@ impl Coordinator {
     /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.
     pub fn retry_is_due(&self, node: NodeIx, lane: Lane) -> bool {
         let retry_at = self.outbox(node, lane).and_then(Outbox::retry_at);
-        retry_at.is_some_and(|at| at <= self.steady.now())
+        retry_at.is_some_and(|at| at <= self.env.steady.now())
     }
 
     fn outbox(&self, node: NodeIx, lane: Lane) -> Option<&Outbox<Call>> {
-        self.peers.links.get(node.index()).map(|link| match lane {
-            Lane::Data => &link.data,
-            Lane::Bulk => &link.bulk,
-        })
+        self.env
+            .peers
+            .links
+            .get(node.index())
+            .map(|link| match lane {
+                Lane::Data => &link.data,
+                Lane::Bulk => &link.bulk,
+            })
     }
 
     /// Handles a peer's response to a frame.
@@ -116,24 +121,24 @@ impl Coordinator {
         was_repeated: bool,
         now: UnixMs,
     ) {
-        let Some(link) = self.peers.links.get_mut(node.index()) else {
+        let Some(link) = self.env.peers.links.get_mut(node.index()) else {
             return;
         };
         let Some(frame) = link.lane(lane).answered(sequence) else {
             return;
         };
-        let steady = self.steady.advance(now);
+        let steady = self.env.steady.advance(now);
         if lane == Lane::Data {
-            link.latency.ended(steady, self.peers.late_ms);
+            link.latency.ended(steady, self.env.peers.late_ms);
         }
-        self.peers.dirty.push((node, lane));
-        self.counters.peer_bytes_received += answer.len() as u64;
+        self.env.peers.dirty.push((node, lane));
+        self.env.counters.peer_bytes_received += answer.len() as u64;
         if link.crosses_zones {
-            self.counters.peer_bytes_cross_zone += answer.len() as u64;
+            self.env.counters.peer_bytes_cross_zone += answer.len() as u64;
         }
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();
-        let agrees = theirs.is_some_and(|theirs| self.view.terms().agree(theirs));
+        let agrees = theirs.is_some_and(|theirs| self.env.view.terms().agree(theirs));
         for (call, op) in frame.operations() {
             let body = bodies.next().and_then(Result::ok);
             let answer = body.and_then(|body| Answer::decode(body).ok());
@@ -146,8 +151,8 @@ impl Coordinator {
             match answer {
                 Some(answer) if may_be_done(&answer) => self.call_failed(node, *call, &op, now),
                 Some(Answer::Refused(Refusal::NoBase)) => {
-                    self.counters.deltas_refused += 1;
-                    if !self.push(node, lane, *call, &op) {
+                    self.env.counters.deltas_refused += 1;
+                    if !self.env.push(node, lane, *call, &op) {
                         self.call_failed(node, *call, &op, now);
                     }
                 }
@@ -161,31 +166,31 @@ impl Coordinator {
                     self.call_answered(*call, &op, &peer, now);
                 }
                 None => {
-                    self.counters.peer_malformed += 1;
+                    self.env.counters.peer_malformed += 1;
                     self.call_failed(node, *call, &op, now);
                 }
             }
         }
-        self.peers.links[node.index()].lane(lane).recycle(frame);
+        self.env.peers.links[node.index()].lane(lane).recycle(frame);
         self.run_ready(now);
     }
 
     /// Handles a frame that could not be sent or timed out.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
-        let Some(link) = self.peers.links.get_mut(node.index()) else {
+        let Some(link) = self.env.peers.links.get_mut(node.index()) else {
             return;
         };
-        let steady = self.steady.advance(now);
-        let frames = link.lane(lane).failed(sequence, steady, &mut self.rng);
+        let steady = self.env.steady.advance(now);
+        let frames = link.lane(lane).failed(sequence, steady, &mut self.env.rng);
         if lane == Lane::Data && !frames.is_empty() {
-            link.latency.ended(steady, self.peers.late_ms);
+            link.latency.ended(steady, self.env.peers.late_ms);
         }
-        self.counters.peer_failures += u64::from(!frames.is_empty());
+        self.env.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {
             self.fail_frame(node, frame, now);
         }
         self.run_ready(now);
-        self.peers.dirty.push((node, lane));
+        self.env.peers.dirty.push((node, lane));
     }
 
     pub(super) fn fail_frame(&mut self, node: NodeIx, frame: &Frame<Call>, now: UnixMs) {

@@ -16,35 +16,48 @@ use crate::cluster::env::{Call, DELAY_MS, Runner};
 use crate::cluster::view::NodeIx;
 
 impl Coordinator {
+    /// Whether a peer has recently answered much more slowly than the others.
+    #[inline]
+    pub fn is_slow(&self, node: NodeIx) -> bool {
+        self.env.is_slow(node)
+    }
+
     /// Whether a peer has left this core behind.
     #[inline]
     pub fn is_behind(&self) -> bool {
         self.replica.is_behind()
     }
 
+    /// The reachable peers that this core has left behind.
+    pub fn peers_behind(&self) -> impl Iterator<Item = NodeIx> {
+        self.env.peers_behind()
+    }
+
     /// Records that a peer was late with a request that is no frame.
     pub fn note_slow(&mut self, node: NodeIx) {
-        if let Some(link) = self.peers.links.get_mut(node.index()) {
-            link.latency.note_late(self.steady.now());
+        if let Some(link) = self.env.peers.links.get_mut(node.index()) {
+            link.latency.note_late(self.env.steady.now());
         }
     }
 
     /// The number of reachable peers that are slow.
     pub fn slow_peers(&self) -> usize {
-        let nodes = self.view.nodes().map(|(node, _)| node);
+        let nodes = self.env.view.nodes().map(|(node, _)| node);
         nodes
-            .filter(|&node| self.view.reachable(node) && self.is_slow(node))
+            .filter(|&node| self.env.view.reachable(node) && self.env.is_slow(node))
             .count()
     }
 
     /// Finds late frames, and hedges the operations that wait for them.
     pub(super) fn hedge(&mut self) {
-        if !self.check_latencies() {
+        if !self.env.check_latencies() {
             return;
         }
-        for slot in self.operations.slots() {
-            match self.operations.runner(slot) {
-                Some(Runner::Quorum) => self.counters.hedges += u64::from(self.hedge_read(slot)),
+        for slot in self.env.operations.slots() {
+            match self.env.operations.runner(slot) {
+                Some(Runner::Quorum) => {
+                    self.env.counters.hedges += u64::from(self.hedge_read(slot))
+                }
                 Some(Runner::Paxos) => self.review_change(slot),
                 None => {}
             }
@@ -53,14 +66,14 @@ impl Coordinator {
 
     /// Leaves behind the owners that keep operations waiting, and lets those go on.
     pub(super) fn leave_laggards(&mut self, now: UnixMs) {
-        let step_ms = self.peers.wait_clock.tick(self.steady.now());
-        let waits = self.long_waits(self.peers.late_ms + DELAY_MS);
-        self.judge_peers(step_ms, &waits);
+        let step_ms = self.env.peers.wait_clock.tick(self.env.steady.now());
+        let waits = self.long_waits(self.env.peers.late_ms + DELAY_MS);
+        self.env.judge_peers(step_ms, &waits);
         if waits.is_empty() {
             return;
         }
-        for slot in self.operations.slots() {
-            match self.operations.runner(slot) {
+        for slot in self.env.operations.slots() {
+            match self.env.operations.runner(slot) {
                 Some(Runner::Quorum) => self.pass_over_laggards(slot, now),
                 Some(Runner::Paxos) => self.pass_over_first_owner(slot),
                 None => {}
@@ -71,13 +84,13 @@ impl Coordinator {
     /// The longest wait for each peer, if it exceeds `least_ms`. Empty if none does.
     fn long_waits(&self, least_ms: u64) -> Vec<u64> {
         let mut waits = Vec::new();
-        if self.operations.is_empty() {
+        if self.env.operations.is_empty() {
             return waits;
         }
-        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !self.waits_for(node);
+        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !self.env.waits_for(node);
         // A write has seen other owners answer. A first request has not, and may be late because of
         // this node's own network. That must not leave behind one peer after another.
-        let blames_first = self.peers_behind().next().is_none();
+        let blames_first = self.env.peers_behind().next().is_none();
         let first_owners = self.paxos.awaited_first_owners();
         let first_owners = first_owners.filter(|wait| blames_first || is_behind(wait));
         // A stampede makes a grantor late, and must not get a second lease for it.
@@ -88,9 +101,9 @@ impl Coordinator {
             .chain(first_owners)
             .chain(grantors)
         {
-            let waited_ms = self.peers.wait_clock.now().since(since);
+            let waited_ms = self.env.peers.wait_clock.now().since(since);
             if waited_ms > least_ms {
-                waits.resize(self.peers.links.len(), 0);
+                waits.resize(self.env.peers.links.len(), 0);
                 waits[node.index()] = waited_ms.max(waits[node.index()]);
             }
         }
@@ -99,15 +112,16 @@ impl Coordinator {
 
     /// Restarts pending operations after a roster change. Earlier responses no longer count.
     pub(super) fn restart_all(&mut self, now: UnixMs) {
-        for slot in self.operations.slots() {
+        for slot in self.env.operations.slots() {
             self.restart(slot, false, now);
         }
     }
 
     pub(super) fn retry_refused(&mut self, now: UnixMs) {
-        for call in self.operations.take_refused(self.steady.now()) {
+        for call in self.env.operations.take_refused(self.env.steady.now()) {
             if let Call::Pending { slot, generation } = call
                 && self
+                    .env
                     .operations
                     .runner_of_call(slot as usize, generation)
                     .is_some()
@@ -119,7 +133,7 @@ impl Coordinator {
 
     /// `waits` is true if the operation itself has asked for the retry.
     fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
-        match self.operations.runner(slot) {
+        match self.env.operations.runner(slot) {
             Some(Runner::Quorum) => {
                 if !self.restart_plain(slot, now) {
                     return;
@@ -129,13 +143,13 @@ impl Coordinator {
             Some(Runner::Paxos) => self.restart_change(slot, waits),
             None => return,
         }
-        self.counters.roster_retries += 1;
+        self.env.counters.roster_retries += 1;
     }
 
     /// Asserts that each waiting operation is in exactly one part, and that none has left a value
     /// buffered.
     pub(super) fn check_slots(&self) {
-        let operations = &self.operations;
+        let operations = &self.env.operations;
         debug_assert!(operations.slots().all(|slot| {
             let runner = operations.runner(slot);
             self.quorum.runs(slot) == (runner == Some(Runner::Quorum))

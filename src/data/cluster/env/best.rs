@@ -1,8 +1,7 @@
 //! The newest item that the owners have reported to a read or a change.
 
-use super::Stamp;
+use super::{Env, Stamp};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::message::{Held, HeldBody};
 use crate::cluster::view::NodeIx;
 use crate::commands::Command;
@@ -105,9 +104,9 @@ impl Best {
     }
 }
 
-impl Coordinator {
+impl Env {
     /// An item's value and attributes, if they are on this core.
-    pub(in crate::cluster) fn value_of<'a>(
+    pub fn value_of<'a>(
         &'a self,
         command: &Command<'_>,
         item: &'a Best,

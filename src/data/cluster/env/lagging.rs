@@ -8,10 +8,10 @@
 //! That owner may lack acknowledged writes, so it forwards its reads. It also declines to be a first
 //! owner, which brings the nodes that still find it prompt to the same choice as the others.
 
+use super::Env;
 use super::links::{Call, Lane};
 use super::targets::Targets;
 use crate::clock::SteadyMs;
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::latency;
 use crate::cluster::message::{PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
@@ -46,7 +46,7 @@ impl WaitClock {
     }
 }
 
-impl Coordinator {
+impl Env {
     /// Whether a peer has recently answered much more slowly than the others.
     #[inline]
     pub fn is_slow(&self, node: NodeIx) -> bool {
@@ -56,18 +56,18 @@ impl Coordinator {
 
     /// Whether a peer is late right now, or is behind. On busy machines every peer is slow now and
     /// then, and this tells the worst from the rest.
-    pub(in crate::cluster) fn is_stalled(&self, node: NodeIx) -> bool {
+    pub fn is_stalled(&self, node: NodeIx) -> bool {
         let link = self.peers.links.get(node.index());
         link.is_some_and(|link| link.latency.is_stalled() || !link.lag.is_awaited())
     }
 
     /// Bitmask of the slow owners among `whom`.
-    pub(in crate::cluster) fn slow_among(&self, targets: &Targets, whom: u32) -> u32 {
+    pub fn slow_among(&self, targets: &Targets, whom: u32) -> u32 {
         targets.filter(whom, |owner| self.is_slow(owner))
     }
 
     /// Finds late frames. Returns whether there is any.
-    pub(in crate::cluster) fn check_latencies(&mut self) -> bool {
+    pub fn check_latencies(&mut self) -> bool {
         let latencies = self.peers.links.iter().map(|link| &link.latency);
         self.peers.late_ms = latency::late_ms(latencies, &mut self.peers.scratch);
         let mut any_is_late = false;
@@ -84,13 +84,13 @@ impl Coordinator {
     }
 
     #[inline]
-    pub(in crate::cluster) fn waits_for(&self, node: NodeIx) -> bool {
+    pub fn waits_for(&self, node: NodeIx) -> bool {
         let link = self.peers.links.get(node.index());
         link.is_none_or(|link| link.lag.is_awaited())
     }
 
     /// Keeps a hint of a write that an owner did not get, and leaves that owner behind.
-    pub(in crate::cluster) fn note_missed(&mut self, node: NodeIx, write: &WriteOp<'_>) {
+    pub fn note_missed(&mut self, node: NodeIx, write: &WriteOp<'_>) {
         self.keep_hint(node, write);
         self.leave_behind(node);
     }
@@ -102,14 +102,14 @@ impl Coordinator {
     }
 
     /// A warned peer knows that it is behind, so no write need wait for it.
-    pub(in crate::cluster) fn notice_answered(&mut self, node: NodeIx) {
+    pub fn notice_answered(&mut self, node: NodeIx) {
         if self.peers.links[node.index()].lag.is_warned() {
             self.leave_behind(node);
         }
     }
 
     /// Judges every peer by its longest wait, and sends the notices. `step_ms` have passed.
-    pub(in crate::cluster) fn judge_peers(&mut self, step_ms: u64, waits: &[u64]) {
+    pub fn judge_peers(&mut self, step_ms: u64, waits: &[u64]) {
         let steady = self.steady.now();
         let knows_notices = self.view.protocol() >= NOTICES;
         let late_ms = self.peers.late_ms;

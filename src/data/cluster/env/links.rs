@@ -1,9 +1,9 @@
 //! The outboxes to each peer, and the calls that wait in them.
 
+use super::Env;
 use super::lagging::WaitClock;
 use super::targets::Targets;
 use super::touches::Touches;
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
@@ -98,15 +98,9 @@ impl Peers {
     }
 }
 
-impl Coordinator {
+impl Env {
     /// Queues an operation. Returns false if the node is unreachable or its outbox is full.
-    pub(in crate::cluster) fn push(
-        &mut self,
-        node: NodeIx,
-        lane: Lane,
-        call: Call,
-        op: &PeerOp<'_>,
-    ) -> bool {
+    pub fn push(&mut self, node: NodeIx, lane: Lane, call: Call, op: &PeerOp<'_>) -> bool {
         if !self.view.reachable(node) {
             return false;
         }
@@ -133,7 +127,7 @@ impl Coordinator {
     }
 
     /// Bitmask of the reachable targets.
-    pub(in crate::cluster) fn in_reach(&self, targets: &Targets) -> u32 {
+    pub fn in_reach(&self, targets: &Targets) -> u32 {
         let owners = targets.as_slice().iter().enumerate();
         owners.fold(0, |bits, (position, &owner)| {
             let link = self.peers.links.get(owner.index());
@@ -146,7 +140,7 @@ impl Coordinator {
         })
     }
 
-    pub(in crate::cluster) fn keep_hint(&mut self, node: NodeIx, write: &WriteOp<'_>) {
+    pub fn keep_hint(&mut self, node: NodeIx, write: &WriteOp<'_>) {
         if self.view.node(node).is_some_and(|node| node.placed) {
             self.peers.hints.add(node, write, self.steady.now());
         }

@@ -7,8 +7,8 @@
 //! causes must take them into account. If no frame leaves for a whole tick, they get their own.
 //! They may be lost, and are never forwarded.
 
+use super::Env;
 use super::links::{Call, Lane};
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::message::{Hashes, PeerOp, put_hash};
 use crate::cluster::outbox::Outbox;
 use crate::cluster::view::NodeIx;
@@ -47,7 +47,7 @@ impl Touches {
     }
 }
 
-impl Coordinator {
+impl Env {
     /// Hands the hits since the last call to the links of their keys' co-owners.
     fn sort_hits(&mut self) {
         for hash in self.local.shard_mut().take_hits() {
@@ -61,7 +61,7 @@ impl Coordinator {
     }
 
     /// Sends the touches that no frame has taken along.
-    pub(in crate::cluster) fn tick_touches(&mut self) {
+    pub fn tick_touches(&mut self) {
         self.sort_hits();
         for (index, link) in self.peers.links.iter_mut().enumerate() {
             let node = NodeIx(index as u16);
@@ -76,14 +76,14 @@ impl Coordinator {
 
     /// Has the latest touches go ahead of a write.
     #[inline]
-    pub(in crate::cluster) fn touch_before_write(&mut self) {
+    pub fn touch_before_write(&mut self) {
         if self.local.shard().has_hits() {
             self.sort_hits();
         }
     }
 
     /// Counts a co-owner's hits as uses of the local items.
-    pub(in crate::cluster) fn handle_touch(&mut self, hashes: Hashes<'_>) {
+    pub fn handle_touch(&mut self, hashes: Hashes<'_>) {
         let shard = self.local.shard_mut();
         hashes.iter().for_each(|hash| shard.touch(hash));
     }

@@ -24,8 +24,8 @@ impl Coordinator {
         debug_assert!(work.ballot.is_conditional());
         let (hash, key) = (command.hash, command.key);
         let content = self.content(key, made, now);
-        let write = self.local.own_write(hash, key, work.ballot, content);
-        if let Err(too_large) = self.local.shard().accepts(&write) {
+        let write = self.env.local.own_write(hash, key, work.ballot, content);
+        if let Err(too_large) = self.env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
         let write = WriteOp::of(&write);
@@ -33,7 +33,7 @@ impl Coordinator {
         self.ask(command, work, Round::Accept, now);
         work.missed = Missed::default();
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
-        let cleared = (self.local.shard().kept_from(key), Origin(u32::MAX));
+        let cleared = (self.env.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = work.newest.as_ref().map_or(cleared, Best::stamp);
         self.send_accept(command, work, Some(made_from), &write, now);
         match work.open {
@@ -63,7 +63,7 @@ impl Coordinator {
                 // Deleted or expired: a tombstone keeps older values from reappearing.
                 None => newest
                     .expires_at
-                    .max(Some(self.local.tombstone_expiry(now))),
+                    .max(Some(self.env.local.tombstone_expiry(now))),
             },
             value: copy.value.as_deref(),
             attributes: Attributes::of(&copy.attributes),
@@ -81,7 +81,7 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) {
-        let (call, configuration) = (self.operations.call(work.slot), work.configuration);
+        let (call, configuration) = (self.env.operations.call(work.slot), work.configuration);
         let op = PeerOp::Accept {
             configuration,
             made_from,
@@ -92,7 +92,7 @@ impl Coordinator {
             Some(_) => (targets.all(), self.delta_of(command, work, &op, now)),
             None => (targets.all() & !work.same, None),
         };
-        let me = targets.bit(self.view.me()) & whom;
+        let me = targets.bit(self.env.view.me()) & whom;
         if me != 0 {
             let answer = self.accept(work.hash, configuration, made_from, write, now);
             self.note_accepted(work, me, write, &answer, now);
@@ -134,7 +134,7 @@ impl Coordinator {
             // A newer item confirms nothing. We may be writing back the first stamp of a plain
             // write that began after that item was acknowledged and has not taken effect yet.
             Answer::Stale { version, .. } if version.is_credible(now) => {
-                self.local.observe(version)
+                self.env.local.observe(version)
             }
             _ => {}
         }

@@ -38,11 +38,13 @@ impl Coordinator {
     ) -> Option<Delta> {
         let value = op.write()?.value?;
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
-        if value.len() < self.config.delta_bytes_min || !is_derived || self.view.protocol() < DELTAS
+        if value.len() < self.env.config.delta_bytes_min
+            || !is_derived
+            || self.env.view.protocol() < DELTAS
         {
             return None;
         }
-        let (base, _) = self.value_of(command, work.newest.as_ref()?, now)?;
+        let (base, _) = self.env.value_of(command, work.newest.as_ref()?, now)?;
         let (mut short, mut whole) = (Vec::new(), Vec::new());
         op.with_value(&delta::between(base, value)?)
             .encode(&mut short);
@@ -61,13 +63,13 @@ impl Coordinator {
     ) -> bool {
         let short = delta.and_then(|delta| DeltaOp::of(Frames::only(&delta.short)?).ok());
         let (Some(delta), Some(short)) = (delta, short) else {
-            return self.push(node, Lane::Data, call, op);
+            return self.env.push(node, Lane::Data, call, op);
         };
-        let is_pushed = self.push(node, Lane::Data, call, &PeerOp::Delta(short));
+        let is_pushed = self.env.push(node, Lane::Data, call, &PeerOp::Delta(short));
         if is_pushed {
-            let outbox = &mut self.peers.links[node.index()].data;
+            let outbox = &mut self.env.peers.links[node.index()].data;
             outbox.keep_whole(Arc::clone(&delta.whole));
-            self.counters.deltas += 1;
+            self.env.counters.deltas += 1;
         }
         is_pushed
     }

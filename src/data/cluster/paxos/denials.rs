@@ -54,9 +54,9 @@ impl Coordinator {
                 }
             }
         }
-        self.operations.collected_bytes -= work.newest_bytes();
+        self.env.operations.collected_bytes -= work.newest_bytes();
         let denial = Held::of(Resident::denial(highest));
-        work.newest = Some(Best::local(&denial, self.view.me()));
+        work.newest = Some(Best::local(&denial, self.env.view.me()));
         work.same = work.deniers(|denial| denial.version == highest && denial.sure);
         true
     }
@@ -68,8 +68,8 @@ impl Coordinator {
         };
         let op = PeerOp::Apply(WriteOp::tombstone(key, denial.resident()));
         for (_, owner) in work.targets.among(work.targets.all() & !work.same) {
-            if owner != self.view.me() {
-                self.push(owner, Lane::Data, Call::Repair, &op);
+            if owner != self.env.view.me() {
+                self.env.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
     }

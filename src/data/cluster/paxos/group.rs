@@ -91,23 +91,23 @@ impl Coordinator {
         group.versions.clear();
         if group.size > 0 {
             // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
-            let first = self.local.stamp_conditional(now);
+            let first = self.env.local.stamp_conditional(now);
             let versions = std::iter::successors(Some(first), |it| Some(it.next().conditional()));
             group.versions.extend(versions.take(group.size));
         }
         if let Some(&last) = group.versions.last() {
-            self.local.observe(last);
+            self.env.local.observe(last);
         }
         group.outcomes.clear();
-        work.ballot = self.local.stamp_conditional(now);
+        work.ballot = self.env.local.stamp_conditional(now);
     }
 
     /// The command of a follower, if it can join the group.
     fn follower<'a>(&'a self, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
         let slot = self.paxos.queues.follower(first.hash, position)?;
-        let (batch, index) = self.operations.place(slot);
+        let (batch, index) = self.env.operations.place(slot);
         // The only batch that is taken out is the first change's.
-        let held = self.operations.batches[batch].as_ref();
+        let held = self.env.operations.batches[batch].as_ref();
         let command = held.map_or(first.batch, |held| &held.batch).command(index);
         let joins = match &command.action {
             Action::Change(condition, change) => !change.needs_version(*condition),
@@ -138,7 +138,7 @@ impl Coordinator {
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
         for position in 0..*size {
             let Some(&next) = versions.peek() else { break };
-            made.expires_at = self.end_of(first.key, made.expires_at, now);
+            made.expires_at = self.env.end_of(first.key, made.expires_at, now);
             let present = made.present(version, now);
             worked_bytes += present.map_or(0, |present| present.value.len());
             let follower = self.follower(first, position);
@@ -163,8 +163,11 @@ impl Coordinator {
             // A follower that cannot be stored fails alone, in its own turn.
             let kept = present.and_then(as_kept);
             let content = self.content(first.key, &after, now);
-            let write = self.local.own_write(first.hash, first.key, next, content);
-            if self.local.shard().accepts(&write).is_err()
+            let write = self
+                .env
+                .local
+                .own_write(first.hash, first.key, next, content);
+            if self.env.local.shard().accepts(&write).is_err()
                 || self
                     .protect(first.key, &mut after, kept, work.full, now)
                     .is_err()

@@ -25,22 +25,22 @@ impl Coordinator {
         let mut made = match self.make_here(command, *condition, change, now) {
             Ok(made) => made,
             Err(unchanged) => {
-                self.local.shard_mut().touch(hash);
+                self.env.local.shard_mut().touch(hash);
                 return unchanged;
             }
         };
         if !made.attributes.is_empty() {
-            let shard = self.local.shard();
+            let shard = self.env.local.shard();
             let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
             let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
             if self.protect(key, &mut made, kept, full, now).is_err() {
                 return Outcome::NoRoomForLock;
             }
         }
-        let version = self.local.stamp_conditional(now);
+        let version = self.env.local.stamp_conditional(now);
         let content = self.content(key, &made, now);
-        let write = self.local.own_write(hash, key, version, content);
-        match self.local.apply(write, now) {
+        let write = self.env.local.own_write(hash, key, version, content);
+        match self.env.local.apply(write, now) {
             Ok(_) => change.outcome(version, made.number),
             Err(too_large) => Outcome::TooLarge(too_large),
         }
@@ -54,14 +54,14 @@ impl Coordinator {
         change: &'a Change<ValueIn<'_>>,
         now: UnixMs,
     ) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
-        let item = self.local.shard().peek(command.hash, command.key, now);
+        let item = self.env.local.shard().peek(command.hash, command.key, now);
         let present = item.map(|item| Present {
             version: item.version,
             value: item.value.bytes(),
             attributes: item.attributes,
             expires_at: item.expires_at,
         });
-        let resident = || self.local.known(command.hash, command.key);
+        let resident = || self.env.local.known(command.hash, command.key);
         let made = match self.is_untouched(command, resident, now) {
             true => change.make(condition, present, now),
             false => Err(Unchanged::Unmet),
@@ -74,10 +74,10 @@ impl Coordinator {
             Some(value) => {
                 let attributes = Attributes::of(&made.attributes);
                 let value = ValueIn::Bytes(value);
-                let expires_at = self.end_of(key, made.expires_at, now);
-                self.local.content(value, attributes, expires_at, now)
+                let expires_at = self.env.end_of(key, made.expires_at, now);
+                self.env.local.content(value, attributes, expires_at, now)
             }
-            None => self.local.tombstone(now),
+            None => self.env.local.tombstone(now),
         }
     }
 
@@ -95,7 +95,7 @@ impl Coordinator {
                     Change::Put { attributes, .. } => attributes_of(attributes),
                     _ => Attributes::NONE,
                 };
-                let store = &self.local;
+                let store = &self.env.local;
                 store.is_untouched(*token, command.key, attributes, newest(), now)
             }
             _ => true,
@@ -117,7 +117,7 @@ impl Coordinator {
         }
         let newest = newest.filter(|newest| newest.is_visible(now));
         let (value, attributes) = match newest {
-            Some(newest) if change.needs_value() => self.value_of(command, newest, now)?,
+            Some(newest) if change.needs_value() => self.env.value_of(command, newest, now)?,
             Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
             None => (&[][..], Attributes::NONE),
         };
@@ -140,7 +140,7 @@ impl Coordinator {
         let Some(newest) = newest.filter(|newest| newest.is_visible(now)) else {
             return Some(Made::default());
         };
-        let (value, attributes) = self.value_of(command, newest, now)?;
+        let (value, attributes) = self.env.value_of(command, newest, now)?;
         Some(Made {
             value: Some(Cow::Owned(value.to_vec())),
             attributes: Cow::Owned(attributes.bytes().to_vec()),

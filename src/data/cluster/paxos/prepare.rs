@@ -23,16 +23,16 @@ impl Coordinator {
         whom: u32,
         now: UnixMs,
     ) {
-        let call = self.operations.call(work.slot);
+        let call = self.env.operations.call(work.slot);
         let (hash, key) = (command.hash, command.key);
-        let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.local.origin()));
+        let ballot = (work.round == Round::Prepare).then(|| (work.ballot, self.env.local.origin()));
         let targets = work.targets;
-        let me = targets.bit(self.view.me());
+        let me = targets.bit(self.env.view.me());
         let needs_value = match &command.action {
             Action::Change(_, change) => change.needs_value(),
             _ => true,
         };
-        let has_value = || me != 0 && self.local.shard().peek(hash, key, now).is_some();
+        let has_value = || me != 0 && self.env.local.shard().peek(hash, key, now).is_some();
         // The first owner has sent it. Another copy is worth its cost only if it is small.
         let has_fetched = work.newest_bytes() >= DELTA_BYTES_MIN;
         let mut value = whom != me && needs_value && !has_fetched && !has_value();
@@ -54,9 +54,9 @@ impl Coordinator {
                 continue;
             }
             op.value = value || work.values;
-            if self.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
+            if self.env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
                 work.open |= bit;
-                value &= self.is_slow(owner);
+                value &= self.env.is_slow(owner);
             } else {
                 work.lost |= bit;
             }
@@ -82,7 +82,7 @@ impl Coordinator {
                 }
             }
             // The owner knows of a clear that we do not. The others may still form a quorum.
-            Answer::Refused(Refusal::Skewed) if node != self.view.me() => {
+            Answer::Refused(Refusal::Skewed) if node != self.env.view.me() => {
                 work.lost |= bit;
                 work.heard = false;
             }
@@ -98,7 +98,7 @@ impl Coordinator {
             }
             Answer::Stale { version, .. } if version.is_credible(now) => {
                 work.refused = true;
-                self.local.observe(version);
+                self.env.local.observe(version);
             }
             _ => {}
         }
@@ -137,13 +137,13 @@ impl Coordinator {
         let stamp = held.stamp();
         let known = work.newest.as_ref().map(Best::stamp);
         if work.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
-            self.operations.collected_bytes -= work.newest_bytes();
-            let room = COLLECTED_BYTES_MAX.saturating_sub(self.operations.collected_bytes);
-            let newest = match node == self.view.me() {
+            self.env.operations.collected_bytes -= work.newest_bytes();
+            let room = COLLECTED_BYTES_MAX.saturating_sub(self.env.operations.collected_bytes);
+            let newest = match node == self.env.view.me() {
                 true => Best::local(&held, node),
                 false => Best::from_held(&held, node, room),
             };
-            self.operations.collected_bytes += newest.bytes();
+            self.env.operations.collected_bytes += newest.bytes();
             work.newest = Some(newest);
         } else if known == Some(stamp)
             && let Some(newest) = &mut work.newest
@@ -151,7 +151,7 @@ impl Coordinator {
             newest.made_from = newest.made_from.or(held.made_from);
             if held.body == HeldBody::Tombstone {
                 // A tag invalidated the item, and not all owners know yet.
-                self.operations.collected_bytes -= newest.bytes();
+                self.env.operations.collected_bytes -= newest.bytes();
                 (newest.body, newest.expires_at) = (BestBody::Tombstone, held.expires_at);
             }
         }
@@ -170,7 +170,7 @@ impl Coordinator {
         match newest.expires_at {
             _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => work.done,
             // Without floors, an expired item leaves no trace, and owners remove it at different times.
-            Some(at) if at <= now && !self.view.has_floors() => work.same | work.absent,
+            Some(at) if at <= now && !self.env.view.has_floors() => work.same | work.absent,
             _ => work.same,
         }
     }
@@ -188,7 +188,7 @@ impl Coordinator {
         let newest = work.newest.as_ref();
         if command.action.reads() {
             let is_here = newest.is_none_or(|newest| {
-                !newest.is_visible(now) || self.value_of(command, newest, now).is_some()
+                !newest.is_visible(now) || self.env.value_of(command, newest, now).is_some()
             });
             if is_here {
                 return Step::Found;

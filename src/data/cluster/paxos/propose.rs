@@ -42,9 +42,9 @@ impl Coordinator {
     pub(super) fn may_propose(&self, work: &ChangeWork, condition: Condition) -> bool {
         let partition = work.hash.partition();
         work.ballot == Version::ZERO
-            && self.view.protocol() >= PROPOSALS
-            && matches!(self.view.owners(partition).len(), 2 | 3)
-            && self.view.owners_also(partition).is_none()
+            && self.env.view.protocol() >= PROPOSALS
+            && matches!(self.env.view.owners(partition).len(), 2 | 3)
+            && self.env.view.owners_also(partition).is_none()
             // A lease also depends on the floors of the other owners.
             && !matches!(condition, Condition::Lease(_))
             // A proposal would overtake the nodes in the first owner's line.
@@ -63,7 +63,7 @@ impl Coordinator {
         self.begin_asking(request, work);
         self.stamp_ballot(work, now);
         work.round = Round::Prepare;
-        let me = work.targets.bit(self.view.me());
+        let me = work.targets.bit(self.env.view.me());
         self.ask_to_promise(request, work, me, now);
         if work.held != me {
             return Step::Ask(Round::Prepare);
@@ -72,8 +72,8 @@ impl Coordinator {
             return Step::Done(Outcome::NoRoomForLock);
         };
         let content = self.content(key, &made, now);
-        let write = self.local.own_write(hash, key, work.ballot, content);
-        if let Err(too_large) = self.local.shard().accepts(&write) {
+        let write = self.env.local.own_write(hash, key, work.ballot, content);
+        if let Err(too_large) = self.env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
         let newest = work.newest.as_ref();
@@ -98,16 +98,16 @@ impl Coordinator {
 
     fn send_proposal(&mut self, work: &mut ChangeWork, op: &ProposeOp<'_>, delta: Option<&Delta>) {
         let targets = work.targets;
-        let peers = targets.all() & !targets.bit(self.view.me());
+        let peers = targets.all() & !targets.bit(self.env.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
-        let in_reach = peers & self.in_reach(&targets);
+        let in_reach = peers & self.env.in_reach(&targets);
         let any = |owners: u32| (owners != 0).then_some(owners);
-        let whom = any(targets.filter(in_reach, |owner| !self.is_slow(owner)))
-            .or_else(|| any(targets.filter(in_reach, |owner| !self.is_stalled(owner))))
-            .or_else(|| any(targets.filter(in_reach, |owner| self.waits_for(owner))))
+        let whom = any(targets.filter(in_reach, |owner| !self.env.is_slow(owner)))
+            .or_else(|| any(targets.filter(in_reach, |owner| !self.env.is_stalled(owner))))
+            .or_else(|| any(targets.filter(in_reach, |owner| self.env.waits_for(owner))))
             .unwrap_or(peers);
         let proposal = PeerOp::Propose(*op);
-        let call = self.operations.call(work.slot);
+        let call = self.env.operations.call(work.slot);
         for (bit, owner) in targets.among(whom) {
             if self.push_change(owner, call, &proposal, delta) {
                 work.open |= bit;
@@ -129,7 +129,7 @@ impl Coordinator {
             return;
         };
         let targets = work.targets;
-        let running = |whom| targets.filter(whom, |owner| !self.is_stalled(owner));
+        let running = |whom| targets.filter(whom, |owner| !self.env.is_stalled(owner));
         let whom = running(withheld.owners);
         let Some(write) = work.missed.write().filter(|_| running(work.open) == 0) else {
             return;
@@ -140,15 +140,15 @@ impl Coordinator {
             has_value: withheld.has_value,
             write,
         });
-        let call = self.operations.call(work.slot);
+        let call = self.env.operations.call(work.slot);
         let mut sent = 0;
         for (bit, owner) in targets.among(whom) {
-            if self.push(owner, Lane::Data, call, &op) {
+            if self.env.push(owner, Lane::Data, call, &op) {
                 sent |= bit;
             }
         }
         if sent != 0 {
-            self.counters.hedges += 1;
+            self.env.counters.hedges += 1;
             (work.open, work.withheld) = (work.open | sent, None);
             work.missed.owners &= !sent;
         }

@@ -23,7 +23,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> Result<(), NoRoom> {
         let attributes = Attributes::of(&made.attributes);
-        let expires_at = self.end_of(key, made.expires_at, now);
+        let expires_at = self.env.end_of(key, made.expires_at, now);
         let Some(tier) = Tier::of(attributes, Version::at(now), expires_at) else {
             return Ok(());
         };
@@ -31,13 +31,13 @@ impl Coordinator {
             kept.and_then(|kept| Tier::of(Attributes::KEPT, kept.version, kept.expires_at));
         let stays = former.is_some_and(|former| former.is_lock() == tier.is_lock());
         let has_room = stays || !full.contains(tier);
-        if !has_room && tier.is_lock() && self.refuses_unkept_locks {
-            self.counters.locks_refused += 1;
+        if !has_room && tier.is_lock() && self.env.refuses_unkept_locks {
+            self.env.counters.locks_refused += 1;
             return Err(NoRoom);
         }
         // A long-lived value from `add` or SETNX most likely fills a cache: that is no cause for alarm.
         if !has_room && tier != Tier::PresumedLasting {
-            self.local.shard_mut().count_unkept();
+            self.env.local.shard_mut().count_unkept();
         }
         if has_room != attributes.is_kept() {
             made.attributes = Cow::Owned(attributes.with_kept(has_room));

@@ -198,8 +198,8 @@ impl Coordinator {
             };
             let begins = matches!(round, Round::Look | Round::Prepare);
             // A possibly applied change gets twice the time, to learn its fate.
-            let more_ms = u64::from(work.unconfirmed.is_some()) * self.config.patience_ms;
-            if begins && self.steady.now() >= work.patience.later(more_ms) {
+            let more_ms = u64::from(work.unconfirmed.is_some()) * self.env.config.patience_ms;
+            if begins && self.env.steady.now() >= work.patience.later(more_ms) {
                 return Step::Done(work.targets.shortage(Consistency::Quorum, 0, 0));
             }
             self.ask(command, work, round, now);
@@ -239,7 +239,7 @@ impl Coordinator {
                 }
                 // Floors often differ, so waiting for an owner with the same one seldom helps.
                 let is_denied = work.newest.as_ref().is_some_and(Best::is_denial);
-                let slow = self.slow_among(&work.targets, work.open);
+                let slow = self.env.slow_among(&work.targets, work.open);
                 match work.open {
                     _ if work.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
                     _ if is_told => Step::Ask(Round::Confirm),
@@ -271,7 +271,7 @@ impl Coordinator {
                         return Step::Done(Outcome::Stored(work.ballot));
                     }
                     if let Some(newest) = &mut work.newest {
-                        (newest.version, newest.origin) = (work.ballot, self.local.origin());
+                        (newest.version, newest.origin) = (work.ballot, self.env.local.origin());
                     }
                     return self.answer_by_newest(command, work, now);
                 }
@@ -303,7 +303,7 @@ impl Coordinator {
                 Round::Look
             });
         };
-        let is_owner = self.view.owns(hash.partition()) && self.replica.holds(hash.partition());
+        let is_owner = self.env.view.owns(hash.partition()) && self.replica.holds(hash.partition());
         if work.unconfirmed.is_some() {
             // Its fate must be known before anything else is written.
             return Step::Ask(Round::Look);
@@ -320,15 +320,15 @@ impl Coordinator {
 
     /// Whether the change that blocks proving the newest item was likely abandoned between rounds.
     fn is_abandoned(&self, work: &ChangeWork) -> bool {
-        let left_ms = work.patience.since(self.steady.now());
-        work.unconfirmed.is_none() && left_ms < self.config.patience_ms * 3 / 4
+        let left_ms = work.patience.since(self.env.steady.now());
+        work.unconfirmed.is_none() && left_ms < self.env.config.patience_ms * 3 / 4
     }
 
     /// Whether to wait for `owners` to become a quorum. After a refusal, another try is quicker than
     /// a slow owner.
     pub(super) fn is_worth_waiting(&self, work: &ChangeWork, owners: u32) -> bool {
         let slow = match work.refused {
-            true => self.slow_among(&work.targets, work.open),
+            true => self.env.slow_among(&work.targets, work.open),
             false => 0,
         };
         work.may_suffice_without(owners, slow)
@@ -343,7 +343,7 @@ impl Coordinator {
         now: UnixMs,
     ) {
         // Ignore late responses to the previous round.
-        self.operations.renew_call(work.slot);
+        self.env.operations.renew_call(work.slot);
         work.round = round;
         (work.open, work.done, work.lost) = (0, 0, 0);
         (work.heard, work.refused, work.withheld) = (false, false, None);
@@ -367,14 +367,14 @@ impl Coordinator {
     /// Forgets what the owners have reported.
     pub(super) fn begin_asking(&mut self, command: &Request<'_>, work: &mut ChangeWork) {
         let partition = work.hash.partition();
-        work.targets = Targets::of(&self.view, partition);
-        work.configuration = self.view.configuration(partition);
+        work.targets = Targets::of(&self.env.view, partition);
+        work.configuration = self.env.view.configuration(partition);
         (work.held, work.same, work.absent) = (0, 0, 0);
-        self.operations.collected_bytes -= work.newest_bytes();
+        self.env.operations.collected_bytes -= work.newest_bytes();
         (work.newest, work.full) = (None, Tiers::NONE);
         work.denials.clear();
         work.unasked = work.targets.all();
-        work.since = self.peers.wait_clock.now();
+        work.since = self.env.peers.wait_clock.now();
         self.gather_followers(command, work);
     }
 
@@ -394,11 +394,11 @@ impl Coordinator {
     }
 
     fn send_withdrawal(&mut self, command: &Command<'_>, owner: NodeIx, ballot: Version) {
-        let (key, ballot) = (command.key, (ballot, self.local.origin()));
-        if owner == self.view.me() {
+        let (key, ballot) = (command.key, (ballot, self.env.local.origin()));
+        if owner == self.env.view.me() {
             self.take_withdrawal(command.hash, ballot);
         } else {
-            self.push(
+            self.env.push(
                 owner,
                 Lane::Data,
                 Call::Repair,
@@ -409,7 +409,7 @@ impl Coordinator {
 
     /// The bit of the owner that admits one conditional write at a time.
     pub(super) fn first_owner(&self, targets: &Targets) -> u32 {
-        let in_reach = self.in_reach(targets);
+        let in_reach = self.env.in_reach(targets);
         let mut owners = targets.among(in_reach);
         let first = owners.find(|&(_, owner)| self.may_lead(owner));
         first.map_or(in_reach & in_reach.wrapping_neg(), |(bit, _)| bit)

@@ -62,7 +62,7 @@ impl Coordinator {
         unconfirmed: Unconfirmed,
         now: UnixMs,
     ) -> Step {
-        let own = |ballot| (ballot, self.local.origin());
+        let own = |ballot| (ballot, self.env.local.origin());
         let newest = work.newest.as_ref();
         let stamp = newest.map(Best::stamp);
         let made_from = newest.and_then(|newest| newest.made_from);
@@ -90,13 +90,16 @@ impl Coordinator {
         let Some(unconfirmed) = work.unconfirmed else {
             return true;
         };
-        let first = (unconfirmed.first, self.local.origin());
+        let first = (unconfirmed.first, self.env.local.origin());
         let is_older = work.newest.as_ref().is_none_or(|it| it.stamp() < first)
             || work.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
-        let cleared = (self.local.shard().kept_from(command.key), Origin(u32::MAX));
+        let cleared = (
+            self.env.local.shard().kept_from(command.key),
+            Origin(u32::MAX),
+        );
         // Without floors, an evicted item leaves no trace either.
         is_older
-            && self.view.has_floors()
+            && self.env.view.has_floors()
             && !unconfirmed.has_expired(now)
             && (cleared < first || planted(Mutation::RepeatCleared))
     }

@@ -62,17 +62,17 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        self.counters.forward_get += 1;
-        let call = self.operations.next_call();
+        self.env.counters.forward_get += 1;
+        let call = self.env.operations.next_call();
         let mut work = ForwardWork::default();
         if self.forward(command, &mut work, call) {
             self.wait(place, Work::Forward(work));
             return None;
         }
         if self.knows(command, &work) {
-            return Some(found(self.local.get(command.hash, command.key, now)));
+            return Some(found(self.env.local.get(command.hash, command.key, now)));
         }
-        self.counters.read_quorum_failures += 1;
+        self.env.counters.read_quorum_failures += 1;
         Some(NOBODY)
     }
 
@@ -81,8 +81,8 @@ impl Coordinator {
         let (partition, key) = (command.hash.partition(), command.key);
         while let Some((bit, owner, steps_in)) = self.next_owner(partition, work) {
             work.tried |= bit;
-            if self.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
-                self.counters.read_primary_promote += u64::from(steps_in);
+            if self.env.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
+                self.env.counters.read_primary_promote += u64::from(steps_in);
                 (work.open, work.last) = (work.open + 1, owner);
                 return true;
             }
@@ -99,9 +99,9 @@ impl Coordinator {
     ) -> Option<(u32, NodeIx, bool)> {
         let mut best: Option<((usize, usize), u32, NodeIx)> = None;
         let mut first_rank = usize::MAX;
-        for (position, &owner) in self.view.owners(partition).iter().enumerate() {
+        for (position, &owner) in self.env.view.owners(partition).iter().enumerate() {
             let bit = 1 << position;
-            if owner == self.view.me() || work.tried & bit != 0 {
+            if owner == self.env.view.me() || work.tried & bit != 0 {
                 continue;
             }
             let order = (self.turn_of(owner), self.preference(owner).rank);
@@ -130,11 +130,11 @@ impl Coordinator {
 
     /// An owner's place in the order of `forward`.
     fn turn_of(&self, owner: NodeIx) -> usize {
-        let node = self.view.node(owner);
+        let node = self.env.view.node(owner);
         let is_well = node.is_some_and(|node| node.state == State::Alive && !node.draining);
-        match is_well && !self.is_stalled(owner) {
+        match is_well && !self.env.is_stalled(owner) {
             false => LAST_TURN,
-            true if self.is_slow(owner) => LAST_TURN - 1,
+            true if self.env.is_slow(owner) => LAST_TURN - 1,
             true => usize::from(!self.preference(owner).is_near),
         }
     }
@@ -144,19 +144,19 @@ impl Coordinator {
         let Work::Forward(work) = &self.quorum.work[slot] else {
             return false;
         };
-        let (mut work, call) = (*work, self.operations.call(slot));
-        let (batch, index) = self.operations.place(slot);
-        let Some(held) = self.operations.batches[batch].take() else {
+        let (mut work, call) = (*work, self.env.operations.call(slot));
+        let (batch, index) = self.env.operations.place(slot);
+        let Some(held) = self.env.operations.batches[batch].take() else {
             return false;
         };
         let command = held.batch.command(index);
-        let owners = Targets::of(&self.view, command.hash.partition());
+        let owners = Targets::of(&self.env.view, command.hash.partition());
         let mut untried = owners.among(owners.reading & !work.tried);
-        let is_prompt = |owner| owner != self.view.me() && self.turn_of(owner) < LAST_TURN;
-        let asked = self.is_stalled(work.last)
+        let is_prompt = |owner| owner != self.env.view.me() && self.turn_of(owner) < LAST_TURN;
+        let asked = self.env.is_stalled(work.last)
             && untried.any(|(_, owner)| is_prompt(owner))
             && self.forward(&command, &mut work, call);
-        self.operations.batches[batch] = Some(held);
+        self.env.operations.batches[batch] = Some(held);
         self.quorum.work[slot] = Work::Forward(work);
         asked
     }
@@ -164,29 +164,29 @@ impl Coordinator {
     /// Whether the local store can answer once all owners were tried: either this node is an owner
     /// that has the key or holds its partition, or no owner failed.
     fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
-        let resident = self.local.resident(command.hash, command.key);
+        let resident = self.env.local.resident(command.hash, command.key);
         let partition = command.hash.partition();
         let is_informed = resident.is_some() || self.replica.holds(partition);
-        self.view.owns(partition) && is_informed || !work.failed
+        self.env.view.owns(partition) && is_informed || !work.failed
     }
 
     /// Tries the next owner after one could not answer.
     pub(super) fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
-        let call = self.operations.call(slot);
+        let call = self.env.operations.call(slot);
         let Work::Forward(work) = &mut self.quorum.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
         work.open -= 1;
-        let (batch, index) = self.operations.place(slot);
-        let Some(held) = self.operations.batches[batch].take() else {
+        let (batch, index) = self.env.operations.place(slot);
+        let Some(held) = self.env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
         let asked = self.forward(&command, &mut work, call);
         let knows = !asked && self.knows(&command, &work);
-        self.operations.batches[batch] = Some(held);
+        self.env.operations.batches[batch] = Some(held);
         self.quorum.work[slot] = Work::Forward(work);
         if asked || work.open > 0 && !work.met_behind {
             return;

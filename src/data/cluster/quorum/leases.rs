@@ -62,18 +62,18 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         if self.is_fresh(command, &ask, now) {
-            return Some(found(self.local.get(command.hash, command.key, now)));
+            return Some(found(self.env.local.get(command.hash, command.key, now)));
         }
         let mut work = LeaseWork::default();
         match self.ask_grantor(command, ask, &mut work, None) {
             Grantor::Here => Some(self.lease_here(command, ask, now)),
             Grantor::There => {
-                self.counters.forward_get += 1;
+                self.env.counters.forward_get += 1;
                 self.wait(place, Work::Lease(work));
                 None
             }
             Grantor::Nobody => {
-                self.counters.read_quorum_failures += 1;
+                self.env.counters.read_quorum_failures += 1;
                 Some(NOBODY)
             }
         }
@@ -87,12 +87,12 @@ impl Coordinator {
         now: UnixMs,
     ) -> Outcome<ValueView<'_>> {
         let (hash, key) = (command.hash, command.key);
-        let lease = match self.local.ask_lease(hash, key, &ask, now) {
-            LeaseAnswer::NotDue => return found(self.local.get(hash, key, now)),
+        let lease = match self.env.local.ask_lease(hash, key, &ask, now) {
+            LeaseAnswer::NotDue => return found(self.env.local.get(hash, key, now)),
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };
-        let found = self.local.get(hash, key, now).map(Found::from);
+        let found = self.env.local.get(hash, key, now).map(Found::from);
         Outcome::Due { lease, found }
     }
 
@@ -106,9 +106,9 @@ impl Coordinator {
         slot: Option<usize>,
     ) -> Grantor {
         let partition = command.hash.partition();
-        let slot = slot.unwrap_or_else(|| self.operations.next_slot());
-        let call = self.operations.call(slot);
-        let owners = Targets::of(&self.view, partition);
+        let slot = slot.unwrap_or_else(|| self.env.operations.next_slot());
+        let call = self.env.operations.call(slot);
+        let owners = Targets::of(&self.env.view, partition);
         for is_preferred in [true, false] {
             for (bit, owner) in owners.among(owners.reading & !work.tried) {
                 if self.is_preferred_grantor(owner) != is_preferred {
@@ -121,13 +121,13 @@ impl Coordinator {
                     ask,
                     unless_behind: is_preferred && !work.insists,
                 });
-                if owner == self.view.me() {
+                if owner == self.env.view.me() {
                     // A node that came back empty does not know whether the key has a value.
                     if self.replica.holds(partition) {
                         return Grantor::Here;
                     }
-                } else if self.push(owner, Lane::Data, call, &op) {
-                    (work.grantor, work.since) = (owner, self.peers.wait_clock.now());
+                } else if self.env.push(owner, Lane::Data, call, &op) {
+                    (work.grantor, work.since) = (owner, self.env.peers.wait_clock.now());
                     return Grantor::There;
                 }
             }
@@ -140,53 +140,53 @@ impl Coordinator {
     }
 
     fn is_preferred_grantor(&self, owner: NodeIx) -> bool {
-        let node = self.view.node(owner);
+        let node = self.env.view.node(owner);
         node.is_some_and(|node| node.state == State::Alive && !node.draining)
             && self.may_lead(owner)
     }
 
     /// Asks the next owner if the one that a slot waits for has been left behind.
     pub(super) fn pass_over_grantor(&mut self, slot: usize, now: UnixMs) {
-        let (place, work) = (self.operations.place(slot), &self.quorum.work[slot]);
-        let (Work::Lease(work), Some(held)) = (work, &self.operations.batches[place.0]) else {
+        let (place, work) = (self.env.operations.place(slot), &self.quorum.work[slot]);
+        let (Work::Lease(work), Some(held)) = (work, &self.env.operations.batches[place.0]) else {
             return;
         };
-        let owners = Targets::of(&self.view, held.batch.command(place.1).hash.partition());
+        let owners = Targets::of(&self.env.view, held.batch.command(place.1).hash.partition());
         // Asked again, the same owner would say that the lease is taken: by the abandoned request.
         let has_other = (owners.among(owners.reading & !work.tried))
             .any(|(_, owner)| self.is_preferred_grantor(owner));
-        if self.waits_for(work.grantor) || !has_other {
+        if self.env.waits_for(work.grantor) || !has_other {
             return;
         }
         if let Work::Lease(work) = &mut self.quorum.work[slot] {
             work.met_behind = true;
         }
-        self.operations.renew_call(slot);
+        self.env.operations.renew_call(slot);
         self.lease_failed(slot, now);
     }
 
     /// Requests the lease after a read found the value missing or stale.
     pub(super) fn ask_after_read(&mut self, (batch, index): (usize, usize), ask: LeaseAsk) {
-        let now = self.steady.told();
+        let now = self.env.steady.told();
         let mut work = LeaseWork {
             has_read: true,
             ..LeaseWork::default()
         };
-        let Some(mut held) = self.operations.batches[batch].take() else {
+        let Some(mut held) = self.env.operations.batches[batch].take() else {
             return;
         };
-        self.operations.context = held.batch.context(index);
+        self.env.operations.context = held.batch.context(index);
         let command = held.batch.command(index);
         let grantor = self.ask_grantor(&command, ask, &mut work, None);
-        self.operations.context = None;
+        self.env.operations.context = None;
         if grantor == Grantor::Here {
             let lease = self.lease_after_read(&command, ask, now);
             held.batch.set_due(index, lease);
         }
-        self.operations.batches[batch] = Some(held);
+        self.env.operations.batches[batch] = Some(held);
         match grantor {
             Grantor::There => self.wait((batch, index), Work::Lease(work)),
-            _ => self.operations.count_completed(batch),
+            _ => self.env.operations.count_completed(batch),
         }
     }
 
@@ -198,7 +198,11 @@ impl Coordinator {
         ask: LeaseAsk,
         now: UnixMs,
     ) -> Option<LeaseToken> {
-        match self.local.ask_lease(command.hash, command.key, &ask, now) {
+        match self
+            .env
+            .local
+            .ask_lease(command.hash, command.key, &ask, now)
+        {
             LeaseAnswer::Given(token) => Some(token),
             LeaseAnswer::NotDue | LeaseAnswer::Taken => None,
         }
@@ -219,7 +223,7 @@ impl Coordinator {
             _ => None,
         };
         if held.is_some_and(|held| !held.version.is_credible(now)) {
-            self.counters.versions_refused += 1;
+            self.env.counters.versions_refused += 1;
             return self.lease_failed(slot, now);
         }
         match *answer {
@@ -247,9 +251,9 @@ impl Coordinator {
             return;
         };
         let mut work = std::mem::take(work);
-        let (batch, index) = self.operations.place(slot);
+        let (batch, index) = self.env.operations.place(slot);
         let has_read = work.has_read;
-        let mut held = self.operations.batches[batch].take();
+        let mut held = self.env.operations.batches[batch].take();
         let grantor = held.as_mut().and_then(|HeldBatch { batch, .. }| {
             let ask = batch.lease_ask(index)?;
             let command = batch.command(index);
@@ -264,30 +268,30 @@ impl Coordinator {
                     batch.finish(index, outcome);
                 }
                 Grantor::Nobody if !has_read => {
-                    self.counters.read_quorum_failures += 1;
+                    self.env.counters.read_quorum_failures += 1;
                     batch.finish(index, NOBODY);
                 }
                 _ => {}
             }
             Some(grantor)
         });
-        self.operations.batches[batch] = held;
+        self.env.operations.batches[batch] = held;
         if grantor == Some(Grantor::There) {
             self.quorum.work[slot] = Work::Lease(work);
             return;
         }
         if self.release(slot).is_some() {
-            self.operations.count_completed(batch);
+            self.env.operations.count_completed(batch);
         }
     }
 
     /// Ends a read whose value is in the batch.
     fn finish_read(&mut self, slot: usize, lease: Option<LeaseToken>) {
         if let Some((batch, index)) = self.release(slot) {
-            if let Some(held) = &mut self.operations.batches[batch] {
+            if let Some(held) = &mut self.env.operations.batches[batch] {
                 held.batch.set_due(index, lease);
             }
-            self.operations.count_completed(batch);
+            self.env.operations.count_completed(batch);
         }
     }
 }

@@ -54,7 +54,7 @@ impl CollectWork {
 
 impl Coordinator {
     pub(super) fn unreached(&mut self, slot: usize, reached: usize, needed: usize) {
-        self.counters.read_quorum_failures += 1;
+        self.env.counters.read_quorum_failures += 1;
         self.finish(slot, Outcome::TooFewOwners { reached, needed });
     }
 
@@ -64,15 +64,15 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let call = self.operations.next_call();
-        let work = self.collect(command, call, self.patience(), now);
+        let call = self.env.operations.next_call();
+        let work = self.collect(command, call, self.env.patience(), now);
         if work.got >= work.needed {
-            self.operations.abandon_call();
-            return Some(found(self.local.get(command.hash, command.key, now)));
+            self.env.operations.abandon_call();
+            return Some(found(self.env.local.get(command.hash, command.key, now)));
         }
         if work.got + work.open < work.needed {
-            self.operations.abandon_call();
-            self.counters.read_quorum_failures += 1;
+            self.env.operations.abandon_call();
+            self.env.counters.read_quorum_failures += 1;
             return Some(Outcome::TooFewOwners {
                 reached: work.got,
                 needed: work.needed,
@@ -91,8 +91,8 @@ impl Coordinator {
         now: UnixMs,
     ) -> CollectWork {
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.view, partition);
-        let (owners, me) = (targets.readers(), self.view.me());
+        let targets = Targets::of(&self.env.view, partition);
+        let (owners, me) = (targets.readers(), self.env.view.me());
         let is_lenient = command.consistency == Consistency::One;
         let level = match is_lenient {
             true => Consistency::Quorum,
@@ -111,7 +111,7 @@ impl Coordinator {
             work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
             work.best = held.map(|held| Best::local(&held, me));
         } else {
-            self.counters.forward_get += 1;
+            self.env.counters.forward_get += 1;
         }
         if work.got >= work.needed {
             return work;
@@ -119,9 +119,13 @@ impl Coordinator {
         let mut value = work.best.as_ref().is_none_or(Best::is_denial);
         for &owner in owners {
             let key = command.key;
-            if owner != me && self.push(owner, Lane::Data, call, &PeerOp::Read { key, value }) {
+            if owner != me
+                && self
+                    .env
+                    .push(owner, Lane::Data, call, &PeerOp::Read { key, value })
+            {
                 work.open += 1;
-                value &= self.is_slow(owner);
+                value &= self.env.is_slow(owner);
             }
         }
         work
@@ -130,7 +134,7 @@ impl Coordinator {
     /// Turns a forwarded read into one that compares the owners.
     pub(super) fn collect_instead(&mut self, slot: usize, now: UnixMs) {
         let work = CollectWork {
-            patience: self.patience(),
+            patience: self.env.patience(),
             ..CollectWork::default()
         };
         self.quorum.work[slot] = Work::Collect(work);
@@ -143,15 +147,15 @@ impl Coordinator {
             return;
         };
         let patience = work.patience;
-        self.operations.collected_bytes -= work.best_bytes();
+        self.env.operations.collected_bytes -= work.best_bytes();
         work.best = None;
-        let (batch, index) = self.operations.place(slot);
-        let Some(held) = self.operations.batches[batch].take() else {
+        let (batch, index) = self.env.operations.place(slot);
+        let Some(held) = self.env.operations.batches[batch].take() else {
             return;
         };
-        let call = self.operations.renew_call(slot);
+        let call = self.env.operations.renew_call(slot);
         let work = self.collect(&held.batch.command(index), call, patience, now);
-        self.operations.batches[batch] = Some(held);
+        self.env.operations.batches[batch] = Some(held);
         self.quorum.work[slot] = Work::Collect(work);
         self.check_collect(slot, now);
     }
@@ -185,7 +189,7 @@ impl Coordinator {
         // `holding` means nothing from a peer that uses different rosters.
         let holding = holding && agrees;
         if held.is_some_and(|held| !held.version.is_credible(now)) {
-            self.counters.versions_refused += 1;
+            self.env.counters.versions_refused += 1;
             self.read_failed(slot, now);
             return;
         }
@@ -194,7 +198,7 @@ impl Coordinator {
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(slot, &held, now),
                 None if holding => {
-                    self.counters.replica_get_miss += 1;
+                    self.env.counters.replica_get_miss += 1;
                     self.finish(slot, Outcome::Missing);
                 }
                 None => self.forward_on(slot, false, now),
@@ -210,7 +214,7 @@ impl Coordinator {
                             self.finish(slot, Outcome::Missing);
                             return;
                         }
-                        self.operations.collected_bytes += best.bytes();
+                        self.env.operations.collected_bytes += best.bytes();
                         work.best = Some(best);
                         self.conclude(slot, now);
                     }
@@ -227,10 +231,11 @@ impl Coordinator {
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
-                    self.operations.collected_bytes -= work.best_bytes();
-                    let room = COLLECTED_BYTES_MAX.saturating_sub(self.operations.collected_bytes);
+                    self.env.operations.collected_bytes -= work.best_bytes();
+                    let room =
+                        COLLECTED_BYTES_MAX.saturating_sub(self.env.operations.collected_bytes);
                     work.best = Some(Best::from_held(held, node, room));
-                    self.operations.collected_bytes += work.best_bytes();
+                    self.env.operations.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(slot, now);
             }
@@ -242,7 +247,7 @@ impl Coordinator {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(slot, true, now),
             // Other owners may have the value: a quorum has just answered.
-            Work::Collect(work) if work.fetching && self.steady.now() < work.patience => {
+            Work::Collect(work) if work.fetching && self.env.steady.now() < work.patience => {
                 self.collect_again(slot, now);
             }
             Work::Collect(work) if work.fetching => {
@@ -267,8 +272,8 @@ impl Coordinator {
         } else if work.is_lenient && work.open == 0 {
             self.unreached(slot, 0, 1);
         } else if !work.is_lenient && work.got + work.open < work.needed {
-            if work.refused && self.steady.now() < work.patience {
-                self.operations.wait_for_rosters(slot);
+            if work.refused && self.env.steady.now() < work.patience {
+                self.env.operations.wait_for_rosters(slot);
                 return;
             }
             self.unreached(slot, work.got, work.needed);
@@ -284,7 +289,7 @@ impl Coordinator {
             self.finish(slot, Outcome::Missing);
             return;
         };
-        self.operations.collected_bytes -= best.bytes();
+        self.env.operations.collected_bytes -= best.bytes();
         if best.is_denial() && work.has_kept && work.is_lenient {
             return self.finish_from_local(slot, now);
         }
@@ -294,14 +299,14 @@ impl Coordinator {
             return;
         }
         let seen = std::mem::take(&mut work.seen);
-        let (batch, index) = self.operations.place(slot);
-        let Some(held) = self.operations.batches[batch].take() else {
+        let (batch, index) = self.env.operations.place(slot);
+        let Some(held) = self.env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
         if matches!(best.body, BestBody::Local) && !self.still_holds(&command, &best) {
             // Evicted meanwhile: fall back to an owner that reported the same stamp.
-            let me = self.view.me();
+            let me = self.env.view.me();
             let same = |(node, stamp): &&(NodeIx, Option<Stamp>)| {
                 *node != me && *stamp == Some(best.stamp())
             };
@@ -314,7 +319,7 @@ impl Coordinator {
             && best.is_visible(now)
         {
             let asked = self.fetch(slot, node, command.key);
-            self.operations.batches[batch] = Some(held);
+            self.env.operations.batches[batch] = Some(held);
             if let Work::Collect(work) = &mut self.quorum.work[slot] {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
@@ -324,7 +329,7 @@ impl Coordinator {
             return;
         }
         self.repair_owners(&command, &best, &seen, now);
-        self.operations.batches[batch] = Some(held);
+        self.env.operations.batches[batch] = Some(held);
         self.finish_with_best(slot, &best, now);
     }
 
@@ -349,14 +354,15 @@ impl Coordinator {
 
     /// Whether the local store still has `best` or a newer item.
     fn still_holds(&self, command: &Command<'_>, best: &Best) -> bool {
-        let resident = self.local.resident(command.hash, command.key);
+        let resident = self.env.local.resident(command.hash, command.key);
         resident.map(|item| (item.version, item.origin)) >= Some(best.stamp())
     }
 
     /// Fetches the value from `node`. Responses to earlier calls no longer count.
     fn fetch(&mut self, slot: usize, node: NodeIx, key: &[u8]) -> bool {
-        let call = self.operations.renew_call(slot);
-        self.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
+        let call = self.env.operations.renew_call(slot);
+        self.env
+            .push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
     }
 
     /// Read repair: sends the newest item to the outdated owners.
@@ -374,7 +380,7 @@ impl Coordinator {
             let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
             *stamp < Some(best.stamp()) && (has_item || !has_ended)
         };
-        if has_ended && !self.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
+        if has_ended && !self.env.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
             return;
         }
         // A copy, because the store is borrowed again below.
@@ -384,7 +390,7 @@ impl Coordinator {
             BestBody::Tombstone => (None, &best.attributes),
             BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
             BestBody::Local => {
-                let Some((value, attributes)) = self.value_of(command, best, now) else {
+                let Some((value, attributes)) = self.env.value_of(command, best, now) else {
                     return;
                 };
                 copy = (value.to_vec(), attributes.bytes().to_vec());
@@ -402,10 +408,10 @@ impl Coordinator {
             heat: Heat::UNKNOWN,
         };
         for &(node, _) in seen.iter().filter(is_older) {
-            self.counters.read_repair += 1;
+            self.env.counters.read_repair += 1;
             let waits = |link: &Link| !link.data.is_idle();
-            let coalesced = self.peers.links.get(node.index()).is_some_and(waits);
-            if node == self.view.me() {
+            let coalesced = self.env.peers.links.get(node.index()).is_some_and(waits);
+            if node == self.env.view.me() {
                 self.take_in(hash, &write, now);
                 continue;
             }
@@ -413,15 +419,15 @@ impl Coordinator {
             // ballot, or has forgotten its promise.
             let op = match best.version.is_conditional() {
                 true => PeerOp::Accept {
-                    configuration: self.view.configuration(hash.partition()),
+                    configuration: self.env.view.configuration(hash.partition()),
                     made_from: None,
                     write,
                 },
                 false => PeerOp::Apply(write),
             };
-            if self.push(node, Lane::Data, Call::Repair, &op) {
-                self.counters.read_repair_batched += 1;
-                self.counters.read_repair_coalesced += u64::from(coalesced);
+            if self.env.push(node, Lane::Data, Call::Repair, &op) {
+                self.env.counters.read_repair_batched += 1;
+                self.env.counters.read_repair_coalesced += u64::from(coalesced);
             }
         }
     }

@@ -83,22 +83,22 @@ impl Coordinator {
             targets: committed.targets,
             version: committed.version,
             open: committed.open,
-            since: self.peers.wait_clock.now(),
+            since: self.env.peers.wait_clock.now(),
             followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
-                if owner == self.view.me() {
+                if owner == self.env.view.me() {
                     self.take_in(KeyHash::of(write.key), &write, now);
                 } else if self.resend(slot, owner, &write) {
                     work.open |= bit;
                 }
             }
         }
-        let (batch, index) = self.operations.place(slot);
-        self.operations.hand_to(slot, Runner::Quorum);
+        let (batch, index) = self.env.operations.place(slot);
+        self.env.operations.hand_to(slot, Runner::Quorum);
         self.quorum.put(slot, Work::Spread(work));
-        if let Some(held) = &mut self.operations.batches[batch] {
+        if let Some(held) = &mut self.env.operations.batches[batch] {
             held.batch.finish(index, outcome);
         }
         self.check_spread(slot);
@@ -109,10 +109,12 @@ impl Coordinator {
         if planted(Mutation::RefusalIsStored) {
             return false;
         }
-        let call = self.operations.call(slot);
-        let is_sent = self.push(owner, Lane::Data, call, &PeerOp::Apply(*write));
+        let call = self.env.operations.call(slot);
+        let is_sent = self
+            .env
+            .push(owner, Lane::Data, call, &PeerOp::Apply(*write));
         if !is_sent {
-            self.note_missed(owner, write);
+            self.env.note_missed(owner, write);
         }
         is_sent
     }
@@ -146,7 +148,7 @@ impl Coordinator {
         let Work::Spread(work) = &self.quorum.work[slot] else {
             return;
         };
-        if work.open_owners().any(|owner| self.waits_for(owner))
+        if work.open_owners().any(|owner| self.env.waits_for(owner))
             && !planted(Mutation::ReplyAtQuorum)
         {
             return;
@@ -158,11 +160,11 @@ impl Coordinator {
         }
         if let Work::Spread(work) = &mut self.quorum.work[slot] {
             for batch in std::mem::take(&mut work.followers) {
-                self.operations.count_completed(batch);
+                self.env.operations.count_completed(batch);
             }
         }
         if let Some((batch, _)) = self.release(slot) {
-            self.operations.count_completed(batch);
+            self.env.operations.count_completed(batch);
         }
     }
 
@@ -184,7 +186,7 @@ impl Coordinator {
         match (op, answer) {
             _ if !is_committed => {}
             (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), Some(Answer::Stale { .. })) => {}
-            _ => self.note_missed(node, write),
+            _ => self.env.note_missed(node, write),
         }
     }
 }

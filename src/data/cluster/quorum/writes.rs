@@ -137,13 +137,14 @@ impl Coordinator {
                 expires_at,
             } => {
                 let (value, attributes) = (value.clone(), attributes_of(attributes));
-                let expires_at = self.end_of(key, *expires_at, now);
-                self.local
+                let expires_at = self.env.end_of(key, *expires_at, now);
+                self.env
+                    .local
                     .put(hash, key, value, attributes, expires_at, now)
                     .map_or_else(Outcome::TooLarge, Outcome::Stored)
             }
             Action::Get | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
-            Action::Delete => match self.local.delete(hash, key, now) {
+            Action::Delete => match self.env.local.delete(hash, key, now) {
                 Ok(version) => Outcome::Deleted(version),
                 Err(too_large) => Outcome::TooLarge(too_large),
             },
@@ -157,33 +158,33 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.view, partition);
-        let primary = self.view.owners(partition).first().copied();
-        self.counters.write_attempts += 1;
-        if targets.as_slice() == [self.view.me()] && self.replica.holds(partition) {
-            self.counters.write_acks += 1;
+        let targets = Targets::of(&self.env.view, partition);
+        let primary = self.env.view.owners(partition).first().copied();
+        self.env.counters.write_attempts += 1;
+        if targets.as_slice() == [self.env.view.me()] && self.replica.holds(partition) {
+            self.env.counters.write_acks += 1;
             return Some(self.write_alone(command, now));
         }
-        let in_reach = self.in_reach(&targets);
+        let in_reach = self.env.in_reach(&targets);
         if !targets.suffice(command.consistency, in_reach, in_reach) {
             // The write cannot succeed, so fail without sending it.
-            self.counters.write_quorum_failures += 1;
+            self.env.counters.write_quorum_failures += 1;
             return Some(targets.shortage(command.consistency, 0, 0));
         }
         let deletes = matches!(command.action, Action::Delete);
-        if targets.bit(self.view.me()) == 0 {
+        if targets.bit(self.env.view.me()) == 0 {
             let counter = match deletes {
-                true => &mut self.counters.forward_remove,
-                false => &mut self.counters.forward_set,
+                true => &mut self.env.counters.forward_remove,
+                false => &mut self.env.counters.forward_set,
             };
             *counter += 1;
-            if !primary.is_some_and(|primary| self.view.reachable(primary)) {
-                self.counters.write_forward_promotion += 1;
+            if !primary.is_some_and(|primary| self.env.view.reachable(primary)) {
+                self.env.counters.write_forward_promotion += 1;
             }
         }
-        self.touch_before_write();
-        let version = self.local.stamp(now);
-        let call = self.operations.next_call();
+        self.env.touch_before_write();
+        let version = self.env.local.stamp(now);
+        let call = self.env.operations.next_call();
         let answers = match self.send_write(command, version, &targets, call, now) {
             Ok(answers) => answers,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
@@ -195,18 +196,18 @@ impl Coordinator {
             answers,
             missed: Missed::default(),
             restamps: 0,
-            patience: self.patience(),
-            configuration: self.view.configuration(partition),
+            patience: self.env.patience(),
+            configuration: self.env.view.configuration(partition),
             learned: Vec::new(),
         };
         if work.is_met() {
-            self.operations.abandon_call();
-            self.counters.write_acks += 1;
+            self.env.operations.abandon_call();
+            self.env.counters.write_acks += 1;
             return Some(written(deletes, version));
         }
         if !work.can_be_met(false) {
-            self.operations.abandon_call();
-            self.counters.write_quorum_failures += 1;
+            self.env.operations.abandon_call();
+            self.env.counters.write_quorum_failures += 1;
             return Some(targets.shortage(work.level, answers.stored, answers.held));
         }
         self.wait(place, Work::Write(work));
@@ -230,36 +231,37 @@ impl Coordinator {
                 expires_at,
             } => {
                 let attributes = attributes_of(attributes);
-                let expires_at = self.end_of(key, *expires_at, now);
-                self.local
+                let expires_at = self.env.end_of(key, *expires_at, now);
+                self.env
+                    .local
                     .content(value.clone(), attributes, expires_at, now)
             }
-            _ => self.local.tombstone(now),
+            _ => self.env.local.tombstone(now),
         };
-        let write = self.local.own_write(hash, key, version, content);
+        let write = self.env.local.own_write(hash, key, version, content);
         let mut answers = Answers::default();
-        let me = targets.bit(self.view.me());
+        let me = targets.bit(self.env.view.me());
         if me != 0 {
-            self.local.apply(write.clone(), now)?;
+            self.env.local.apply(write.clone(), now)?;
             answers.stored |= me;
             if self.replica.holds(hash.partition()) {
                 answers.held |= me;
             }
         } else {
-            self.local.shard().accepts(&write)?;
+            self.env.local.shard().accepts(&write)?;
         }
         let write = WriteOp::of(&write);
         let op = PeerOp::Write(write);
         for (bit, owner) in targets.among(!me) {
-            if self.push(owner, Lane::Data, call, &op) {
+            if self.env.push(owner, Lane::Data, call, &op) {
                 answers.open |= bit;
             } else {
-                self.note_missed(owner, &write);
+                self.env.note_missed(owner, &write);
             }
         }
         let fanout = match write.value {
-            Some(_) => &mut self.counters.replica_fanout_set,
-            None => &mut self.counters.replica_fanout_remove,
+            Some(_) => &mut self.env.counters.replica_fanout_set,
+            None => &mut self.env.counters.replica_fanout_remove,
         };
         *fanout += u64::from(answers.open.count_ones());
         Ok(answers)
@@ -274,9 +276,9 @@ impl Coordinator {
     ) {
         match answer {
             Answer::Refused(Refusal::Skewed | Refusal::NotJoined | Refusal::NotOwner) => {
-                self.keep_hint(node, write);
+                self.env.keep_hint(node, write);
             }
-            _ if answer.outbids(write) => self.keep_hint(node, write),
+            _ if answer.outbids(write) => self.env.keep_hint(node, write),
             _ => {}
         }
     }
@@ -310,7 +312,7 @@ impl Coordinator {
         match *answer {
             Answer::Stale { version, .. } if !version.is_credible(now) => {
                 // No restamp can exceed that version, so this owner does not count.
-                self.counters.versions_refused += 1;
+                self.env.counters.versions_refused += 1;
             }
             Answer::Stored { .. } | Answer::Stale { .. } if !peer.agrees => {
                 answers.refused = true;
@@ -320,7 +322,7 @@ impl Coordinator {
                 origin,
                 holding,
             } => {
-                self.local.observe(known);
+                self.env.local.observe(known);
                 // A restamped write is newer than everything a quorum had after it began. A still
                 // newer write is concurrent, and ours is ordered first. That does not apply to a
                 // conditional write, which would have had to see ours.
@@ -367,7 +369,7 @@ impl Coordinator {
     }
 
     fn check_write(&mut self, slot: usize, now: UnixMs) {
-        let (batch, index) = self.operations.place(slot);
+        let (batch, index) = self.env.operations.place(slot);
         let Work::Write(work) = &mut self.quorum.work[slot] else {
             return;
         };
@@ -388,11 +390,11 @@ impl Coordinator {
         );
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
-            let batch = self.operations.batches[batch].as_ref();
+            let batch = self.env.operations.batches[batch].as_ref();
             let deletes = batch
                 .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
             let outcome = written(deletes, work.version);
-            self.counters.write_acks += 1;
+            self.env.counters.write_acks += 1;
             if work.level == Consistency::One {
                 return self.finish(slot, outcome);
             }
@@ -406,16 +408,16 @@ impl Coordinator {
             self.quorum.work[slot] = Work::Vacant;
             self.spread(slot, committed, outcome, now);
         } else if work.is_answered() && !spent {
-            self.counters.write_restamps += 1;
+            self.env.counters.write_restamps += 1;
             work.restamps += 1;
             self.send_write_again(slot, now);
         } else if !work.can_be_met(!spent) {
-            if work.answers.refused && self.steady.now() < work.patience {
-                self.operations.wait_for_rosters(slot);
+            if work.answers.refused && self.env.steady.now() < work.patience {
+                self.env.operations.wait_for_rosters(slot);
                 return;
             }
             let outcome = work.targets.shortage(work.level, stored, held);
-            self.counters.write_quorum_failures += 1;
+            self.env.counters.write_quorum_failures += 1;
             self.finish(slot, outcome);
         }
     }
@@ -424,25 +426,25 @@ impl Coordinator {
     /// Earlier responses are discarded. (Under the old version, the write could appear stored where
     /// only its hint had won a tie.)
     pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
-        let version = self.local.stamp(now);
+        let version = self.env.local.stamp(now);
         let Work::Write(work) = &mut self.quorum.work[slot] else {
             return;
         };
         (work.version, work.missed) = (version, Missed::default());
-        let (batch_slot, index) = self.operations.place(slot);
+        let (batch_slot, index) = self.env.operations.place(slot);
         // Take the batch out so it can be read while the write is sent.
-        let Some(held) = self.operations.batches[batch_slot].take() else {
+        let Some(held) = self.env.operations.batches[batch_slot].take() else {
             return;
         };
         let command = held.batch.command(index);
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.view, partition);
-        let call = self.operations.renew_call(slot);
+        let targets = Targets::of(&self.env.view, partition);
+        let call = self.env.operations.renew_call(slot);
         let sent = self.send_write(&command, version, &targets, call, now);
-        self.operations.batches[batch_slot] = Some(held);
+        self.env.operations.batches[batch_slot] = Some(held);
         if let Work::Write(work) = &mut self.quorum.work[slot] {
             work.targets = targets;
-            work.configuration = self.view.configuration(partition);
+            work.configuration = self.env.view.configuration(partition);
             // If the write no longer fits, no owner has this version.
             work.answers = sent.unwrap_or_default();
         }

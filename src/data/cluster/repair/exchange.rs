@@ -96,7 +96,7 @@ impl Coordinator {
         match *op {
             PeerOp::CompareMany { digests } => {
                 session.comparing = false;
-                session.compared = self.steady.now();
+                session.compared = self.env.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
                         self.compared(node, partition, verdict, now);
@@ -139,7 +139,7 @@ impl Coordinator {
                     ) if done > 0 => {
                         let refused = self.pull(node, partition, items, now);
                         let is_missing =
-                            self.repair.is_missing(partition) && self.view.has_floors();
+                            self.repair.is_missing(partition) && self.env.view.has_floors();
                         let mut fetching = self.repair.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
@@ -164,7 +164,7 @@ impl Coordinator {
         self.go_on(node, now);
         if self.repair.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
-            for index in 0..self.peers.links.len() {
+            for index in 0..self.env.peers.links.len() {
                 let other = NodeIx(index as u16);
                 if self.repair.session(other).waits_for_others() {
                     self.go_on(other, now);
@@ -212,22 +212,23 @@ impl Coordinator {
 
     /// Whether a span has too many keys to scan in one step, and can be halved.
     pub(super) fn is_large(&self, span: Span) -> bool {
-        self.local.shard().stored_len(span) > self.config.span_keys_max && span.halves().is_some()
+        self.env.local.shard().stored_len(span) > self.env.config.span_keys_max
+            && span.halves().is_some()
     }
 
     /// About how many keys a step for this span looks at.
     pub(in crate::cluster) fn scan_cost(&self, span: Span) -> usize {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         // Picking a span's keys from a table takes a look at all of them.
         let table = shard.step_from(span.start()).map_or(0, |(_, len)| len);
-        let keys = shard.stored_len(span).min(self.config.span_keys_max);
+        let keys = shard.stored_len(span).min(self.env.config.span_keys_max);
         keys.max(table)
     }
 
     /// Queues the halves of a large span. `floor` is the peer's.
     fn halve(&mut self, node: NodeIx, span: Span, floor: Version) {
         let partition = span.partition();
-        let own_floor = self.local.shard().floor(partition);
+        let own_floor = self.env.local.shard().floor(partition);
         let last_write = self.replica.retired().last_write(partition);
         let session = self.repair.session(node);
         session.floors.retain(|(other, _)| *other != span);
@@ -293,8 +294,8 @@ impl Coordinator {
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
     fn needs_whole(&self, span: Span, floor: Version) -> bool {
         self.repair.is_missing(span.partition())
-            && self.view.has_floors()
-            && floor > self.local.shard().floor(span.partition())
+            && self.env.view.has_floors()
+            && floor > self.env.local.shard().floor(span.partition())
     }
 
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
@@ -315,7 +316,7 @@ impl Coordinator {
             return;
         };
         if planted(Mutation::AdoptBeforeFetch) {
-            self.local.raise_floor(partition, floor);
+            self.env.local.raise_floor(partition, floor);
         }
         let is_whole = op.leaves == u64::MAX;
         let gave_up = !is_whole && self.needs_whole(span, floor);
@@ -363,7 +364,7 @@ impl Coordinator {
 
     /// Queues the next fetch for a span, or finishes its exchange.
     fn fetch_more(&mut self, node: NodeIx, span: Span, now: UnixMs) {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         let session = self.repair.session(node);
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
@@ -427,7 +428,7 @@ impl Coordinator {
         }
         let bytes = items.0.len();
         self.charge(bytes);
-        let is_primary = self.view.owners(partition).first() == Some(&self.view.me());
+        let is_primary = self.env.view.owners(partition).first() == Some(&self.env.view.me());
         let counters = &mut self.repair.counters;
         counters.keys_pulled += pulled;
         if self.repair.missing[partition.index()].is_some() && bytes > 0 {
@@ -436,7 +437,7 @@ impl Coordinator {
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
             if !refused {
-                self.repair.progressed = self.steady.now();
+                self.repair.progressed = self.env.steady.now();
             }
             let told = &mut self.repair.session(node).told;
             told.copied += pulled;
@@ -528,12 +529,12 @@ impl Coordinator {
         put_partition_digests(&mut bytes, &digests);
         partition_digests(&bytes).is_some_and(|digests| {
             let op = PeerOp::CompareMany { digests };
-            self.push(node, Lane::Bulk, call, &op)
+            self.env.push(node, Lane::Bulk, call, &op)
         })
     }
 
     fn take_step(&mut self, node: NodeIx, call: Call, step: Step, now: UnixMs) -> bool {
-        let few_keys = |span| self.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
+        let few_keys = |span| self.env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
         let step = match step {
             Step::Compare(span) | Step::Exchange(span, _) if self.is_large(span) => {
                 Step::Compare(span)
@@ -545,7 +546,7 @@ impl Coordinator {
             Step::Compare(span) => {
                 let digest = self.compared_digest(span);
                 let op = PeerOp::Compare { span, digest };
-                self.push(node, Lane::Bulk, call, &op)
+                self.env.push(node, Lane::Bulk, call, &op)
             }
             Step::Exchange(span, leaves) => {
                 let partition = span.partition();
@@ -559,15 +560,15 @@ impl Coordinator {
                     leaves,
                     takes: match self.replica.retired().contains(partition) {
                         true => Takes::Nothing,
-                        false if self.view.has_floors() => {
-                            Takes::Above(self.local.shard().floor(partition))
+                        false if self.env.view.has_floors() => {
+                            Takes::Above(self.env.local.shard().floor(partition))
                         }
-                        false if self.local.shard().is_full() => Takes::Newer,
+                        false if self.env.local.shard().is_full() => Takes::Newer,
                         false => Takes::All,
                     },
                     entries: Entries(&bytes),
                 });
-                self.push(node, Lane::Bulk, call, &op)
+                self.env.push(node, Lane::Bulk, call, &op)
             }
             Step::Fetch(span) => self.fetch_next(node, call, span),
         }
@@ -583,7 +584,7 @@ impl Coordinator {
         }
         let (partition, hashes) = (span.partition(), Hashes(&bytes));
         let op = PeerOp::Fetch { partition, hashes };
-        self.push(node, Lane::Bulk, call, &op)
+        self.env.push(node, Lane::Bulk, call, &op)
     }
 
     /// Offers `node` some of the items it wants. Returns false if it is unreachable.
@@ -605,7 +606,7 @@ impl Coordinator {
             let partition = KeyHash::of(write.key).partition();
             let is_retired = self.replica.retired().contains(partition);
             self.repair.counters.keys_handed_over += u64::from(is_retired);
-            if !self.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
+            if !self.env.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
                 return false;
             }
             self.repair.counters.keys_pushed += 1;
@@ -650,9 +651,9 @@ impl Coordinator {
     }
 
     fn scan(&mut self, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         self.repair.counters.keys_scanned += shard.stored_len(span) as u64;
-        let has_floors = self.view.has_floors();
+        let has_floors = self.env.view.has_floors();
         shard.scan_stored(span, |item| {
             if let Some(item) = as_compared(item, has_floors, now) {
                 visit(item);
@@ -666,8 +667,8 @@ impl Coordinator {
         hash: KeyHash,
         now: UnixMs,
     ) -> impl Iterator<Item = StoredItem<'_>> {
-        let has_floors = self.view.has_floors();
-        let items = self.local.shard().stored_with_hash(hash);
+        let has_floors = self.env.view.has_floors();
+        let items = self.env.local.shard().stored_with_hash(hash);
         let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
         items.filter_map(move |item| as_compared(item, has_floors, now))
     }

@@ -35,7 +35,7 @@ pub(super) struct PeerFloor {
 impl Coordinator {
     /// The digest by which replicas compare a span. That of a whole partition covers the floor.
     pub(super) fn compared_digest(&self, span: Span) -> Digest {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         match shard.floor(span.partition()) {
             floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
             floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
@@ -44,20 +44,20 @@ impl Coordinator {
 
     /// The horizon that a complete session supports if it starts now.
     pub(super) fn horizon_of_session(&self, now: UnixMs) -> Option<Version> {
-        let lag_ms = HORIZON_WINDOWS * self.config.ack_window_ms;
+        let lag_ms = HORIZON_WINDOWS * self.env.config.ack_window_ms;
         let horizon = Version::at(UnixMs(now.0.saturating_sub(lag_ms)));
-        self.view.has_floors().then_some(horizon)
+        self.env.view.has_floors().then_some(horizon)
     }
 
     /// Advances the horizons of the partitions shared with `node`, after a complete session.
     pub(super) fn advance_horizons(&mut self, node: NodeIx) {
-        for partition in self.own_partitions() {
-            let is_shared =
-                self.view.takes(self.view.me(), partition) && self.view.takes(node, partition);
+        for partition in self.env.own_partitions() {
+            let is_shared = self.env.view.takes(self.env.view.me(), partition)
+                && self.env.view.takes(node, partition);
             if !is_shared || !self.replica.holds(partition) {
                 continue;
             }
-            let supported = self.view.co_owners(partition).map(|owner| {
+            let supported = self.env.view.co_owners(partition).map(|owner| {
                 let owner = if planted(Mutation::HorizonFromOnePeer) {
                     node
                 } else {
@@ -66,15 +66,19 @@ impl Coordinator {
                 self.repair.sessions.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
-                self.local.shard_mut().set_horizon(partition, Some(horizon));
+                self.env
+                    .local
+                    .shard_mut()
+                    .set_horizon(partition, Some(horizon));
             }
         }
     }
 
     /// Tells the shard whether this node holds a partition, and whether it is the only owner.
     pub(super) fn follow_holding(&mut self, partition: PartitionId) {
-        let is_alone = self.view.owns(partition) && self.view.co_owners(partition).next().is_none();
-        let shard = self.local.shard_mut();
+        let is_alone =
+            self.env.view.owns(partition) && self.env.view.co_owners(partition).next().is_none();
+        let shard = self.env.local.shard_mut();
         let horizon = match shard.horizon(partition) {
             _ if !self.replica.holds(partition) => None,
             _ if is_alone => Some(Version::MAX),
@@ -94,7 +98,7 @@ impl Coordinator {
         let is_ignored = planted(Mutation::FloorNotInherited) && !self.replica.holds(partition);
         if peer.floor == Version::ZERO
             || !peer.floor.is_credible(now)
-            || !self.view.has_floors()
+            || !self.env.view.has_floors()
             || self.replica.retired().contains(partition)
             || is_ignored
         {
@@ -103,11 +107,11 @@ impl Coordinator {
         // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
         let floor = match span.is_whole() {
             true => peer.floor,
-            false => self.local.shard().floor(partition),
+            false => self.env.local.shard().floor(partition),
         };
         let mut to_deny = Vec::new();
         if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
-            let shard = self.local.shard_mut();
+            let shard = self.env.local.shard_mut();
             shard.drop_denied(span, peer.floor, |item| {
                 let hash = KeyHash::of(item.key());
                 let is_denied = peer.leaves & 1 << leaf_of(span, hash) != 0
@@ -121,7 +125,7 @@ impl Coordinator {
                 is_denied
             });
         }
-        self.local.raise_floor(partition, floor);
+        self.env.local.raise_floor(partition, floor);
         self.deny(&to_deny, peer.floor, now);
     }
 

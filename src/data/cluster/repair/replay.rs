@@ -24,30 +24,30 @@ pub struct Replay {
 impl Coordinator {
     /// Drops expired hints, and replays the others if that is due.
     pub(in crate::cluster) fn tick_hints(&mut self, now: UnixMs) {
-        let steady = self.steady.now();
-        self.peers.hints.expire(steady, EXPIRE_STEPS);
-        for node in self.peers.hints.take_lost() {
+        let steady = self.env.steady.now();
+        self.env.peers.hints.expire(steady, EXPIRE_STEPS);
+        for node in self.env.peers.hints.take_lost() {
             self.repair.hurry(node);
         }
         if self.repair.next_replay <= steady {
-            self.repair.next_replay = steady.later(self.config.hint_replay_ms);
+            self.repair.next_replay = steady.later(self.env.config.hint_replay_ms);
             self.repair
                 .replays
-                .resize_with(self.peers.links.len(), Replay::default);
-            for index in 0..self.peers.links.len() {
+                .resize_with(self.env.peers.links.len(), Replay::default);
+            for index in 0..self.env.peers.links.len() {
                 self.replay_hints(NodeIx(index as u16), now);
             }
         }
     }
 
     fn replay_hints(&mut self, node: NodeIx, now: UnixMs) {
-        let link = &mut self.peers.links[node.index()];
+        let link = &mut self.env.peers.links[node.index()];
         let replay = &mut self.repair.replays[node.index()];
-        if replay.open > 0 || !link.bulk.is_up() || !self.view.reachable(node) {
+        if replay.open > 0 || !link.bulk.is_up() || !self.env.view.reachable(node) {
             return;
         }
-        let fresh = planted(Mutation::RestampHints).then(|| self.local.stamp(now));
-        for (number, mut write) in self.peers.hints.oldest(node) {
+        let fresh = planted(Mutation::RestampHints).then(|| self.env.local.stamp(now));
+        for (number, mut write) in self.env.peers.hints.oldest(node) {
             write.version = fresh.unwrap_or(write.version);
             if !link.bulk.push(Call::Hint { number }, &PeerOp::Apply(write)) {
                 break;
@@ -57,8 +57,8 @@ impl Coordinator {
         if replay.open > 0 {
             replay.sent = replay.open as u64;
             replay.taken = 0;
-            replay.began = self.steady.now();
-            self.peers.dirty.push((node, Lane::Bulk));
+            replay.began = self.env.steady.now();
+            self.env.peers.dirty.push((node, Lane::Bulk));
         }
     }
 
@@ -74,12 +74,12 @@ impl Coordinator {
         self.repair.replays[node.index()].taken += u64::from(taken);
         let partition = op.partition();
         match answer {
-            _ if taken => self.peers.hints.replayed(node, number),
+            _ if taken => self.env.peers.hints.replayed(node, number),
             // Temporary: keep the hint for the next replay.
             Answer::Refused(Refusal::Skewed | Refusal::NotJoined) => {}
             // The peer may not know yet that it is an owner.
-            Answer::Refused(Refusal::NotOwner) if self.view.takes(node, partition) => {}
-            _ => self.peers.hints.refused(node, number),
+            Answer::Refused(Refusal::NotOwner) if self.env.view.takes(node, partition) => {}
+            _ => self.env.peers.hints.refused(node, number),
         }
         self.hint_done(node, now);
     }
@@ -93,8 +93,8 @@ impl Coordinator {
             return;
         }
         let (sent, taken) = (replay.sent, replay.taken);
-        let took_ms = self.steady.now().since(replay.began);
-        self.activities.add(Activity {
+        let took_ms = self.env.steady.now().since(replay.began);
+        self.env.activities.add(Activity {
             node: Some(node),
             took_ms,
             failed: taken == 0,

@@ -94,7 +94,7 @@ impl Coordinator {
         reply: &mut Vec<u8>,
     ) {
         let holding = self.replica.holds(span.partition());
-        let floor = self.local.shard().floor(span.partition());
+        let floor = self.env.local.shard().floor(span.partition());
         let is_same = self.compared_digest(span) == digest;
         if is_same && span.is_whole() {
             let floor = Version::ZERO;
@@ -120,14 +120,14 @@ impl Coordinator {
         let partition = op.span.partition();
         budget.charge_keys(self.scan_cost(op.span));
         let (floor, holding) = (
-            self.local.shard().floor(partition),
+            self.env.local.shard().floor(partition),
             self.replica.holds(partition),
         );
         if self.is_large(op.span) {
             return Answer::Large { holding, floor }.encode(reply);
         }
         let their_floor = match op.takes {
-            Takes::Above(floor) if self.view.has_floors() => floor,
+            Takes::Above(floor) if self.env.view.has_floors() => floor,
             _ => Version::ZERO,
         };
         let mut theirs = Theirs::new(op.entries);
@@ -220,7 +220,7 @@ impl Coordinator {
     /// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
     /// items would refill each other forever.
     fn takes_new_keys(&self) -> bool {
-        self.view.has_floors() || !self.local.shard().is_full()
+        self.env.view.has_floors() || !self.env.local.shard().is_full()
     }
 
     /// Applies a write from anti-entropy.
@@ -230,7 +230,7 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         if !self.takes_new_keys()
             && shard.resident(hash, write.key).is_none()
             && !shard.can_keep(&write.for_store(hash))
@@ -241,7 +241,10 @@ impl Coordinator {
         self.doubt_if_denied(hash, write, now);
         let answer = self.take_in_with(LocalStore::apply_copied, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
-            self.local.shard_mut().set_heat(hash, write.key, write.heat);
+            self.env
+                .local
+                .shard_mut()
+                .set_heat(hash, write.key, write.heat);
         }
         answer
     }

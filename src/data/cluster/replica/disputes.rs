@@ -52,7 +52,7 @@ impl Coordinator {
         now: UnixMs,
     ) -> (Option<Held<'static>>, bool) {
         let holding = self.replica.holds(hash.partition());
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         let Some(item) = shard.entry(hash, key) else {
             let denial = shard.denial(hash, key);
             let denial = denial.filter(|_| !planted(Mutation::ReadIgnoresFloor));
@@ -82,7 +82,7 @@ impl Coordinator {
             return None;
         }
         let holds = self.replica.holds(hash.partition());
-        let item = self.local.shard().entry(hash, write.key);
+        let item = self.env.local.shard().entry(hash, write.key);
         let claim = item
             .filter(|item| is_claim(*item, now))
             .map(StoredItem::resident);
@@ -119,7 +119,7 @@ impl Coordinator {
         if claims
             && write.expires_at.is_none_or(|at| at > now)
             && !self.replica.holds(hash.partition())
-            && let Some(known) = self.local.known(hash, write.key)
+            && let Some(known) = self.env.local.known(hash, write.key)
             && known.origin == Origin::DENIAL
             && known.version >= write.version
             && !planted(Mutation::NoDoubt)
@@ -151,7 +151,7 @@ impl Coordinator {
             attributes: Attributes::KEPT,
             ..WriteOp::tombstone(key, doubt)
         };
-        self.local.restore(write.for_store(hash), now);
+        self.env.local.restore(write.for_store(hash), now);
         if self.replica.holds(hash.partition()) {
             self.dispute(key, doubt);
         }
@@ -167,7 +167,7 @@ impl Coordinator {
     /// Takes the next dispute that no write has ended meanwhile: its key and disputed version.
     pub(in crate::cluster) fn next_dispute(&mut self, now: UnixMs) -> Option<(Box<[u8]>, Version)> {
         while let Some((key, stamp)) = self.replica.disputes.0.pop_front() {
-            let item = self.local.resident(KeyHash::of(&key), &key);
+            let item = self.env.local.resident(KeyHash::of(&key), &key);
             if item.is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now))
             {
                 return Some((key, stamp.0));

@@ -259,10 +259,10 @@ impl Promises {
 
 impl Coordinator {
     pub(in crate::cluster) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
-        let shard = self.local.shard();
+        let shard = self.env.local.shard();
         self.replica
             .promises
-            .forget(steps, self.config.promises_kept, now, |hash| {
+            .forget(steps, self.env.config.promises_kept, now, |hash| {
                 let items = shard.stored_with_hash(hash).map(|item| item.resident());
                 items.map(|item| (item.version, item.origin)).max()
             });
@@ -270,7 +270,7 @@ impl Coordinator {
 
     /// Whether `configuration` is valid and matches this node's.
     pub(super) fn is_configured(&self, hash: KeyHash, configuration: Configuration) -> bool {
-        let own = self.view.configuration(hash.partition());
+        let own = self.env.view.configuration(hash.partition());
         own == configuration && own != Configuration::default()
             || planted(Mutation::IgnoreConfiguration)
     }
@@ -302,8 +302,8 @@ impl Coordinator {
             holding,
             sure: promise.is_none_or(|promise| promise.is_sure(item))
                 || planted(Mutation::TrustRepairs),
-            full: match self.view.has_floors() {
-                true => self.local.shard().full_tiers(),
+            full: match self.env.view.has_floors() {
+                true => self.env.local.shard().full_tiers(),
                 false => Tiers::NONE,
             },
             held: held.map(|held| Held { made_from, ..held }),
@@ -311,7 +311,7 @@ impl Coordinator {
         let Some(ballot) = op.ballot else {
             // A read, or a change that writes nothing, such as a limiter that refuses. Every owner
             // is asked, so none need tell the others.
-            self.local.shard_mut().touch(hash);
+            self.env.local.shard_mut().touch(hash);
             return told;
         };
         match self.give_promise((hash, op.key), ballot, op.queues, item, now) {
@@ -331,10 +331,10 @@ impl Coordinator {
         now: UnixMs,
     ) -> Result<(), Answer<'static>> {
         if !ballot.0.is_credible(now) {
-            self.counters.versions_refused += 1;
+            self.env.counters.versions_refused += 1;
             return Err(Answer::Refused(Refusal::Skewed));
         }
-        if !self.local.shard().keeps(key, ballot.0) {
+        if !self.env.local.shard().keeps(key, ballot.0) {
             // The proposer does not know yet that the key was cleared. Do not give it a newer
             // version: its writes must be cleared too until it knows.
             return Err(Answer::Refused(Refusal::Skewed));
@@ -349,7 +349,7 @@ impl Coordinator {
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
-            is_open && other.ballot.1 != ballot.1 && age_ms < self.config.turn_ms
+            is_open && other.ballot.1 != ballot.1 && age_ms < self.env.config.turn_ms
         });
         let lines = &mut self.replica.lines;
         if newer.is_some() || is_taken || queues && !lines.is_next(hash, ballot.1, now) {
@@ -364,7 +364,7 @@ impl Coordinator {
             return Err(Answer::Refused(Refusal::Busy));
         }
         // Keep this node's future stamps above the ballot.
-        self.local.observe(ballot.0);
+        self.env.local.observe(ballot.0);
         Ok(())
     }
 
@@ -391,7 +391,7 @@ impl Coordinator {
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| self.cleared(op.key, now));
             if op.value
-                && let Some(item) = self.local.get(hash, op.key, now)
+                && let Some(item) = self.env.local.get(hash, op.key, now)
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;
@@ -404,11 +404,11 @@ impl Coordinator {
     /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
     /// that does not know of the clear yet. Nodes that do know ignore it.
     pub(super) fn cleared(&self, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
-        let kept_from = self.local.shard().kept_from(key);
+        let kept_from = self.env.local.shard().kept_from(key);
         (kept_from > Version::ZERO).then(|| Held {
             version: kept_from.previous(),
             origin: Origin(u32::MAX),
-            expires_at: Some(self.local.tombstone_expiry(now)),
+            expires_at: Some(self.env.local.tombstone_expiry(now)),
             made_from: None,
             attributes: Attributes::NONE,
             body: HeldBody::Tombstone,
@@ -432,7 +432,7 @@ impl Coordinator {
             return self.heed_promises(hash, write, now);
         };
         let stamp = (write.version, write.origin);
-        let known = self.local.known(hash, write.key);
+        let known = self.env.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
         let promise = self.replica.promises.get(hash);
         let is_promised = promise.is_some_and(|promise| {
@@ -464,7 +464,7 @@ impl Coordinator {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        if self.is_late(write.version, now) {
+        if self.env.is_late(write.version, now) {
             return Answer::Refused(Refusal::Reconfigured);
         }
         let answer = self.take_in(hash, write, now);
@@ -488,7 +488,7 @@ impl Coordinator {
         {
             // The restamp must also exceed any item written since the promise. Report that version
             // as conditional, or the writer would think that only a plain write is newer.
-            let item = self.local.known(hash, write.key);
+            let item = self.env.local.known(hash, write.key);
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }

@@ -66,7 +66,7 @@ impl Coordinator {
             self.replica.promises.withdraw(hash, ballot);
             let mut refusals = std::mem::take(&mut self.replica.refusals);
             // A late write is refused anyway.
-            refusals.0.retain(|known| !self.is_late(known.0, now));
+            refusals.0.retain(|known| !self.env.is_late(known.0, now));
             refusals.add(ballot);
             self.replica.refusals = refusals;
         }
@@ -91,6 +91,6 @@ impl Coordinator {
     fn has_room_for(&self, write: &WriteOp<'_>, now: UnixMs) -> bool {
         let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
         !write.attributes.is_kept()
-            || tier().is_none_or(|tier| !self.local.shard().full_tiers().contains(tier))
+            || tier().is_none_or(|tier| !self.env.local.shard().full_tiers().contains(tier))
     }
 }

@@ -124,8 +124,9 @@ fn touches_go_ahead_of_a_write_to_its_owners_only() {
 fn touches_get_their_own_frame_after_a_whole_tick() {
     let mut cluster = with_hits();
     let peer = NodeIx((cluster.view().me().0 + 1) % 5);
-    let is_waiting = |cluster: &Coordinator| !cluster.peers.links[peer.index()].touches.is_empty();
-    cluster.tick_touches();
+    let is_waiting =
+        |cluster: &Coordinator| !cluster.env.peers.links[peer.index()].touches.is_empty();
+    cluster.env.tick_touches();
     assert!(is_waiting(&cluster));
     assert_eq!(touches_in(&mut cluster, peer, Lane::Bulk), [false; 0]);
     cluster.tick(UnixMs(NOW.0 + TICK_MS));

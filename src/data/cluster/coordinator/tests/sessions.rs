@@ -274,7 +274,7 @@ fn one_tick_drops_few_keys_of_a_partition_that_others_own() {
         .retired_mut()
         .in_step(partition, owner, true);
     for second in 1..=3 {
-        cluster.steady.advance(UnixMs(NOW.0 + 1_000 * second));
+        cluster.env.steady.advance(UnixMs(NOW.0 + 1_000 * second));
     }
     let mut lens = Vec::new();
     while cluster.retired().contains(partition) {
@@ -768,8 +768,8 @@ fn more_members_mean_more_idle_sessions_only_where_tombstones_demand_them() {
     let sessions = |members: u16, interval_ms_max| {
         let node = |me| coordinator(&format!("n{me}"), &view_of(me, members, 3));
         let (mut asking, mut peers) = (node(0), (1..members).map(node).collect::<Vec<_>>());
-        asking.config.sync_interval_ms = 1_000;
-        asking.config.sync_interval_ms_max = interval_ms_max;
+        asking.env.config.sync_interval_ms = 1_000;
+        asking.env.config.sync_interval_ms_max = interval_ms_max;
         let mut at_start = 0;
         for second in 0..200 {
             let now = UnixMs(NOW.0 + second * 1_000);

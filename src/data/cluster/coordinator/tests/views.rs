@@ -24,12 +24,13 @@ fn a_new_mark_hides_items_and_visits_no_partition() {
     run(&mut cluster, put(), Consistency::One, NOW);
     // A visit would give the partition its horizon back.
     cluster
+        .env
         .local
         .shard_mut()
         .set_horizon(hash.partition(), None);
     cluster.set_view(marked(view(1)), NOW);
-    assert!(cluster.local.get(hash, b"k", NOW).is_none());
-    assert_eq!(cluster.local.shard().horizon(hash.partition()), None);
+    assert!(cluster.env.local.get(hash, b"k", NOW).is_none());
+    assert_eq!(cluster.env.local.shard().horizon(hash.partition()), None);
 }
 
 #[test]
