@@ -106,7 +106,7 @@ pub struct Coordinator {
     pub(super) repair: Repair,
     pub(super) quorum: Quorum,
     pub(super) paxos: Paxos,
-    pub(super) snapshots: Snapshots,
+    snapshots: Snapshots,
     /// Copies of other cores' hot items.
     copies: Copies,
 }
@@ -256,7 +256,8 @@ impl Coordinator {
         now: UnixMs,
         write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.save_items(checkpoint, now, write)
+        self.snapshots
+            .save_items(&mut self.env, checkpoint, now, write)
     }
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
@@ -270,7 +271,8 @@ impl Coordinator {
         now: UnixMs,
         restored: &mut Restored,
     ) -> Result<(), Unusable> {
-        self.restore_file(saved, now, restored)
+        self.snapshots
+            .restore_file(&mut self.env, saved, now, restored)
     }
 
     /// Switches to a new view.
@@ -291,7 +293,7 @@ impl Coordinator {
         );
         self.follow_clearing(now);
         if self.env.view.joined() && !old.joined() {
-            self.complete_restore(now);
+            self.snapshots.complete_restore(&mut self.env, now);
         }
         let view = Arc::clone(&self.env.view);
         let count = view.nodes().map(|(ix, _)| ix.index() + 1).max();
@@ -370,13 +372,13 @@ impl Coordinator {
         self.tick_hints(now);
         self.env.tick_touches();
         self.sync_tick(now);
-        while let Some((key, disputed)) = self.next_dispute(now) {
+        while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
             self.settle(&key, disputed);
         }
-        self.forget_promises(FORGET_STEPS, now);
+        self.replica.forget_promises(&self.env, FORGET_STEPS, now);
         self.env.local.leases_mut().tick(now);
         self.hedge();
-        self.expire_notice();
+        self.replica.expire_notice(&self.env);
         self.leave_laggards(now);
         self.retry_refused(now);
         self.replica.lines_mut().tick(now);

@@ -7,9 +7,8 @@ pub mod promises;
 mod proposals;
 pub mod retired;
 
-use super::coordinator::Coordinator;
 use super::delta;
-use super::env::NOTICES;
+use super::env::{Env, NOTICES};
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::message::{Answer, Held, HeldBody, LeaseOp, Refusal, WriteOp};
@@ -95,21 +94,19 @@ impl Replica {
     pub fn has_disputes(&self) -> bool {
         !self.disputes.is_empty()
     }
-}
 
-impl Coordinator {
     /// Why this core does not serve a partition; `None` if it does.
-    pub(super) fn refusal(&self, partition: PartitionId) -> Option<Refusal> {
-        if !self.env.view.joined() {
+    pub fn refusal(&self, env: &Env, partition: PartitionId) -> Option<Refusal> {
+        if !env.view.joined() {
             return Some(Refusal::NotJoined);
         }
-        let is_kept = self.env.view.takes(self.env.view.me(), partition)
-            || self.replica.retired.contains(partition);
-        (!self.env.is_here(partition) || !is_kept).then_some(Refusal::NotOwner)
+        let is_kept = env.view.takes(env.view.me(), partition) || self.retired.contains(partition);
+        (!env.is_here(partition) || !is_kept).then_some(Refusal::NotOwner)
     }
 
-    pub(super) fn handle_write(
+    pub fn handle_write(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
@@ -119,18 +116,18 @@ impl Coordinator {
         {
             return Answer::Stored { holding: true };
         }
-        let known = self.env.local.resident(hash, write.key);
+        let known = env.local.resident(hash, write.key);
         if let Some(known) = known
             && known.version == write.version
             && known.origin != write.origin
         {
             // Each write to a key needs a higher version, so the sender must restamp. Do not store
             // this one, or a duplicate frame would be acknowledged as stored.
-            self.env.counters.version_tie_breaks += 1;
+            env.counters.version_tie_breaks += 1;
             return self.stale(hash, (known.version, known.origin));
         }
-        match self.heed_promises(hash, write, now) {
-            Answer::Stored { .. } if self.env.is_late(write.version, now) => {
+        match self.heed_promises(env, hash, write, now) {
+            Answer::Stored { .. } if env.is_late(write.version, now) => {
                 self.stale(hash, (Version::at(now), Origin::DENIAL))
             }
             answer => answer,
@@ -138,17 +135,19 @@ impl Coordinator {
     }
 
     /// Applies a peer's write if it is newer than the local item and its version is credible.
-    pub(super) fn take_in(
+    pub fn take_in(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        self.take_in_with(LocalStore::apply_admitted, hash, write, now)
+        self.take_in_with(env, LocalStore::apply_admitted, hash, write, now)
     }
 
-    pub(super) fn take_in_with(
+    pub fn take_in_with(
         &mut self,
+        env: &mut Env,
         apply: impl FnOnce(&mut LocalStore, Write<'_>, UnixMs) -> Result<Applied, TooLarge>,
         hash: KeyHash,
         write: &WriteOp<'_>,
@@ -156,28 +155,27 @@ impl Coordinator {
     ) -> Answer<'static> {
         let WriteOp { key, version, .. } = *write;
         if !version.is_credible(now) {
-            self.env.counters.versions_refused += 1;
+            env.counters.versions_refused += 1;
             return Answer::Refused(Refusal::Skewed);
         }
-        if let Some(answer) = self.take_disputed(hash, write, now) {
+        if let Some(answer) = self.take_disputed(env, hash, write, now) {
             return answer;
         }
-        let holding = self.replica.holds(hash.partition());
-        match apply(&mut self.env.local, write.for_store(hash), now) {
+        let holding = self.holds(hash.partition());
+        match apply(&mut env.local, write.for_store(hash), now) {
             Ok(Applied::Stored) => {
-                self.replica.retired.touch(hash.partition());
+                self.retired.touch(hash.partition());
                 Answer::Stored { holding }
             }
-            Ok(Applied::Stale) => match self.env.local.known(hash, key) {
+            Ok(Applied::Stale) => match env.local.known(hash, key) {
                 Some(known) if (known.version, known.origin) != (version, write.origin) => {
-                    self.env.counters.version_conflicts +=
-                        u64::from(known.origin != Origin::DENIAL);
+                    env.counters.version_conflicts += u64::from(known.origin != Origin::DENIAL);
                     self.stale(hash, (known.version, known.origin))
                 }
                 // The write predates a clear.
-                None if !self.env.local.shard().keeps(key, version) => {
-                    let kept_from = self.env.local.shard().kept_from(key);
-                    self.stale(hash, (kept_from, self.env.local.origin()))
+                None if !env.local.shard().keeps(key, version) => {
+                    let kept_from = env.local.shard().kept_from(key);
+                    self.stale(hash, (kept_from, env.local.origin()))
                 }
                 _ => Answer::Stored { holding },
             },
@@ -186,130 +184,150 @@ impl Coordinator {
     }
 
     /// Serves a read at ONE, unless another owner may have a newer value.
-    pub(super) fn handle_get(
+    pub fn handle_get(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         key: &[u8],
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let is_unsure = !self.replica.holds(hash.partition())
-            && self.env.view.has_floors()
-            && self.env.local.resident(hash, key).is_some();
-        match self.replica.is_behind() || is_unsure {
+        let is_unsure = !self.holds(hash.partition())
+            && env.view.has_floors()
+            && env.local.resident(hash, key).is_some();
+        match self.is_behind() || is_unsure {
             true => Answer::Refused(Refusal::Behind).encode(reply),
-            false => self.handle_read(hash, key, true, now, reply),
+            false => self.handle_read(env, hash, key, true, now, reply),
         }
     }
 
-    pub(super) fn handle_read(
+    pub fn handle_read(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         key: &[u8],
         value: bool,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let holding = self.replica.holds(hash.partition());
-        if value && let Some(item) = self.env.local.get(hash, key, now) {
+        let holding = self.holds(hash.partition());
+        if value && let Some(item) = env.local.get(hash, key, now) {
             let held = Some(shown(item));
             Answer::Read { holding, held }.encode(reply);
             return;
         }
         // The value was not requested, or is deleted, expired or missing.
-        let (held, holding) = self.report(hash, key, now);
+        let (held, holding) = self.report(env, hash, key, now);
         Answer::Read { holding, held }.encode(reply);
     }
 
     /// Serves a peer's read, and grants it the lease if that is due and free.
-    pub(super) fn handle_lease(&mut self, op: &LeaseOp<'_>, now: UnixMs, reply: &mut Vec<u8>) {
-        if op.unless_behind && self.replica.is_behind() {
+    pub fn handle_lease(
+        &mut self,
+        env: &mut Env,
+        op: &LeaseOp<'_>,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) {
+        if op.unless_behind && self.is_behind() {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
         let hash = KeyHash::of(op.key);
-        if !self.replica.holds(hash.partition()) {
+        if !self.holds(hash.partition()) {
             let (holding, held) = (false, None);
             return Answer::Read { holding, held }.encode(reply);
         }
-        let lease = match self.env.local.ask_lease(hash, op.key, &op.ask, now) {
-            LeaseAnswer::NotDue => return self.handle_read(hash, op.key, op.value, now, reply),
+        let lease = match env.local.ask_lease(hash, op.key, &op.ask, now) {
+            LeaseAnswer::NotDue => {
+                return self.handle_read(env, hash, op.key, op.value, now, reply);
+            }
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };
         let item = match op.value {
-            true => self.env.local.get(hash, op.key, now),
+            true => env.local.get(hash, op.key, now),
             false => None,
         };
         let held = item.map(shown);
         Answer::Due { lease, held }.encode(reply);
     }
 
-    /// The value of a write that has a delta in its place; `None` if this owner lacks the base.
-    pub(super) fn restore_value(
-        &self,
-        hash: KeyHash,
-        write: &WriteOp<'_>,
-        now: UnixMs,
-    ) -> Option<Vec<u8>> {
-        let shard = self.env.local.shard();
-        let item = shard.peek(hash, write.key, now)?;
-        match (item.version, item.origin) == (write.version, write.origin) {
-            // A duplicate frame.
-            true => Some(item.value.bytes().to_vec()),
-            false => delta::apply(item.value.bytes(), write.value?, shard.value_bytes_max()),
-        }
-    }
-
     /// Handles the notice that a peer has left this core behind.
-    pub(super) fn handle_notice(&mut self) {
+    pub fn handle_notice(&mut self, env: &mut Env) {
         if planted(Mutation::IgnoreNotice) {
             return;
         }
-        if !self.replica.is_behind() {
-            self.env.local.shard_mut().revoke_permits();
+        if !self.is_behind() {
+            env.local.shard_mut().revoke_permits();
         }
-        self.replica.behind_until = Some(self.env.steady.now().later(NOTICE_MS));
+        self.behind_until = Some(env.steady.now().later(NOTICE_MS));
     }
 
     /// Ends the time behind once the notices have stopped.
-    pub(super) fn expire_notice(&mut self) {
-        let (now, knows_notices) = (self.env.steady.now(), self.env.view.protocol() >= NOTICES);
-        self.replica
-            .behind_until
+    pub fn expire_notice(&mut self, env: &Env) {
+        let (now, knows_notices) = (env.steady.now(), env.view.protocol() >= NOTICES);
+        self.behind_until
             .take_if(|until| now >= *until || !knows_notices);
     }
 
     /// Whether the local item answers a read at this level.
     #[inline]
-    pub(super) fn answers_alone(&self, partition: PartitionId, consistency: Consistency) -> bool {
-        if self.env.view.solo() {
-            return self.env.view.joined();
+    pub fn answers_alone(
+        &self,
+        env: &Env,
+        partition: PartitionId,
+        consistency: Consistency,
+    ) -> bool {
+        if env.view.solo() {
+            return env.view.joined();
         }
         consistency == Consistency::One
-            && self.env.view.owns(partition)
-            && self.replica.holds(partition)
-            && !self.replica.is_behind()
+            && env.view.owns(partition)
+            && self.holds(partition)
+            && !self.is_behind()
     }
 
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
-    pub(super) fn is_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
+    pub fn is_fresh(
+        &self,
+        env: &mut Env,
+        command: &Command<'_>,
+        ask: &LeaseAsk,
+        now: UnixMs,
+    ) -> bool {
         let partition = command.hash.partition();
-        if !self.env.is_here(partition) || !self.answers_alone(partition, command.consistency) {
+        if !env.is_here(partition) || !self.answers_alone(env, partition, command.consistency) {
             return false;
         }
-        let shard = self.env.local.shard_mut();
+        let shard = env.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
         let item = shard.peek(command.hash, command.key, now);
         item.is_some_and(|item| !ask.is_due(item.version, item.attributes, item.expires_at, now))
     }
 
     /// Whether an owner may be a key's first owner.
-    pub(super) fn may_lead(&self, node: NodeIx) -> bool {
-        if node == self.env.view.me() {
-            return !self.replica.is_behind();
+    pub fn may_lead(&self, env: &Env, node: NodeIx) -> bool {
+        if node == env.view.me() {
+            return !self.is_behind();
         }
-        let link = self.env.peers.links.get(node.index());
-        link.is_some_and(|link| link.lag.may_lead(self.env.steady.now()))
+        let link = env.peers.links.get(node.index());
+        link.is_some_and(|link| link.lag.may_lead(env.steady.now()))
+    }
+}
+
+/// The value of a write that has a delta in its place; `None` if this owner lacks the base.
+pub fn restore_value(
+    env: &Env,
+    hash: KeyHash,
+    write: &WriteOp<'_>,
+    now: UnixMs,
+) -> Option<Vec<u8>> {
+    let shard = env.local.shard();
+    let item = shard.peek(hash, write.key, now)?;
+    match (item.version, item.origin) == (write.version, write.origin) {
+        // A duplicate frame.
+        true => Some(item.value.bytes().to_vec()),
+        false => delta::apply(item.value.bytes(), write.value?, shard.value_bytes_max()),
     }
 }
 

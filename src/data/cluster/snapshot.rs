@@ -34,7 +34,7 @@
 
 use std::io;
 
-use super::coordinator::Coordinator;
+use super::env::Env;
 use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::stored_write;
@@ -221,21 +221,22 @@ pub(super) struct Snapshots {
     tombstones: Vec<u8>,
 }
 
-impl Coordinator {
+impl Snapshots {
     /// Streams this core's snapshot to `write`.
     pub(super) fn save_items<E>(
         &mut self,
+        env: &mut Env,
         checkpoint: &Checkpoint,
         now: UnixMs,
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         // If the node stops before rejoining, restored tombstones are still deferred.
-        self.complete_restore(now);
+        self.complete_restore(env, now);
         let (mut out, seed) = begin(checkpoint);
-        let shard = self.env.local.shard();
-        let node = u64::from(self.env.local.origin().0);
+        let shard = env.local.shard();
+        let node = u64::from(env.local.origin().0);
         let first = splitmix64(node) as usize % PARTITION_COUNT;
-        let partitions: Vec<_> = self.env.own_partitions().collect();
+        let partitions: Vec<_> = env.own_partitions().collect();
         let (later, sooner) =
             partitions.split_at(partitions.partition_point(|partition| partition.index() < first));
         for &partition in sooner.iter().chain(later) {
@@ -268,49 +269,14 @@ impl Coordinator {
         let end = out.len();
         out.extend([0; PIECE_HEAD_BYTES]);
         seal(&mut out[end..], PartitionId::FIRST, seed);
-        self.put_floors(&mut out, seed);
+        put_floors(env, &mut out, seed);
         write(&out)
-    }
-
-    fn put_floors(&self, out: &mut Vec<u8>, seed: u64) {
-        let mut piece = vec![0; PIECE_HEAD_BYTES];
-        for partition in self.env.own_partitions() {
-            let floor = self.env.local.shard().floor(partition);
-            if floor > Version::ZERO && !planted(Mutation::SnapshotWithoutFloor) {
-                piece.extend((partition.index() as u16).to_le_bytes());
-                piece.extend(floor.get().to_le_bytes());
-            }
-        }
-        if piece.len() > PIECE_HEAD_BYTES {
-            seal(&mut piece, PartitionId::FIRST, seed);
-            out.extend(piece);
-        }
-    }
-
-    /// Loads the floors that start at `at`, if the file goes on there.
-    fn restore_floors<R: Fn(&mut [u8], u64) -> io::Result<()>>(
-        &mut self,
-        saved: &Saved<R>,
-        at: u64,
-    ) -> Result<(), Unusable> {
-        let mut payload = Vec::new();
-        if at < saved.length {
-            saved.read_payload(&saved.piece_at(at)?, at, &mut payload)?;
-        }
-        let mut reader = Reader(&payload);
-        while !reader.0.is_empty() {
-            let partition = PartitionId::new(usize::from(reader.u16()?)).ok_or(Malformed)?;
-            let floor = reader.version()?;
-            if self.env.is_here(partition) {
-                self.env.local.raise_floor(partition, floor);
-            }
-        }
-        Ok(())
     }
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
     pub(super) fn restore_file<R: Fn(&mut [u8], u64) -> io::Result<()>>(
         &mut self,
+        env: &mut Env,
         saved: &Saved<R>,
         now: UnixMs,
         restored: &mut Restored,
@@ -319,12 +285,12 @@ impl Coordinator {
         loop {
             let piece = saved.piece_at(at)?;
             if piece.length == 0 {
-                return self.restore_floors(saved, at + PIECE_HEAD_BYTES as u64);
+                return restore_floors(env, saved, at + PIECE_HEAD_BYTES as u64);
             }
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
-            if self.env.is_here(partition) {
+            if env.is_here(partition) {
                 saved.read_payload(&piece, at, &mut payload)?;
-                self.restore_items(&payload, !self.env.view.joined(), now, restored)?;
+                self.restore_items(env, &payload, !env.view.joined(), now, restored)?;
             }
             at += (PIECE_HEAD_BYTES + piece.length) as u64;
         }
@@ -333,6 +299,7 @@ impl Coordinator {
     /// Loads the items of a frame, deferring tombstones if `tombstones_wait`.
     fn restore_items(
         &mut self,
+        env: &mut Env,
         frame: &[u8],
         tombstones_wait: bool,
         now: UnixMs,
@@ -343,49 +310,82 @@ impl Coordinator {
                 return Err(Malformed);
             };
             let hash = KeyHash::of(write.key);
-            if !self.env.is_here(hash.partition()) {
+            if !env.is_here(hash.partition()) {
                 return Err(Malformed);
             }
             let mut restored = write.for_store(hash);
             if let Content::Tombstone { expires_at, .. } = &mut restored.content {
                 if tombstones_wait {
-                    if self.snapshots.tombstones.is_empty() {
-                        self.snapshots.tombstones.push(FORMAT);
+                    if self.tombstones.is_empty() {
+                        self.tombstones.push(FORMAT);
                     }
-                    write.encode(&mut self.snapshots.tombstones);
+                    write.encode(&mut self.tombstones);
                     counts.items += 1;
                     continue;
                 }
                 // Renew the TTL: other replicas may not have this delete yet.
                 if write.origin != Origin::DOUBT {
-                    *expires_at = self.env.local.tombstone_expiry(now).max(*expires_at);
+                    *expires_at = env.local.tombstone_expiry(now).max(*expires_at);
                 }
             }
-            match self.env.local.restore(restored, now) {
+            match env.local.restore(restored, now) {
                 true => counts.items += 1,
                 false => counts.too_large += 1,
             }
-            self.env
-                .local
-                .shard_mut()
-                .set_heat(hash, write.key, write.heat);
+            env.local.shard_mut().set_heat(hash, write.key, write.heat);
         }
         Ok(())
     }
 
     /// Loads the deferred tombstones, whose expiry depends on the cluster time. If the snapshot is
     /// outdated, drops everything instead.
-    pub(super) fn complete_restore(&mut self, now: UnixMs) {
-        if self.env.view.outdated() {
-            self.snapshots.tombstones = Vec::new();
-            for partition in self.env.own_partitions() {
-                self.env.local.shard_mut().drop_step(partition, usize::MAX);
+    pub(super) fn complete_restore(&mut self, env: &mut Env, now: UnixMs) {
+        if env.view.outdated() {
+            self.tombstones = Vec::new();
+            for partition in env.own_partitions() {
+                env.local.shard_mut().drop_step(partition, usize::MAX);
             }
         }
-        let tombstones = std::mem::take(&mut self.snapshots.tombstones);
+        let tombstones = std::mem::take(&mut self.tombstones);
         if !tombstones.is_empty() {
             // Cannot fail: this core encoded the frame.
-            let _ = self.restore_items(&tombstones, false, now, &mut Restored::default());
+            let _ = self.restore_items(env, &tombstones, false, now, &mut Restored::default());
         }
     }
+}
+
+fn put_floors(env: &Env, out: &mut Vec<u8>, seed: u64) {
+    let mut piece = vec![0; PIECE_HEAD_BYTES];
+    for partition in env.own_partitions() {
+        let floor = env.local.shard().floor(partition);
+        if floor > Version::ZERO && !planted(Mutation::SnapshotWithoutFloor) {
+            piece.extend((partition.index() as u16).to_le_bytes());
+            piece.extend(floor.get().to_le_bytes());
+        }
+    }
+    if piece.len() > PIECE_HEAD_BYTES {
+        seal(&mut piece, PartitionId::FIRST, seed);
+        out.extend(piece);
+    }
+}
+
+/// Loads the floors that start at `at`, if the file goes on there.
+fn restore_floors<R: Fn(&mut [u8], u64) -> io::Result<()>>(
+    env: &mut Env,
+    saved: &Saved<R>,
+    at: u64,
+) -> Result<(), Unusable> {
+    let mut payload = Vec::new();
+    if at < saved.length {
+        saved.read_payload(&saved.piece_at(at)?, at, &mut payload)?;
+    }
+    let mut reader = Reader(&payload);
+    while !reader.0.is_empty() {
+        let partition = PartitionId::new(usize::from(reader.u16()?)).ok_or(Malformed)?;
+        let floor = reader.version()?;
+        if env.is_here(partition) {
+            env.local.raise_floor(partition, floor);
+        }
+    }
+    Ok(())
 }

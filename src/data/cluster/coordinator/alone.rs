@@ -17,7 +17,10 @@ impl Coordinator {
         consistency: Consistency,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.answers_alone(hash.partition(), consistency) {
+        if !self
+            .replica
+            .answers_alone(&self.env, hash.partition(), consistency)
+        {
             return None;
         }
         Some(found(self.env.local.get(hash, key, now)))
@@ -107,7 +110,10 @@ impl Coordinator {
         }
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
-        if !self.answers_alone(hash.partition(), consistency) {
+        if !self
+            .replica
+            .answers_alone(&self.env, hash.partition(), consistency)
+        {
             return;
         }
         let any_level = self.env.view.solo();
@@ -119,7 +125,7 @@ impl Coordinator {
 
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
     pub fn has_fresh(&mut self, command: &Command<'_>, ask: &LeaseAsk, now: UnixMs) -> bool {
-        self.is_fresh(command, ask, now)
+        self.replica.is_fresh(&mut self.env, command, ask, now)
     }
 
     /// Reads a key if [`Coordinator::has_fresh`].
@@ -129,7 +135,7 @@ impl Coordinator {
         ask: &LeaseAsk,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let is_fresh = self.is_fresh(command, ask, now);
+        let is_fresh = self.replica.is_fresh(&mut self.env, command, ask, now);
         is_fresh.then(|| found(self.env.local.get(command.hash, command.key, now)))
     }
 }

@@ -83,7 +83,8 @@ impl Coordinator {
         match command.action {
             Action::Get => self.start_read(&command, place, now),
             Action::Lease(ask)
-                if level == Consistency::One || self.answers_alone(partition, level) =>
+                if level == Consistency::One
+                    || self.replica.answers_alone(&self.env, partition, level) =>
             {
                 self.start_lease(&command, ask, place, now)
             }
@@ -108,7 +109,7 @@ impl Coordinator {
     ) -> Option<Outcome<ValueView<'_>>> {
         let partition = command.hash.partition();
         match command.consistency {
-            level if self.answers_alone(partition, level) => {
+            level if self.replica.answers_alone(&self.env, partition, level) => {
                 Some(found(self.env.local.get(command.hash, command.key, now)))
             }
             Consistency::One => self.start_forward(command, place, now),

@@ -6,6 +6,7 @@ use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
 use crate::cluster::repair::serve::Budget;
+use crate::cluster::replica::restore_value;
 use crate::hash::KeyHash;
 use crate::store::PREFETCHED_MAX;
 
@@ -113,8 +114,8 @@ impl Coordinator {
         let refusal = match op {
             // These name many partitions, which are checked one by one.
             PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
-            _ if op.key().is_some() => self.refusal(hash.partition()),
-            _ => self.refusal(op.partition()),
+            _ if op.key().is_some() => self.replica.refusal(&self.env, hash.partition()),
+            _ => self.replica.refusal(&self.env, op.partition()),
         };
         if let Some(refusal) = refusal {
             Answer::Refused(refusal).encode(reply);
@@ -123,22 +124,34 @@ impl Coordinator {
         match *op {
             PeerOp::Write(write) => {
                 let configuration = self.env.view.configuration(hash.partition());
-                self.handle_write(hash, &write, now)
+                self.replica
+                    .handle_write(&mut self.env, hash, &write, now)
                     .encode_with(configuration, reply);
             }
-            PeerOp::Apply(write) => self.take_in(hash, &write, now).encode(reply),
+            PeerOp::Apply(write) => self
+                .replica
+                .take_in(&mut self.env, hash, &write, now)
+                .encode(reply),
             PeerOp::Offer(write) => self.take_offered(hash, &write, now).encode(reply),
-            PeerOp::Read { key, value } => self.handle_read(hash, key, value, now, reply),
-            PeerOp::Get { key } => self.handle_get(hash, key, now, reply),
+            PeerOp::Read { key, value } => {
+                self.replica
+                    .handle_read(&mut self.env, hash, key, value, now, reply)
+            }
+            PeerOp::Get { key } => self
+                .replica
+                .handle_get(&mut self.env, hash, key, now, reply),
             PeerOp::Behind => {
-                self.handle_notice();
+                self.replica.handle_notice(&mut self.env);
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::Propose(op) => self.handle_proposal(hash, &op, now).encode(reply),
+            PeerOp::Propose(op) => self
+                .replica
+                .handle_proposal(&mut self.env, hash, &op, now)
+                .encode(reply),
             PeerOp::Delta(op) => {
                 match (
                     PeerOp::decode(op.body),
-                    self.restore_value(hash, &op.write, now),
+                    restore_value(&self.env, hash, &op.write, now),
                 ) {
                     (Ok(op), Some(value)) => {
                         self.handle_one(&op.with_value(&value), hash, budget, now, reply)
@@ -146,19 +159,24 @@ impl Coordinator {
                     _ => Answer::Refused(Refusal::NoBase).encode(reply),
                 }
             }
-            PeerOp::Prepare(op) => self.handle_prepare(hash, &op, now, reply),
-            PeerOp::Lease(op) => self.handle_lease(&op, now, reply),
+            PeerOp::Prepare(op) => {
+                self.replica
+                    .handle_prepare(&mut self.env, hash, &op, now, reply)
+            }
+            PeerOp::Lease(op) => self.replica.handle_lease(&mut self.env, &op, now, reply),
             PeerOp::Accept {
                 configuration,
                 made_from,
                 write,
             } => {
-                let answer = self.accept(hash, configuration, made_from, &write, now);
+                let answer =
+                    self.replica
+                        .accept(&mut self.env, hash, configuration, made_from, &write, now);
                 answer.encode(reply);
                 self.paxos.wake(hash);
             }
             PeerOp::Withdraw { ballot, .. } => {
-                self.take_withdrawal(hash, ballot);
+                self.replica.take_withdrawal(hash, ballot);
                 let holding = self.replica.holds(hash.partition());
                 Answer::Stored { holding }.encode(reply);
                 self.paxos.wake(hash);

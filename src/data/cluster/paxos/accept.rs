@@ -94,7 +94,14 @@ impl Coordinator {
         };
         let me = targets.bit(self.env.view.me()) & whom;
         if me != 0 {
-            let answer = self.accept(work.hash, configuration, made_from, write, now);
+            let answer = self.replica.accept(
+                &mut self.env,
+                work.hash,
+                configuration,
+                made_from,
+                write,
+                now,
+            );
             self.note_accepted(work, me, write, &answer, now);
             if made_from.is_some() && work.done == 0 {
                 // This node has since promised a newer ballot, so skip the other owners.

@@ -49,7 +49,7 @@ impl Coordinator {
         }
         for (bit, owner) in targets.among(whom) {
             if bit == me {
-                let answer = self.promise(hash, &op, now);
+                let answer = self.replica.promise(&mut self.env, hash, &op, now);
                 self.note_promised(work, owner, &answer, now);
                 continue;
             }

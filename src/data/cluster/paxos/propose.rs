@@ -163,7 +163,14 @@ impl Coordinator {
     ) {
         let me = std::mem::take(&mut work.unasked);
         if me != 0 {
-            let answer = self.accept(work.hash, op.configuration, Some(op.base), &op.write, now);
+            let answer = self.replica.accept(
+                &mut self.env,
+                work.hash,
+                op.configuration,
+                Some(op.base),
+                &op.write,
+                now,
+            );
             self.note_accepted(work, me, &op.write, &answer, now);
         }
     }

@@ -396,7 +396,7 @@ impl Coordinator {
     fn send_withdrawal(&mut self, command: &Command<'_>, owner: NodeIx, ballot: Version) {
         let (key, ballot) = (command.key, (ballot, self.env.local.origin()));
         if owner == self.env.view.me() {
-            self.take_withdrawal(command.hash, ballot);
+            self.replica.take_withdrawal(command.hash, ballot);
         } else {
             self.env.push(
                 owner,
@@ -411,7 +411,7 @@ impl Coordinator {
     pub(super) fn first_owner(&self, targets: &Targets) -> u32 {
         let in_reach = self.env.in_reach(targets);
         let mut owners = targets.among(in_reach);
-        let first = owners.find(|&(_, owner)| self.may_lead(owner));
+        let first = owners.find(|&(_, owner)| self.replica.may_lead(&self.env, owner));
         first.map_or(in_reach & in_reach.wrapping_neg(), |(bit, _)| bit)
     }
 

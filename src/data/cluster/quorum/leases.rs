@@ -61,7 +61,7 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if self.is_fresh(command, &ask, now) {
+        if self.replica.is_fresh(&mut self.env, command, &ask, now) {
             return Some(found(self.env.local.get(command.hash, command.key, now)));
         }
         let mut work = LeaseWork::default();
@@ -142,7 +142,7 @@ impl Coordinator {
     fn is_preferred_grantor(&self, owner: NodeIx) -> bool {
         let node = self.env.view.node(owner);
         node.is_some_and(|node| node.state == State::Alive && !node.draining)
-            && self.may_lead(owner)
+            && self.replica.may_lead(&self.env, owner)
     }
 
     /// Asks the next owner if the one that a slot waits for has been left behind.

@@ -105,7 +105,9 @@ impl Coordinator {
             ..CollectWork::default()
         };
         if owners.contains(&me) {
-            let (held, holding) = self.report(command.hash, command.key, now);
+            let (held, holding) = self
+                .replica
+                .report(&self.env, command.hash, command.key, now);
             work.got += usize::from(holding || planted(Mutation::TrustEmptyReplicas));
             work.seen.push((me, held.as_ref().map(Held::stamp)));
             work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
@@ -412,7 +414,7 @@ impl Coordinator {
             let waits = |link: &Link| !link.data.is_idle();
             let coalesced = self.env.peers.links.get(node.index()).is_some_and(waits);
             if node == self.env.view.me() {
-                self.take_in(hash, &write, now);
+                self.replica.take_in(&mut self.env, hash, &write, now);
                 continue;
             }
             // An unacknowledged conditional write must not reach an owner that has promised a newer

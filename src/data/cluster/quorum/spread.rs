@@ -89,7 +89,8 @@ impl Coordinator {
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
                 if owner == self.env.view.me() {
-                    self.take_in(KeyHash::of(write.key), &write, now);
+                    self.replica
+                        .take_in(&mut self.env, KeyHash::of(write.key), &write, now);
                 } else if self.resend(slot, owner, &write) {
                     work.open |= bit;
                 }

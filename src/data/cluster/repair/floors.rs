@@ -133,7 +133,8 @@ impl Coordinator {
     pub(super) fn deny(&mut self, keys: &[Vec<u8>], floor: Version, now: UnixMs) {
         for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
             let denial = WriteOp::tombstone(key, Resident::denial(floor));
-            self.take_in(KeyHash::of(key), &denial, now);
+            self.replica
+                .take_in(&mut self.env, KeyHash::of(key), &denial, now);
         }
     }
 }

@@ -73,7 +73,7 @@ impl Coordinator {
         reply: &mut Vec<u8>,
     ) {
         let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
-            if self.refusal(partition).is_some() {
+            if self.replica.refusal(&self.env, partition).is_some() {
                 Verdict::Refused
             } else if self.compared_digest(partition.into()) != digest {
                 Verdict::Differs
@@ -238,8 +238,11 @@ impl Coordinator {
             self.repair.leave_keys(1);
             return Answer::Refused(Refusal::Full);
         }
-        self.doubt_if_denied(hash, write, now);
-        let answer = self.take_in_with(LocalStore::apply_copied, hash, write, now);
+        self.replica
+            .doubt_if_denied(&mut self.env, hash, write, now);
+        let answer =
+            self.replica
+                .take_in_with(&mut self.env, LocalStore::apply_copied, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             self.env
                 .local

@@ -11,9 +11,9 @@
 
 use std::collections::VecDeque;
 
+use super::Replica;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::Stamp;
+use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, Refusal, WriteOp};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -42,17 +42,18 @@ pub fn is_claim(item: StoredItem<'_>, now: UnixMs) -> bool {
     claims && known.is_current(now)
 }
 
-impl Coordinator {
+impl Replica {
     /// What this owner tells a coordinator of a key, without the value, and whether that counts
     /// towards a quorum.
-    pub(in crate::cluster) fn report(
+    pub fn report(
         &self,
+        env: &Env,
         hash: KeyHash,
         key: &[u8],
         now: UnixMs,
     ) -> (Option<Held<'static>>, bool) {
-        let holding = self.replica.holds(hash.partition());
-        let shard = self.env.local.shard();
+        let holding = self.holds(hash.partition());
+        let shard = env.local.shard();
         let Some(item) = shard.entry(hash, key) else {
             let denial = shard.denial(hash, key);
             let denial = denial.filter(|_| !planted(Mutation::ReadIgnoresFloor));
@@ -74,6 +75,7 @@ impl Coordinator {
     #[inline]
     pub(super) fn take_disputed(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
@@ -81,8 +83,8 @@ impl Coordinator {
         if !matches!(write.origin, Origin::DENIAL | Origin::DOUBT) {
             return None;
         }
-        let holds = self.replica.holds(hash.partition());
-        let item = self.env.local.shard().entry(hash, write.key);
+        let holds = self.holds(hash.partition());
+        let item = env.local.shard().entry(hash, write.key);
         let claim = item
             .filter(|item| is_claim(*item, now))
             .map(StoredItem::resident);
@@ -100,14 +102,15 @@ impl Coordinator {
             return None;
         } else if !planted(Mutation::TrustDoubted) {
             let version = write.version;
-            self.doubt(hash, write.key, Resident { version, ..claim }, now);
+            self.doubt(env, hash, write.key, Resident { version, ..claim }, now);
         }
         Some(Answer::Refused(Refusal::Busy))
     }
 
     /// Stores a doubt if this node is copying a kept value, or a doubt, that it already denies.
-    pub(in crate::cluster) fn doubt_if_denied(
+    pub fn doubt_if_denied(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
@@ -118,14 +121,15 @@ impl Coordinator {
         };
         if claims
             && write.expires_at.is_none_or(|at| at > now)
-            && !self.replica.holds(hash.partition())
-            && let Some(known) = self.env.local.known(hash, write.key)
+            && !self.holds(hash.partition())
+            && let Some(known) = env.local.known(hash, write.key)
             && known.origin == Origin::DENIAL
             && known.version >= write.version
             && !planted(Mutation::NoDoubt)
         {
             let expires_at = write.expires_at;
             self.doubt(
+                env,
                 hash,
                 write.key,
                 Resident {
@@ -138,7 +142,7 @@ impl Coordinator {
     }
 
     /// Stores a doubt at the denial's version, which expires with the value.
-    fn doubt(&mut self, hash: KeyHash, key: &[u8], item: Resident, now: UnixMs) {
+    fn doubt(&mut self, env: &mut Env, hash: KeyHash, key: &[u8], item: Resident, now: UnixMs) {
         // A value that outlives every lock is given up then, or its key could be blocked for ever.
         let latest = UnixMs(now.0 + LOCK_MS_MAX);
         let doubt = Resident {
@@ -151,23 +155,23 @@ impl Coordinator {
             attributes: Attributes::KEPT,
             ..WriteOp::tombstone(key, doubt)
         };
-        self.env.local.restore(write.for_store(hash), now);
-        if self.replica.holds(hash.partition()) {
+        env.local.restore(write.for_store(hash), now);
+        if self.holds(hash.partition()) {
             self.dispute(key, doubt);
         }
     }
 
     fn dispute(&mut self, key: &[u8], item: Resident) {
-        let waiting = &mut self.replica.disputes.0;
+        let waiting = &mut self.disputes.0;
         if waiting.len() < WAITING_MAX && waiting.iter().all(|(other, _)| **other != *key) {
             waiting.push_back((key.into(), (item.version, item.origin)));
         }
     }
 
     /// Takes the next dispute that no write has ended meanwhile: its key and disputed version.
-    pub(in crate::cluster) fn next_dispute(&mut self, now: UnixMs) -> Option<(Box<[u8]>, Version)> {
-        while let Some((key, stamp)) = self.replica.disputes.0.pop_front() {
-            let item = self.env.local.resident(KeyHash::of(&key), &key);
+    pub fn next_dispute(&mut self, env: &Env, now: UnixMs) -> Option<(Box<[u8]>, Version)> {
+        while let Some((key, stamp)) = self.disputes.0.pop_front() {
+            let item = env.local.resident(KeyHash::of(&key), &key);
             if item.is_some_and(|item| (item.version, item.origin) == stamp && item.is_current(now))
             {
                 return Some((key, stamp.0));

@@ -43,9 +43,9 @@ use std::collections::VecDeque;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+use super::Replica;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::Stamp;
+use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, PrepareOp, Refusal, WriteOp};
 use crate::cluster::view::Configuration;
 use crate::hash::KeyHash;
@@ -257,53 +257,46 @@ impl Promises {
     }
 }
 
-impl Coordinator {
-    pub(in crate::cluster) fn forget_promises(&mut self, steps: usize, now: UnixMs) {
-        let shard = self.env.local.shard();
-        self.replica
-            .promises
-            .forget(steps, self.env.config.promises_kept, now, |hash| {
+impl Replica {
+    pub fn forget_promises(&mut self, env: &Env, steps: usize, now: UnixMs) {
+        let shard = env.local.shard();
+        self.promises
+            .forget(steps, env.config.promises_kept, now, |hash| {
                 let items = shard.stored_with_hash(hash).map(|item| item.resident());
                 items.map(|item| (item.version, item.origin)).max()
             });
     }
 
-    /// Whether `configuration` is valid and matches this node's.
-    pub(super) fn is_configured(&self, hash: KeyHash, configuration: Configuration) -> bool {
-        let own = self.env.view.configuration(hash.partition());
-        own == configuration && own != Configuration::default()
-            || planted(Mutation::IgnoreConfiguration)
-    }
-
     /// The answer to a write or ballot that is not newer than this stamp.
     pub(super) fn stale(&self, hash: KeyHash, (version, origin): Stamp) -> Answer<'static> {
         Answer::Stale {
-            holding: self.replica.holds(hash.partition()),
+            holding: self.holds(hash.partition()),
             version,
             origin,
         }
     }
 
     /// Promises the ballot, if there is one, and reports the key's item.
-    pub(in crate::cluster) fn promise(
+    pub fn promise(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         op: &PrepareOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        if !self.is_configured(hash, op.configuration) {
+        if !is_configured(env, hash, op.configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
-        let (held, holding) = self.report(hash, op.key, now);
+        let (held, holding) = self.report(env, hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
-        let promise = self.replica.promises.get(hash);
+        let promise = self.promises.get(hash);
         let made_from = promise.and_then(|promise| promise.made_from(item));
         let told = Answer::Promised {
             holding,
             sure: promise.is_none_or(|promise| promise.is_sure(item))
                 || planted(Mutation::TrustRepairs),
-            full: match self.env.view.has_floors() {
-                true => self.env.local.shard().full_tiers(),
+            full: match env.view.has_floors() {
+                true => env.local.shard().full_tiers(),
                 false => Tiers::NONE,
             },
             held: held.map(|held| Held { made_from, ..held }),
@@ -311,10 +304,10 @@ impl Coordinator {
         let Some(ballot) = op.ballot else {
             // A read, or a change that writes nothing, such as a limiter that refuses. Every owner
             // is asked, so none need tell the others.
-            self.env.local.shard_mut().touch(hash);
+            env.local.shard_mut().touch(hash);
             return told;
         };
-        match self.give_promise((hash, op.key), ballot, op.queues, item, now) {
+        match self.give_promise(env, (hash, op.key), ballot, op.queues, item, now) {
             Ok(()) => told,
             Err(refusal) => refusal,
         }
@@ -324,6 +317,7 @@ impl Coordinator {
     /// `queues` whether a refused proposer joins the key's line.
     pub(super) fn give_promise(
         &mut self,
+        env: &mut Env,
         (hash, key): (KeyHash, &[u8]),
         ballot: Stamp,
         queues: bool,
@@ -331,17 +325,17 @@ impl Coordinator {
         now: UnixMs,
     ) -> Result<(), Answer<'static>> {
         if !ballot.0.is_credible(now) {
-            self.env.counters.versions_refused += 1;
+            env.counters.versions_refused += 1;
             return Err(Answer::Refused(Refusal::Skewed));
         }
-        if !self.env.local.shard().keeps(key, ballot.0) {
+        if !env.local.shard().keeps(key, ballot.0) {
             // The proposer does not know yet that the key was cleared. Do not give it a newer
             // version: its writes must be cleared too until it knows.
             return Err(Answer::Refused(Refusal::Skewed));
         }
-        self.forget_promises(MAKE_ROOM_STEPS, now);
-        let floor = (self.replica.promises.floor, Origin(u32::MAX));
-        let promised = self.replica.promises.get(hash);
+        self.forget_promises(env, MAKE_ROOM_STEPS, now);
+        let floor = (self.promises.floor, Origin(u32::MAX));
+        let promised = self.promises.get(hash);
         let known = item.max(promised.map(|promise| promise.ballot));
         let known = known.filter(|known| known.0 >= ballot.0);
         let newer = known.or((floor >= ballot).then_some(floor));
@@ -349,49 +343,48 @@ impl Coordinator {
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
-            is_open && other.ballot.1 != ballot.1 && age_ms < self.env.config.turn_ms
+            is_open && other.ballot.1 != ballot.1 && age_ms < env.config.turn_ms
         });
-        let lines = &mut self.replica.lines;
+        let lines = &mut self.lines;
         if newer.is_some() || is_taken || queues && !lines.is_next(hash, ballot.1, now) {
             lines.note_refusal(hash, queues.then_some(ballot.1), now);
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
         lines.leave_line(hash, ballot.1);
-        if !planted(Mutation::ForgetPromises)
-            && !self.replica.promises.give(hash, ballot, item, now)
-        {
+        if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, item, now) {
             return Err(Answer::Refused(Refusal::Busy));
         }
         // Keep this node's future stamps above the ballot.
-        self.env.local.observe(ballot.0);
+        env.local.observe(ballot.0);
         Ok(())
     }
 
     /// Handles [`PeerOp::Withdraw`](crate::cluster::message::PeerOp::Withdraw).
-    pub(in crate::cluster) fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
+    pub fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
         match ballot.0 {
-            Version::ZERO => self.replica.lines.leave_line(hash, ballot.1),
-            _ => self.replica.promises.withdraw(hash, ballot),
+            Version::ZERO => self.lines.leave_line(hash, ballot.1),
+            _ => self.promises.withdraw(hash, ballot),
         }
     }
 
     /// Runs `promise` for a peer and encodes the response.
-    pub(in crate::cluster) fn handle_prepare(
+    pub fn handle_prepare(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         op: &PrepareOp<'_>,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        if op.queues && self.replica.is_behind() {
+        if op.queues && self.is_behind() {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
-        let mut answer = self.promise(hash, op, now);
+        let mut answer = self.promise(env, hash, op, now);
         if let Answer::Promised { held, .. } = &mut answer {
-            *held = held.or_else(|| self.cleared(op.key, now));
+            *held = held.or_else(|| cleared(env, op.key, now));
             if op.value
-                && let Some(item) = self.env.local.get(hash, op.key, now)
+                && let Some(item) = env.local.get(hash, op.key, now)
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;
@@ -401,40 +394,27 @@ impl Coordinator {
         answer.encode(reply);
     }
 
-    /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
-    /// that does not know of the clear yet. Nodes that do know ignore it.
-    pub(super) fn cleared(&self, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
-        let kept_from = self.env.local.shard().kept_from(key);
-        (kept_from > Version::ZERO).then(|| Held {
-            version: kept_from.previous(),
-            origin: Origin(u32::MAX),
-            expires_at: Some(self.env.local.tombstone_expiry(now)),
-            made_from: None,
-            attributes: Attributes::NONE,
-            body: HeldBody::Tombstone,
-        })
-    }
-
     /// With `made_from`, stores a write whose ballot was promised here and records its predecessor.
     /// Without, stores a write-back of an existing item unless a newer ballot was promised.
-    pub(in crate::cluster) fn accept(
+    pub fn accept(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         configuration: Configuration,
         made_from: Option<Stamp>,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        if !self.is_configured(hash, configuration) {
+        if !is_configured(env, hash, configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
         let Some(made_from) = made_from else {
-            return self.heed_promises(hash, write, now);
+            return self.heed_promises(env, hash, write, now);
         };
         let stamp = (write.version, write.origin);
-        let known = self.env.local.known(hash, write.key);
+        let known = env.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
-        let promise = self.replica.promises.get(hash);
+        let promise = self.promises.get(hash);
         let is_promised = promise.is_some_and(|promise| {
             promise.ballot == stamp && now.0.saturating_sub(promise.since.0) < ACCEPTED_MS
         });
@@ -442,15 +422,15 @@ impl Coordinator {
         match newest {
             Some(newest) if newest > stamp => {
                 if planted(Mutation::NewerIsStored) {
-                    let holding = self.replica.holds(hash.partition());
+                    let holding = self.holds(hash.partition());
                     return Answer::Stored { holding };
                 }
                 self.stale(hash, newest)
             }
             // A duplicate frame.
-            _ if known == Some(stamp) => self.take_in(hash, write, now),
+            _ if known == Some(stamp) => self.take_in(env, hash, write, now),
             _ if is_promised || planted(Mutation::ForgetPromises) => {
-                self.store_promised(hash, made_from, write, now)
+                self.store_promised(env, hash, made_from, write, now)
             }
             _ => Answer::Refused(Refusal::Reconfigured),
         }
@@ -459,18 +439,19 @@ impl Coordinator {
     /// Stores a write whose ballot is the last one promised here, and newer than the item.
     pub(super) fn store_promised(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         made_from: Stamp,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        if self.env.is_late(write.version, now) {
+        if env.is_late(write.version, now) {
             return Answer::Refused(Refusal::Reconfigured);
         }
-        let answer = self.take_in(hash, write, now);
+        let answer = self.take_in(env, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             let stamp = (write.version, write.origin);
-            self.replica.promises.note_accepted(hash, stamp, made_from);
+            self.promises.note_accepted(hash, stamp, made_from);
         }
         answer
     }
@@ -478,27 +459,49 @@ impl Coordinator {
     /// Applies a peer's write unless a newer ballot was promised.
     pub(super) fn heed_promises(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
         let stamp = (write.version, write.origin);
-        if let Some(ballot) = self.replica.promises.above(hash, stamp)
+        if let Some(ballot) = self.promises.above(hash, stamp)
             && !planted(Mutation::IgnorePromises)
         {
             // The restamp must also exceed any item written since the promise. Report that version
             // as conditional, or the writer would think that only a plain write is newer.
-            let item = self.env.local.known(hash, write.key);
+            let item = env.local.known(hash, write.key);
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }
-        match self.take_in(hash, write, now) {
+        match self.take_in(env, hash, write, now) {
             // A forgotten promise may have covered a newer conditional write to this key.
-            Answer::Stale { version, .. } if write.version <= self.replica.promises.floor => {
-                let newest = self.replica.promises.floor.max(version.conditional());
+            Answer::Stale { version, .. } if write.version <= self.promises.floor => {
+                let newest = self.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))
             }
             answer => answer,
         }
     }
+}
+
+/// Whether `configuration` is valid and matches this node's.
+pub(super) fn is_configured(env: &Env, hash: KeyHash, configuration: Configuration) -> bool {
+    let own = env.view.configuration(hash.partition());
+    own == configuration && own != Configuration::default()
+        || planted(Mutation::IgnoreConfiguration)
+}
+
+/// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
+/// that does not know of the clear yet. Nodes that do know ignore it.
+pub(super) fn cleared(env: &Env, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
+    let kept_from = env.local.shard().kept_from(key);
+    (kept_from > Version::ZERO).then(|| Held {
+        version: kept_from.previous(),
+        origin: Origin(u32::MAX),
+        expires_at: Some(env.local.tombstone_expiry(now)),
+        made_from: None,
+        attributes: Attributes::NONE,
+        body: HeldBody::Tombstone,
+    })
 }

@@ -1,9 +1,10 @@
 //! The owner's side of a conditional write in one round trip (`paxos::propose`): it promises and
 //! accepts in one step, or refuses for good.
 
+use super::Replica;
+use super::promises::{cleared, is_configured};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::Stamp;
+use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, ProposeOp, Refusal, WriteOp};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -27,70 +28,70 @@ impl Refusals {
     }
 }
 
-impl Coordinator {
+impl Replica {
     /// Promises and accepts a peer's proposal, or refuses it for good.
-    pub(in crate::cluster) fn handle_proposal(
+    pub fn handle_proposal(
         &mut self,
+        env: &mut Env,
         hash: KeyHash,
         op: &ProposeOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
         let ballot = (op.write.version, op.write.origin);
-        let (held, holding) = self.report(hash, op.write.key, now);
+        let (held, holding) = self.report(env, hash, op.write.key, now);
         if held.is_some_and(|held| held.stamp() == ballot) {
             if planted(Mutation::RepairIsAccepted) {
                 return Answer::Stored { holding };
             }
             // A duplicate frame, or a repair has overtaken it. A newer promise still binds.
-            return self.accept(hash, op.configuration, Some(op.base), &op.write, now);
+            return self.accept(env, hash, op.configuration, Some(op.base), &op.write, now);
         }
-        let is_final = self.replica.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
+        let is_final = self.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
         let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
             && !is_final
-            && (self.fits_base(op, held, now) || planted(Mutation::SkipBaseCheck))
-            && self.has_room_for(&op.write, now)
-            && self.replica.lines.is_next(hash, ballot.1, now);
+            && (fits_base(env, op, held, now) || planted(Mutation::SkipBaseCheck))
+            && has_room_for(env, &op.write, now)
+            && self.lines.is_next(hash, ballot.1, now);
         let answer = if !may_accept {
             Answer::Refused(Refusal::Busy)
-        } else if !self.is_configured(hash, op.configuration) {
+        } else if !is_configured(env, hash, op.configuration) {
             Answer::Refused(Refusal::Reconfigured)
         } else {
             let item = held.as_ref().map(Held::stamp);
-            match self.give_promise((hash, op.write.key), ballot, false, item, now) {
+            match self.give_promise(env, (hash, op.write.key), ballot, false, item, now) {
                 // Nothing comes between the promise and its write, so the item is still older.
-                Ok(()) => self.store_promised(hash, op.base, &op.write, now),
+                Ok(()) => self.store_promised(env, hash, op.base, &op.write, now),
                 Err(refusal) => refusal,
             }
         };
         if !matches!(answer, Answer::Stored { .. }) {
-            self.replica.promises.withdraw(hash, ballot);
-            let mut refusals = std::mem::take(&mut self.replica.refusals);
+            self.promises.withdraw(hash, ballot);
             // A late write is refused anyway.
-            refusals.0.retain(|known| !self.env.is_late(known.0, now));
-            refusals.add(ballot);
-            self.replica.refusals = refusals;
+            let Refusals(refusals) = &mut self.refusals;
+            refusals.retain(|known| !env.is_late(known.0, now));
+            self.refusals.add(ballot);
         }
         answer
     }
+}
 
-    /// Whether a proposer that also knew this owner's item would have used the same base.
-    fn fits_base(&self, op: &ProposeOp<'_>, held: Option<Held<'_>>, now: UnixMs) -> bool {
-        let Some(held) = held.or_else(|| self.cleared(op.write.key, now)) else {
-            return true;
-        };
-        let is_item = held.origin < Origin::DENIAL;
-        match op.base.1 {
-            Origin::DENIAL => !is_item && held.version <= op.base.0,
-            // A tag has invalidated the base, and the proposer does not know yet.
-            _ if held.stamp() == op.base => !op.has_value || held.body != HeldBody::Tombstone,
-            _ => held.stamp() < op.base,
-        }
+/// Whether a proposer that also knew this owner's item would have used the same base.
+fn fits_base(env: &Env, op: &ProposeOp<'_>, held: Option<Held<'_>>, now: UnixMs) -> bool {
+    let Some(held) = held.or_else(|| cleared(env, op.write.key, now)) else {
+        return true;
+    };
+    let is_item = held.origin < Origin::DENIAL;
+    match op.base.1 {
+        Origin::DENIAL => !is_item && held.version <= op.base.0,
+        // A tag has invalidated the base, and the proposer does not know yet.
+        _ if held.stamp() == op.base => !op.has_value || held.body != HeldBody::Tombstone,
+        _ => held.stamp() < op.base,
     }
+}
 
-    /// False if the write is to be kept from eviction, and this owner would have objected.
-    fn has_room_for(&self, write: &WriteOp<'_>, now: UnixMs) -> bool {
-        let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
-        !write.attributes.is_kept()
-            || tier().is_none_or(|tier| !self.env.local.shard().full_tiers().contains(tier))
-    }
+/// False if the write is to be kept from eviction, and this owner would have objected.
+fn has_room_for(env: &Env, write: &WriteOp<'_>, now: UnixMs) -> bool {
+    let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
+    !write.attributes.is_kept()
+        || tier().is_none_or(|tier| !env.local.shard().full_tiers().contains(tier))
 }

@@ -340,7 +340,9 @@ fn owners_heed_nothing_that_was_said_to_another_process() {
     let mut trio = Nodes::new();
     let hash = KeyHash::of(b"k");
     let own = trio.nodes[0].view().configuration(hash.partition());
-    let refused = trio.nodes[0].accept(
+    let Coordinator { env, replica, .. } = &mut trio.nodes[0];
+    let refused = replica.accept(
+        env,
         hash,
         crate::cluster::view::Configuration(own.0 ^ 1),
         None,
@@ -444,7 +446,8 @@ fn a_slow_read_does_not_return_a_write_that_has_yet_to_be_stamped_anew() {
             expires_at: None,
             heat: Default::default(),
         };
-        trio.nodes[node].take_in(KeyHash::of(b"k"), &write, now);
+        let Coordinator { env, replica, .. } = &mut trio.nodes[node];
+        replica.take_in(env, KeyHash::of(b"k"), &write, now);
     }
     let (sequence, _) = trio.nodes[0].poll(NodeIx(2), Lane::Data).unwrap();
     trio.nodes[0].failed(NodeIx(2), Lane::Data, sequence, now);
