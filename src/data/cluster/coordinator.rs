@@ -103,7 +103,7 @@ const STEADY_STEP_MS_MAX: u64 = 1_000;
 pub struct Coordinator {
     pub(super) env: Env,
     pub(super) replica: Replica,
-    pub(super) repair: Repair,
+    repair: Repair,
     pub(super) quorum: Quorum,
     pub(super) paxos: Paxos,
     snapshots: Snapshots,
@@ -193,7 +193,7 @@ impl Coordinator {
 
     /// Whether copying has made no progress for `bootstrap_timeout_ms`.
     pub fn is_stuck(&self) -> bool {
-        self.is_copy_stuck()
+        self.repair.is_copy_stuck(&self.env)
     }
 
     /// The promises this core keeps.
@@ -332,7 +332,8 @@ impl Coordinator {
                 self.env.peers.hints.forget_node(ix);
             }
         }
-        self.sync_view_changed(&old);
+        self.repair
+            .sync_view_changed(&mut self.env, &mut self.replica, &old);
         if view.rosters() != old.rosters() {
             self.restart_all(now);
         }
@@ -369,9 +370,9 @@ impl Coordinator {
     pub fn tick(&mut self, now: UnixMs) {
         self.env.steady.advance(now);
         self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
-        self.tick_hints(now);
+        self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
-        self.sync_tick(now);
+        self.repair.sync_tick(&mut self.env, &mut self.replica, now);
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
             self.settle(&key, disputed);
         }
@@ -407,7 +408,9 @@ impl Coordinator {
                     && link.lag.is_prompt()
                     && link.touches.is_empty()
             });
-        is_quiet.then(|| self.sync_quiet_ms(now)).flatten()
+        is_quiet
+            .then(|| self.repair.sync_quiet_ms(&self.env, &self.replica, now))
+            .flatten()
     }
 }
 

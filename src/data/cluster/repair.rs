@@ -51,7 +51,7 @@
 //! is not fetched again, so replicas converge on what the smallest of them keeps. In a cluster with
 //! a release that has no floors, a full shard accepts only kept items and newer versions of its own.
 
-mod exchange;
+pub(super) mod exchange;
 mod floors;
 mod replay;
 pub(super) mod serve;
@@ -61,8 +61,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::activity::{Activity, Done, Told};
-use super::coordinator::Coordinator;
+use super::env::Env;
 use super::membership::Stage;
+use super::replica::Replica;
 use super::view::{NodeIx, View};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::Consistency;
@@ -70,6 +71,7 @@ use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::Span;
 use exchange::{Fetching, Step};
+use floors::horizon_of_session;
 use replay::Replay;
 use sweep::Sweeps;
 
@@ -364,196 +366,188 @@ fn in_step_needed(owners: usize, others: usize) -> usize {
     (owners - Consistency::Quorum.needed(owners) + 1).min(others)
 }
 
-impl Coordinator {
+impl Repair {
     /// Whether to let a newly started `node` pull a partition itself, because this node needs
     /// nothing from the exchange.
-    fn leaves_copying_to(&mut self, node: NodeIx, partition: PartitionId) -> bool {
-        self.repair.session(node).first
-            && self.repair.missing[partition.index()].is_none()
-            && !self.replica.retired().contains(partition)
+    fn leaves_copying_to(
+        &mut self,
+        replica: &Replica,
+        node: NodeIx,
+        partition: PartitionId,
+    ) -> bool {
+        self.session(node).first
+            && self.missing[partition.index()].is_none()
+            && !replica.retired().contains(partition)
     }
 
-    fn hold(&mut self, partition: PartitionId) {
-        self.repair.forget_missing(partition);
-        self.replica.set_holding(partition, true);
+    fn hold(&mut self, replica: &mut Replica, partition: PartitionId) {
+        self.forget_missing(partition);
+        replica.set_holding(partition, true);
     }
 
-    fn lack(&mut self, partition: PartitionId, since: SteadyMs) {
-        self.replica.set_holding(partition, false);
-        self.repair.compare_anew(partition, since);
+    fn lack(&mut self, replica: &mut Replica, partition: PartitionId, since: SteadyMs) {
+        replica.set_holding(partition, false);
+        self.compare_anew(partition, since);
     }
 
     /// Forgets a partition that is no longer owned, or was dropped.
-    fn disown(&mut self, partition: PartitionId) {
-        self.replica.set_holding(partition, false);
-        self.repair.forget_missing(partition);
+    fn disown(&mut self, replica: &mut Replica, partition: PartitionId) {
+        replica.set_holding(partition, false);
+        self.forget_missing(partition);
     }
 
     /// Discards sync progress. Unless `all` is set (the read roster changed), keeps it for
     /// partitions that this node already owns and is recovering.
-    fn void_progress(&mut self, all: bool) {
+    fn void_progress(&mut self, env: &Env, replica: &Replica, all: bool) {
         for partition in PartitionId::all() {
-            if let Some(missing) = &mut self.repair.missing[partition.index()]
-                && (all || self.replica.holds(partition) || !self.env.view.owns(partition))
+            if let Some(missing) = &mut self.missing[partition.index()]
+                && (all || replica.holds(partition) || !env.view.owns(partition))
             {
                 missing.in_step_with.clear();
             }
         }
-        for session in &mut self.repair.sessions {
+        for session in &mut self.sessions {
             session.counts = false;
             session.void |= all;
         }
     }
 
-    pub(super) fn sync_view_changed(&mut self, old: &View) {
-        let now = self.env.steady.now();
-        let view = Arc::clone(&self.env.view);
+    pub(super) fn sync_view_changed(&mut self, env: &mut Env, replica: &mut Replica, old: &View) {
+        let now = env.steady.now();
+        let view = Arc::clone(&env.view);
         let me = view.me();
         // This node missed a rebalance, or merged into a separately founded cluster.
         let jumped = old.joined() && !view.rosters().writes_to(old.rosters().reading);
         let recopies = view.companions() != old.companions();
-        let missing_before = self.repair.missing_count;
-        let retired_before = self.replica.retired().len();
-        for partition in self.env.own_partitions() {
+        let missing_before = self.missing_count;
+        let retired_before = replica.retired().len();
+        for partition in env.own_partitions() {
             if jumped {
-                self.env.local.shard_mut().reset_floor(partition);
+                env.local.shard_mut().reset_floor(partition);
             }
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
-                self.repair.forget_missing(partition);
+                self.forget_missing(partition);
                 // A snapshot may have restored partitions that now have other owners.
-                let returns = !old.joined() && self.env.local.shard().stored_len(partition) > 0;
+                let returns = !old.joined() && env.local.shard().stored_len(partition) > 0;
                 if took || view.joined() && returns {
                     // Nodes with an older view still write here.
-                    self.replica.retired_mut().add(partition, now);
-                } else if !self.replica.retired().contains(partition) {
-                    self.disown(partition);
+                    replica.retired_mut().add(partition, now);
+                } else if !replica.retired().contains(partition) {
+                    self.disown(replica, partition);
                 }
                 continue;
             }
-            self.replica.retired_mut().remove(partition);
+            replica.retired_mut().remove(partition);
             let is_new = !took || jumped;
             if view.owners(partition) == [me] {
-                self.hold(partition);
-            } else if is_new || !self.replica.holds(partition) {
-                self.lack(partition, now);
+                self.hold(replica, partition);
+            } else if is_new || !replica.holds(partition) {
+                self.lack(replica, partition, now);
             } else if !view.needs_refresh(partition) {
-                self.repair.forget_missing(partition);
+                self.forget_missing(partition);
             } else if recopies {
-                self.repair.compare_anew(partition, now);
+                self.compare_anew(partition, now);
             }
         }
-        self.env
-            .own_partitions()
-            .for_each(|partition| self.follow_holding(partition));
+        env.own_partitions()
+            .for_each(|partition| self.follow_holding(env, replica, partition));
         if view.rosters() != old.rosters() || !view.has_same_processes(old) {
             // A write may have moved from an owner not yet asked to one that was.
-            for session in &mut self.repair.sessions {
+            for session in &mut self.sessions {
                 (session.pending_horizon, session.horizon) = (None, None);
             }
         }
         if view.rosters() != old.rosters() || recopies {
             let reads_others = view.rosters().reading != old.rosters().reading;
-            self.void_progress(reads_others);
+            self.void_progress(env, replica, reads_others);
         }
-        let is_busy = self.repair.missing_count > missing_before
-            || recopies && self.repair.missing_count > 0
-            || self.replica.retired().len() > retired_before;
+        let is_busy = self.missing_count > missing_before
+            || recopies && self.missing_count > 0
+            || replica.retired().len() > retired_before;
         if is_busy {
-            for index in 0..self.env.peers.links.len() {
-                self.repair.hurry(NodeIx(index as u16));
+            for index in 0..env.peers.links.len() {
+                self.hurry(NodeIx(index as u16));
             }
         }
-        if self.repair.missing_count > 0 {
-            self.env
-                .own_partitions()
-                .for_each(|partition| self.hold_if_in_step(partition));
+        if self.missing_count > 0 {
+            env.own_partitions()
+                .for_each(|partition| self.hold_if_in_step(env, replica, partition));
         }
-        debug_assert_eq!(
-            self.repair.missing_count,
-            self.repair.missing.iter().flatten().count()
-        );
+        debug_assert_eq!(self.missing_count, self.missing.iter().flatten().count());
         debug_assert!(
-            PartitionId::all()
-                .all(|it| !self.repair.is_missing(it) || !self.replica.retired().contains(it)),
+            PartitionId::all().all(|it| !self.is_missing(it) || !replica.retired().contains(it)),
             "a retired partition is offered, never copied"
         );
     }
 
-    pub(super) fn sync_tick(&mut self, now: UnixMs) {
-        if self.env.view.solo() || !self.env.view.joined() {
+    pub(super) fn sync_tick(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) {
+        if env.view.solo() || !env.view.joined() {
             return;
         }
-        if self.repair.missing_count > 0 {
-            self.end_overdue_bootstrap();
+        if self.missing_count > 0 {
+            self.end_overdue_bootstrap(env, replica);
         }
-        self.drop_retired();
-        self.time_copying();
-        self.give_credit(now);
-        for index in 0..self.env.peers.links.len() {
+        self.drop_retired(env, replica);
+        self.time_copying(env);
+        self.give_credit(env, replica, now);
+        for index in 0..env.peers.links.len() {
             let node = NodeIx(index as u16);
-            let due = self.env.steady.now();
-            let session = self.repair.session(node);
-            if node != self.env.view.me()
+            let due = env.steady.now();
+            let session = self.session(node);
+            if node != env.view.me()
                 && !session.active
                 && session.due <= due
-                && self.env.view.reachable(node)
+                && env.view.reachable(node)
             {
-                self.start_session(node, now);
+                self.start_session(env, replica, node, now);
             }
-            if self.repair.session(node).waits_for_others() {
-                self.go_on(node, now);
+            if self.session(node).waits_for_others() {
+                self.go_on(env, replica, node, now);
             }
         }
     }
 
     /// Milliseconds until the next session; `None` while work is pending.
-    pub(super) fn sync_quiet_ms(&self, now: UnixMs) -> Option<u64> {
-        if self.env.view.solo() || !self.env.view.joined() {
+    pub(super) fn sync_quiet_ms(&self, env: &Env, replica: &Replica, now: UnixMs) -> Option<u64> {
+        if env.view.solo() || !env.view.joined() {
             return Some(u64::MAX);
         }
-        let is_quiet = self.repair.missing_count == 0
-            && self.repair.copying_since.is_none()
-            && self.replica.retired().is_empty()
-            && !self.repair.is_throttled();
+        let is_quiet = self.missing_count == 0
+            && self.copying_since.is_none()
+            && replica.retired().is_empty()
+            && !self.is_throttled();
         let mut next = u64::MAX;
-        for index in 0..self.env.peers.links.len() {
+        for index in 0..env.peers.links.len() {
             let node = NodeIx(index as u16);
-            if node == self.env.view.me() || !self.env.view.reachable(node) {
+            if node == env.view.me() || !env.view.reachable(node) {
                 continue;
             }
-            let session = self
-                .repair
-                .sessions
-                .get(index)
-                .filter(|session| !session.active)?;
-            next = next.min(session.due.since(self.env.steady.now()));
+            let session = self.sessions.get(index).filter(|session| !session.active)?;
+            next = next.min(session.due.since(env.steady.now()));
         }
-        let unnoticed_ms = now.0.saturating_sub(self.env.steady.told().0);
+        let unnoticed_ms = now.0.saturating_sub(env.steady.told().0);
         is_quiet.then_some(next.saturating_sub(unnoticed_ms))
     }
 
     /// Whether copying has made no progress for `bootstrap_timeout_ms`.
-    pub(super) fn is_copy_stuck(&self) -> bool {
-        let now = self.env.steady.now();
-        let since = self
-            .repair
-            .copying_since
-            .map(|since| since.max(self.repair.progressed));
-        since.is_some_and(|since| now.since(since) >= self.env.config.bootstrap_timeout_ms)
+    pub(super) fn is_copy_stuck(&self, env: &Env) -> bool {
+        let now = env.steady.now();
+        let since = self.copying_since.map(|since| since.max(self.progressed));
+        since.is_some_and(|since| now.since(since) >= env.config.bootstrap_timeout_ms)
     }
 
-    fn time_copying(&mut self) {
-        let now = self.env.steady.now();
-        match (self.repair.missing_count, self.repair.copying_since) {
+    fn time_copying(&mut self, env: &mut Env) {
+        let now = env.steady.now();
+        match (self.missing_count, self.copying_since) {
             (0, Some(since)) => {
                 let took_ms = now.since(since);
-                self.repair.counters.last_copy_ms = took_ms;
-                self.repair.copying_since = None;
-                if !std::mem::replace(&mut self.repair.bootstrapped, true) {
-                    let counters = &self.repair.counters;
+                self.counters.last_copy_ms = took_ms;
+                self.copying_since = None;
+                if !std::mem::replace(&mut self.bootstrapped, true) {
+                    let counters = &self.counters;
                     let (keys, bytes) = (counters.keys_copied, counters.bytes_copied);
-                    self.env.activities.add(Activity {
+                    env.activities.add(Activity {
                         node: None,
                         took_ms,
                         failed: counters.bootstrap_timeouts > 0,
@@ -562,72 +556,72 @@ impl Coordinator {
                 }
             }
             (0, None) | (_, Some(_)) => {}
-            (_, None) => self.repair.copying_since = Some(now),
+            (_, None) => self.copying_since = Some(now),
         }
     }
 
     /// Adds transfer credit for the time since the last call, and resumes throttled sessions.
-    fn give_credit(&mut self, now: UnixMs) {
-        let steady = self.env.steady.now();
-        let rate = i64::try_from(self.env.config.transfer_rate).unwrap_or(i64::MAX);
-        let passed = i64::try_from(steady.since(self.repair.credited)).unwrap_or(i64::MAX);
+    fn give_credit(&mut self, env: &mut Env, replica: &Replica, now: UnixMs) {
+        let steady = env.steady.now();
+        let rate = i64::try_from(env.config.transfer_rate).unwrap_or(i64::MAX);
+        let passed = i64::try_from(steady.since(self.credited)).unwrap_or(i64::MAX);
         let due = rate.saturating_mul(passed.min(CREDIT_MS_MAX)) / 1000;
-        self.repair.credited = steady;
-        let waited = self.repair.credit < 0;
-        self.repair.credit = self.repair.credit.saturating_add(due).min(due);
-        if waited && self.repair.credit >= 0 {
-            for index in 0..self.env.peers.links.len() {
-                self.go_on(NodeIx(index as u16), now);
+        self.credited = steady;
+        let waited = self.credit < 0;
+        self.credit = self.credit.saturating_add(due).min(due);
+        if waited && self.credit >= 0 {
+            for index in 0..env.peers.links.len() {
+                self.go_on(env, replica, NodeIx(index as u16), now);
             }
         }
     }
 
     /// Charges transferred bytes against the rate limit.
-    fn charge(&mut self, bytes: usize) {
-        if self.env.config.transfer_rate == 0 {
+    fn charge(&mut self, env: &Env, bytes: usize) {
+        if env.config.transfer_rate == 0 {
             return;
         }
-        let had = self.repair.credit >= 0;
+        let had = self.credit >= 0;
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        self.repair.credit = self.repair.credit.saturating_sub(bytes);
-        self.repair.counters.throttled += u64::from(had && self.repair.credit < 0);
+        self.credit = self.credit.saturating_sub(bytes);
+        self.counters.throttled += u64::from(had && self.credit < 0);
     }
 
-    fn end_overdue_bootstrap(&mut self) {
-        let now = self.env.steady.now();
-        for partition in self.env.own_partitions() {
+    fn end_overdue_bootstrap(&mut self, env: &mut Env, replica: &mut Replica) {
+        let now = env.steady.now();
+        for partition in env.own_partitions() {
             // A future owner need not time out: the current owners keep serving.
-            let may_end = self.env.view.owns(partition) && !self.replica.holds(partition);
-            let overdue = self.repair.missing[partition.index()]
+            let may_end = env.view.owns(partition) && !replica.holds(partition);
+            let overdue = self.missing[partition.index()]
                 .as_ref()
                 .is_some_and(|missing| {
-                    let since = missing.since.max(self.repair.progressed);
-                    now.since(since) >= self.env.config.bootstrap_timeout_ms
+                    let since = missing.since.max(self.progressed);
+                    now.since(since) >= env.config.bootstrap_timeout_ms
                 });
             if may_end && overdue {
-                self.repair.counters.bootstrap_timeouts += 1;
-                self.hold(partition);
-                self.follow_holding(partition);
+                self.counters.bootstrap_timeouts += 1;
+                self.hold(replica, partition);
+                self.follow_holding(env, replica, partition);
             }
         }
     }
 
     /// Starts a session over the partitions shared with `node`.
-    fn start_session(&mut self, node: NodeIx, now: UnixMs) {
-        let (view, me) = (&self.env.view, self.env.view.me());
+    fn start_session(&mut self, env: &mut Env, replica: &Replica, node: NodeIx, now: UnixMs) {
+        let (view, me) = (&env.view, env.view.me());
         let shared = |partition: &PartitionId| {
             view.takes(me, *partition) && view.takes(node, *partition)
-                || self.replica.retired().is_offered_to(*partition, node, view)
+                || replica.retired().is_offered_to(*partition, node, view)
         };
-        let mut to_compare: VecDeque<_> = self.env.own_partitions().filter(shared).collect();
-        let is_missing = |partition: &PartitionId| self.repair.missing[partition.index()].is_some();
+        let mut to_compare: VecDeque<_> = env.own_partitions().filter(shared).collect();
+        let is_missing = |partition: &PartitionId| self.missing[partition.index()].is_some();
         to_compare
             .make_contiguous()
             .sort_by_key(|partition| !is_missing(partition));
-        let (steady, interval) = (self.env.steady.now(), self.env.config.sync_interval_ms);
-        let counts = self.env.view.copying();
-        let pending_horizon = self.horizon_of_session(now);
-        let session = self.repair.session(node);
+        let (steady, interval) = (env.steady.now(), env.config.sync_interval_ms);
+        let counts = env.view.copying();
+        let pending_horizon = horizon_of_session(env, now);
+        let session = self.session(node);
         debug_assert!(
             !session.active && session.is_idle(),
             "one session at a time with a peer"
@@ -650,33 +644,39 @@ impl Coordinator {
             first: session.first || session.next_is_first,
             ..Session::default()
         };
-        self.go_on(node, now);
+        self.go_on(env, replica, node, now);
     }
 
-    pub(super) fn sync_failed(&mut self, node: NodeIx, number: u32) {
-        let session = self.repair.session(node);
+    pub(super) fn sync_failed(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        node: NodeIx,
+        number: u32,
+    ) {
+        let session = self.session(node);
         if session.active && session.number == number {
             session.failed = true;
-            self.end_session(node);
+            self.end_session(env, replica, node);
         }
     }
 
-    fn end_session(&mut self, node: NodeIx) {
-        let now = self.env.steady.now();
-        let interval = self.env.config.sync_interval_ms;
-        let longest = self.env.config.sync_interval_ms_max;
-        let jitter = self.env.rng.below(interval as usize / 4 + 1) as u64;
-        let awaited = self.is_awaited(node);
-        let peers = self.env.view.nodes().skip(1).count() as u64;
-        self.repair.copy_no_more_from(node);
-        let session = self.repair.session(node);
+    fn end_session(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
+        let now = env.steady.now();
+        let interval = env.config.sync_interval_ms;
+        let longest = env.config.sync_interval_ms_max;
+        let jitter = env.rng.below(interval as usize / 4 + 1) as u64;
+        let awaited = self.is_awaited(env, node);
+        let peers = env.view.nodes().skip(1).count() as u64;
+        self.copy_no_more_from(node);
+        let session = self.session(node);
         if !session.failed && !session.skipped && session.pending_horizon.is_some() {
             session.horizon = session.pending_horizon;
-            self.advance_horizons(node);
+            self.advance_horizons(env, replica, node);
         }
         // Overdue tombstones wait for the next sessions.
-        let is_due = self.env.local.shard().overdue_tombstones() > 0;
-        let session = self.repair.session(node);
+        let is_due = env.local.shard().overdue_tombstones() > 0;
+        let session = self.session(node);
         session.active = false;
         let (started, compared) = (session.started, session.compared);
         session.stop();
@@ -695,67 +695,74 @@ impl Coordinator {
             backoff => backoff * (peers / PEERS_PER_INTERVAL).max(1),
         };
         session.due = now.later(match session.hurried {
-            _ if failed || awaited => self.env.config.rebalance_interval_ms * session.backoff,
+            _ if failed || awaited => env.config.rebalance_interval_ms * session.backoff,
             true => 0,
             // If the peer cannot pull, push its items before its bootstrap times out.
-            false if skipped => interval.min(self.env.config.bootstrap_timeout_ms / 3),
+            false if skipped => interval.min(env.config.bootstrap_timeout_ms / 3),
             false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
-        self.env.activities.add(Activity {
+        env.activities.add(Activity {
             node: Some(node),
             took_ms: took,
             failed,
             done: Done::Sync(told),
         });
         if failed {
-            self.repair.counters.failed += 1;
-            self.repair.last_failed = Some(node);
+            self.counters.failed += 1;
+            self.last_failed = Some(node);
         } else {
-            self.repair.last_failed.take_if(|failed| *failed == node);
-            self.repair.counters.syncs += 1;
-            self.repair.counters.clean += u64::from(moved == 0 && !skipped);
-            self.repair.counters.last_ms = took;
-            self.repair.counters.last_compare_ms = compared.since(started);
-            self.repair.counters.last_exchange_ms = now.since(compared);
+            self.last_failed.take_if(|failed| *failed == node);
+            self.counters.syncs += 1;
+            self.counters.clean += u64::from(moved == 0 && !skipped);
+            self.counters.last_ms = took;
+            self.counters.last_compare_ms = compared.since(started);
+            self.counters.last_exchange_ms = now.since(compared);
         }
     }
 
     /// Whether another session with `node` could help complete a missing partition.
-    fn is_awaited(&self, node: NodeIx) -> bool {
-        let missing = self.repair.missing.iter().zip(PartitionId::all());
-        self.repair.missing_count > 0
+    fn is_awaited(&self, env: &Env, node: NodeIx) -> bool {
+        let missing = self.missing.iter().zip(PartitionId::all());
+        self.missing_count > 0
             && missing
                 .filter_map(|(missing, partition)| Some((missing.as_ref()?, partition)))
                 .any(|(missing, partition)| {
-                    self.env.view.owners(partition).contains(&node)
+                    env.view.owners(partition).contains(&node)
                         && !missing.in_step_with.contains(&(node, true))
                 })
     }
 
     /// Records that this node has all of `node`'s data for a partition.
-    fn in_step(&mut self, partition: PartitionId, node: NodeIx, holding: bool) {
-        let session = self.repair.session(node);
+    fn in_step(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        partition: PartitionId,
+        node: NodeIx,
+        holding: bool,
+    ) {
+        let session = self.session(node);
         session.pending_horizon.take_if(|_| !holding);
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
-        let is_owner = self.env.view.owns(partition) && !self.replica.holds(partition);
+        let is_owner = env.view.owns(partition) && !replica.holds(partition);
         let counts = !void && (counts || is_owner);
-        let Some(missing) = &mut self.repair.missing[partition.index()] else {
+        let Some(missing) = &mut self.missing[partition.index()] else {
             return;
         };
         if counts {
             missing.in_step_with.retain(|(known, _)| *known != node);
             let holding = holding || planted(Mutation::CountEmptyCoOwners);
             missing.in_step_with.push((node, holding));
-            self.hold_if_in_step(partition);
+            self.hold_if_in_step(env, replica, partition);
         }
     }
 
-    fn hold_if_in_step(&mut self, partition: PartitionId) {
-        let Some(missing) = &self.repair.missing[partition.index()] else {
+    fn hold_if_in_step(&mut self, env: &mut Env, replica: &mut Replica, partition: PartitionId) {
+        let Some(missing) = &self.missing[partition.index()] else {
             return;
         };
-        let (view, owners) = (&self.env.view, self.env.view.owners(partition));
+        let (view, owners) = (&env.view, env.view.owners(partition));
         let others = || owners.iter().filter(|owner| **owner != view.me());
         let seen = |owner: NodeIx| {
             let mut seen = missing.in_step_with.iter();
@@ -763,43 +770,43 @@ impl Coordinator {
         };
         let holders = others().filter(|owner| seen(**owner).is_some_and(|(_, holding)| *holding));
         // An owner that already holds the partition counts itself.
-        let own = usize::from(view.owns(partition) && self.replica.holds(partition));
+        let own = usize::from(view.owns(partition) && replica.holds(partition));
         let needed = in_step_needed(owners.len(), others().count()).saturating_sub(own);
         let all = || others().all(|owner| seen(*owner).is_some() || view.given_up(*owner));
         let may_count_all = view.copying() || own == 0 && view.owns(partition);
         if holders.count() >= needed || may_count_all && all() {
-            self.repair.progressed = self.env.steady.now();
-            self.hold(partition);
-            self.follow_holding(partition);
+            self.progressed = env.steady.now();
+            self.hold(replica, partition);
+            self.follow_holding(env, replica, partition);
         }
     }
 
     /// Drops some keys of retired partitions, once this node has settled.
-    pub(super) fn drop_retired(&mut self) {
-        if self.replica.retired().is_empty() || self.env.view.stage() != Stage::Settled {
+    pub(super) fn drop_retired(&mut self, env: &mut Env, replica: &mut Replica) {
+        if replica.retired().is_empty() || env.view.stage() != Stage::Settled {
             return;
         }
-        let now = self.env.steady.now();
-        let grace = match self.env.local.shard().is_full() {
+        let now = env.steady.now();
+        let grace = match env.local.shard().is_full() {
             true => 0,
-            false => self.env.config.drop_grace_ms,
+            false => env.config.drop_grace_ms,
         };
         let before = SteadyMs(now.0.saturating_sub(grace));
         let mut left = DROPPED_KEYS_MAX;
-        for partition in self.env.own_partitions() {
+        for partition in env.own_partitions() {
             if left == 0 {
                 return;
             }
-            let is_empty = self.env.local.shard().stored_len(partition) == 0;
-            let retired = self.replica.retired();
-            if !retired.may_be_dropped(partition, is_empty, &self.env.view, before) {
+            let is_empty = env.local.shard().stored_len(partition) == 0;
+            let retired = replica.retired();
+            if !retired.may_be_dropped(partition, is_empty, &env.view, before) {
                 continue;
             }
             // What is left of the partition no longer says which keys are absent.
-            self.disown(partition);
-            left -= self.env.local.shard_mut().drop_step(partition, left);
-            if self.env.local.shard().stored_len(partition) == 0 {
-                self.replica.retired_mut().note_dropped(partition);
+            self.disown(replica, partition);
+            left -= env.local.shard_mut().drop_step(partition, left);
+            if env.local.shard().stored_len(partition) == 0 {
+                replica.retired_mut().note_dropped(partition);
             }
         }
     }

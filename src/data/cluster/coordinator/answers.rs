@@ -62,8 +62,14 @@ impl Coordinator {
             }
             Call::Repair if matches!(op, PeerOp::Behind) => self.env.notice_answered(node),
             Call::Repair => {}
-            Call::Hint { number } => self.hint_answered(number, op, peer, now),
-            Call::Sync { session } => self.sync_answered(session, op, peer, now),
+            Call::Hint { number } => {
+                self.repair
+                    .hint_answered(&mut self.env, number, op, peer, now)
+            }
+            Call::Sync { session } => {
+                self.repair
+                    .sync_answered(&mut self.env, &mut self.replica, session, op, peer, now)
+            }
         }
     }
 
@@ -144,8 +150,11 @@ impl Coordinator {
                 }
             }
             Call::Repair => {}
-            Call::Hint { .. } => self.hint_done(node, now),
-            Call::Sync { session } => self.sync_failed(node, session),
+            Call::Hint { .. } => self.repair.hint_done(&mut self.env, node, now),
+            Call::Sync { session } => {
+                self.repair
+                    .sync_failed(&mut self.env, &self.replica, node, session)
+            }
         }
     }
 }

@@ -5,7 +5,8 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
-use crate::cluster::repair::serve::Budget;
+use crate::cluster::repair::exchange::scan_cost;
+use crate::cluster::repair::serve::{Budget, handle_compare_many, handle_fetch};
 use crate::cluster::replica::restore_value;
 use crate::hash::KeyHash;
 use crate::store::PREFETCHED_MAX;
@@ -89,7 +90,7 @@ impl Coordinator {
     }
 
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
-        let admits_scan = |span| budget.admits_keys(self.scan_cost(span));
+        let admits_scan = |span| budget.admits_keys(scan_cost(&self.env, span));
         match op {
             PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 budget.admits_reply(reply)
@@ -132,7 +133,10 @@ impl Coordinator {
                 .replica
                 .take_in(&mut self.env, hash, &write, now)
                 .encode(reply),
-            PeerOp::Offer(write) => self.take_offered(hash, &write, now).encode(reply),
+            PeerOp::Offer(write) => self
+                .repair
+                .take_offered(&mut self.env, &mut self.replica, hash, &write, now)
+                .encode(reply),
             PeerOp::Read { key, value } => {
                 self.replica
                     .handle_read(&mut self.env, hash, key, value, now, reply)
@@ -185,13 +189,35 @@ impl Coordinator {
                 self.env.handle_touch(hashes);
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::CompareMany { digests } => self.handle_compare_many(digests, reply),
-            PeerOp::Compare { span, digest } => {
-                self.handle_compare((span, digest), budget, now, reply)
+            PeerOp::CompareMany { digests } => {
+                handle_compare_many(&self.env, &self.replica, digests, reply)
             }
-            PeerOp::Exchange(op) => self.handle_exchange(&op, budget, now, reply),
+            PeerOp::Compare { span, digest } => self.repair.handle_compare(
+                &self.env,
+                &self.replica,
+                (span, digest),
+                budget,
+                now,
+                reply,
+            ),
+            PeerOp::Exchange(op) => self.repair.handle_exchange(
+                &mut self.env,
+                &mut self.replica,
+                &op,
+                budget,
+                now,
+                reply,
+            ),
             PeerOp::Fetch { partition, hashes } => {
-                self.handle_fetch(partition, hashes, budget, now, reply);
+                handle_fetch(
+                    &self.env,
+                    &self.replica,
+                    partition,
+                    hashes,
+                    budget,
+                    now,
+                    reply,
+                );
             }
         }
     }

@@ -9,18 +9,17 @@
 
 use std::collections::VecDeque;
 
-use super::Session;
-use super::floors::PeerFloor;
+use super::floors::{PeerFloor, adopt_floor, compared_digest};
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
+use super::{Repair, Session};
 use crate::clock::{UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Call, Lane, PeerAnswer};
+use crate::cluster::env::{Call, Env, Lane, PeerAnswer};
 use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-use crate::cluster::replica::stored_write;
+use crate::cluster::replica::{Replica, stored_write};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -79,16 +78,18 @@ pub(super) struct Fetching {
     floor: PeerFloor,
 }
 
-impl Coordinator {
+impl Repair {
     pub(in crate::cluster) fn sync_answered(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         number: u32,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
-        let session = self.repair.session(node);
+        let session = self.session(node);
         if !session.active || session.number != number {
             return;
         }
@@ -96,10 +97,10 @@ impl Coordinator {
         match *op {
             PeerOp::CompareMany { digests } => {
                 session.comparing = false;
-                session.compared = self.env.steady.now();
+                session.compared = env.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
-                        self.compared(node, partition, verdict, now);
+                        self.compared(env, replica, node, partition, verdict, now);
                     }
                 } else {
                     session.failed = true;
@@ -110,15 +111,15 @@ impl Coordinator {
                 if later {
                     session.steps.push_front(Step::Compare(span));
                 } else {
-                    self.span_compared(node, span, answer, now);
+                    self.span_compared(env, replica, node, span, answer, now);
                 }
             }
             PeerOp::Exchange(op) => {
                 session.exchanges_open -= 1;
                 match *answer {
                     _ if later => session.steps.push_front(Step::Exchange(op.span, op.leaves)),
-                    Answer::Large { floor, .. } => self.halve(node, op.span, floor),
-                    _ => self.exchanged(node, &op, answer, now),
+                    Answer::Large { floor, .. } => self.halve(env, replica, node, op.span, floor),
+                    _ => self.exchanged(env, replica, node, &op, answer, now),
                 }
             }
             PeerOp::Fetch { partition, hashes } => {
@@ -137,10 +138,9 @@ impl Coordinator {
                             items,
                         },
                     ) if done > 0 => {
-                        let refused = self.pull(node, partition, items, now);
-                        let is_missing =
-                            self.repair.is_missing(partition) && self.env.view.has_floors();
-                        let mut fetching = self.repair.session(node).fetching.iter_mut();
+                        let refused = self.pull(env, replica, node, partition, items, now);
+                        let is_missing = self.is_missing(partition) && env.view.has_floors();
+                        let mut fetching = self.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
                             one.holding &= holding;
@@ -149,11 +149,11 @@ impl Coordinator {
                             one.gave_up |= is_missing && items.iter().count() < done as usize;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
                         }
-                        self.fetch_more(node, span, now);
+                        self.fetch_more(env, replica, node, span, now);
                     }
                     _ => {
                         session.failed = true;
-                        self.repair.copied(partition, node);
+                        self.copied(partition, node);
                     }
                 }
             }
@@ -161,24 +161,32 @@ impl Coordinator {
             // A session sends nothing else.
             _ => {}
         }
-        self.go_on(node, now);
-        if self.repair.missing_count > 0 {
+        self.go_on(env, replica, node, now);
+        if self.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
-            for index in 0..self.env.peers.links.len() {
+            for index in 0..env.peers.links.len() {
                 let other = NodeIx(index as u16);
-                if self.repair.session(other).waits_for_others() {
-                    self.go_on(other, now);
+                if self.session(other).waits_for_others() {
+                    self.go_on(env, replica, other, now);
                 }
             }
         }
     }
 
-    fn compared(&mut self, node: NodeIx, partition: PartitionId, verdict: Verdict, now: UnixMs) {
-        let session = self.repair.session(node);
+    fn compared(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        node: NodeIx,
+        partition: PartitionId,
+        verdict: Verdict,
+        now: UnixMs,
+    ) {
+        let session = self.session(node);
         match verdict {
             Verdict::Same { holding } => {
                 let same = Outcome::same(holding, Version::ZERO);
-                self.span_done(node, partition.into(), same, now);
+                self.span_done(env, replica, node, partition.into(), same, now);
             }
             Verdict::Differs => session.steps.push_back(Step::Compare(partition.into())),
             // The peer does not know yet that it is an owner, or no longer is one.
@@ -186,51 +194,46 @@ impl Coordinator {
         }
     }
 
-    fn span_compared(&mut self, node: NodeIx, span: Span, answer: &Answer<'_>, now: UnixMs) {
+    fn span_compared(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        node: NodeIx,
+        span: Span,
+        answer: &Answer<'_>,
+        now: UnixMs,
+    ) {
         match *answer {
             Answer::Same { holding, floor } => {
-                self.span_done(node, span, Outcome::same(holding, floor), now)
+                self.span_done(env, replica, node, span, Outcome::same(holding, floor), now)
             }
             Answer::Differs { holding: false, .. } | Answer::Large { holding: false, .. }
-                if span.is_whole() && self.leaves_copying_to(node, span.partition()) =>
+                if span.is_whole() && self.leaves_copying_to(replica, node, span.partition()) =>
             {
-                self.repair.session(node).skipped = true;
+                self.session(node).skipped = true;
             }
-            Answer::Large { floor, .. } => self.halve(node, span, floor),
-            Answer::Differs { floor, .. } if self.is_large(span) => self.halve(node, span, floor),
+            Answer::Large { floor, .. } => self.halve(env, replica, node, span, floor),
+            Answer::Differs { floor, .. } if is_large(env, span) => {
+                self.halve(env, replica, node, span, floor)
+            }
             Answer::Differs {
                 holding,
                 floor,
                 leaves,
-            } => match leaves.differing(&self.leaf_digests(span, now)) {
-                0 => self.span_done(node, span, Outcome::same(holding, floor), now),
-                leaves => self.queue_exchange(node, span, floor, leaves),
+            } => match leaves.differing(&self.leaf_digests(env, span, now)) {
+                0 => self.span_done(env, replica, node, span, Outcome::same(holding, floor), now),
+                leaves => self.queue_exchange(env, node, span, floor, leaves),
             },
-            _ => self.repair.session(node).failed = true,
+            _ => self.session(node).failed = true,
         }
     }
 
-    /// Whether a span has too many keys to scan in one step, and can be halved.
-    pub(super) fn is_large(&self, span: Span) -> bool {
-        self.env.local.shard().stored_len(span) > self.env.config.span_keys_max
-            && span.halves().is_some()
-    }
-
-    /// About how many keys a step for this span looks at.
-    pub(in crate::cluster) fn scan_cost(&self, span: Span) -> usize {
-        let shard = self.env.local.shard();
-        // Picking a span's keys from a table takes a look at all of them.
-        let table = shard.step_from(span.start()).map_or(0, |(_, len)| len);
-        let keys = shard.stored_len(span).min(self.env.config.span_keys_max);
-        keys.max(table)
-    }
-
     /// Queues the halves of a large span. `floor` is the peer's.
-    fn halve(&mut self, node: NodeIx, span: Span, floor: Version) {
+    fn halve(&mut self, env: &Env, replica: &Replica, node: NodeIx, span: Span, floor: Version) {
         let partition = span.partition();
-        let own_floor = self.env.local.shard().floor(partition);
-        let last_write = self.replica.retired().last_write(partition);
-        let session = self.repair.session(node);
+        let own_floor = env.local.shard().floor(partition);
+        let last_write = replica.retired().last_write(partition);
+        let session = self.session(node);
         session.floors.retain(|(other, _)| *other != span);
         if span.is_whole() {
             session.sweeps.begin(partition, own_floor, last_write);
@@ -246,45 +249,53 @@ impl Coordinator {
     }
 
     /// Records that a span is done. After the last of its partition, adopts the peer's floor.
-    fn span_done(&mut self, node: NodeIx, span: Span, outcome: Outcome, now: UnixMs) {
+    fn span_done(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        node: NodeIx,
+        span: Span,
+        outcome: Outcome,
+        now: UnixMs,
+    ) {
         let partition = span.partition();
-        let is_missing = self.repair.is_missing(partition);
-        let last_write = self.replica.retired().last_write(partition);
-        let sweeps = &mut self.repair.session(node).sweeps;
+        let is_missing = self.is_missing(partition);
+        let last_write = replica.retired().last_write(partition);
+        let sweeps = &mut self.session(node).sweeps;
         let Some((outcome, is_final)) = sweeps.finish(span, outcome, is_missing, last_write) else {
             return;
         };
         if outcome.refused {
             // A refused item leaves the partition incomplete, and the floor would deny it.
-            self.repair.session(node).pending_horizon = None;
-            return self.repair.copied(partition, node);
+            self.session(node).pending_horizon = None;
+            return self.copied(partition, node);
         }
         let peer = PeerFloor {
             floor: outcome.floor,
             ..PeerFloor::default()
         };
-        self.adopt_floor(partition.into(), &peer, now);
+        adopt_floor(env, replica, partition.into(), &peer, now);
         if !is_final {
-            let steps = &mut self.repair.session(node).steps;
+            let steps = &mut self.session(node).steps;
             return steps.push_front(Step::Compare(partition.into()));
         }
-        self.repair.copied(partition, node);
+        self.copied(partition, node);
         if !outcome.wants {
-            self.replica
+            replica
                 .retired_mut()
                 .in_step(partition, node, outcome.holding);
         }
-        self.in_step(partition, node, outcome.holding);
+        self.in_step(env, replica, partition, node, outcome.holding);
     }
 
     /// Queues the exchange of the `leaves` that differ. `floor` is the peer's.
-    fn queue_exchange(&mut self, node: NodeIx, span: Span, floor: Version, leaves: u64) {
-        let leaves = if self.needs_whole(span, floor) {
+    fn queue_exchange(&mut self, env: &Env, node: NodeIx, span: Span, floor: Version, leaves: u64) {
+        let leaves = if self.needs_whole(env, span, floor) {
             u64::MAX
         } else {
             leaves
         };
-        let session = self.repair.session(node);
+        let session = self.session(node);
         session.floors.retain(|(other, _)| *other != span);
         session.floors.push((span, floor));
         session.steps.push_front(Step::Exchange(span, leaves));
@@ -292,14 +303,22 @@ impl Coordinator {
 
     /// Whether all leaves must be exchanged. A new holder has to inherit the peer's items and
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
-    fn needs_whole(&self, span: Span, floor: Version) -> bool {
-        self.repair.is_missing(span.partition())
-            && self.env.view.has_floors()
-            && floor > self.env.local.shard().floor(span.partition())
+    fn needs_whole(&self, env: &Env, span: Span, floor: Version) -> bool {
+        self.is_missing(span.partition())
+            && env.view.has_floors()
+            && floor > env.local.shard().floor(span.partition())
     }
 
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
-    fn exchanged(&mut self, node: NodeIx, op: &ExchangeOp<'_>, answer: &Answer<'_>, now: UnixMs) {
+    fn exchanged(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        node: NodeIx,
+        op: &ExchangeOp<'_>,
+        answer: &Answer<'_>,
+        now: UnixMs,
+    ) {
         let (span, partition) = (op.span, op.span.partition());
         let Answer::Exchanged {
             holding,
@@ -311,24 +330,24 @@ impl Coordinator {
             items,
         } = *answer
         else {
-            self.repair.session(node).failed = true;
-            self.repair.copied(partition, node);
+            self.session(node).failed = true;
+            self.copied(partition, node);
             return;
         };
         if planted(Mutation::AdoptBeforeFetch) {
-            self.env.local.raise_floor(partition, floor);
+            env.local.raise_floor(partition, floor);
         }
         let is_whole = op.leaves == u64::MAX;
-        let gave_up = !is_whole && self.needs_whole(span, floor);
-        let refused = self.pull(node, partition, items, now);
-        self.repair.leave_keys(u64::from(kept_back));
+        let gave_up = !is_whole && self.needs_whole(env, span, floor);
+        let refused = self.pull(env, replica, node, partition, items, now);
+        self.leave_keys(u64::from(kept_back));
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
             hashes.filter(|&hash| span.contains(hash)).collect()
         };
         let wants = wanted.iter().next().is_some();
-        let is_retired = self.replica.retired().contains(partition);
-        let session = self.repair.session(node);
+        let is_retired = replica.retired().contains(partition);
+        let session = self.session(node);
         // The other leaves are known to be equal only under the floor that came with their digests.
         let compared = session
             .floors
@@ -359,13 +378,20 @@ impl Coordinator {
                 undenied,
             },
         });
-        self.fetch_more(node, span, now);
+        self.fetch_more(env, replica, node, span, now);
     }
 
     /// Queues the next fetch for a span, or finishes its exchange.
-    fn fetch_more(&mut self, node: NodeIx, span: Span, now: UnixMs) {
-        let shard = self.env.local.shard();
-        let session = self.repair.session(node);
+    fn fetch_more(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        node: NodeIx,
+        span: Span,
+        now: UnixMs,
+    ) {
+        let shard = env.local.shard();
+        let session = self.session(node);
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
             return;
@@ -382,15 +408,15 @@ impl Coordinator {
         }
         let done = session.fetching.swap_remove(at);
         if span.is_whole() {
-            self.repair.copied(span.partition(), node);
+            self.copied(span.partition(), node);
         }
         // Finding what the peer denies takes a scan, for which the span may have grown too large.
-        let is_too_large = done.floor.floor > Version::ZERO && self.is_large(span);
+        let is_too_large = done.floor.floor > Version::ZERO && is_large(env, span);
         if !done.refused && !is_too_large {
-            self.adopt_floor(span, &done.floor, now);
+            adopt_floor(env, replica, span, &done.floor, now);
         }
         if !done.refused && (done.gave_up || is_too_large) {
-            let steps = &mut self.repair.session(node).steps;
+            let steps = &mut self.session(node).steps;
             return steps.push_front(Step::Compare(span));
         }
         let outcome = Outcome {
@@ -399,12 +425,14 @@ impl Coordinator {
             wants: done.wants,
             refused: done.refused,
         };
-        self.span_done(node, span, outcome, now);
+        self.span_done(env, replica, node, span, outcome, now);
     }
 
     /// Stores the peer's newer items. Returns whether any was refused.
     fn pull(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         node: NodeIx,
         partition: PartitionId,
         items: Items<'_>,
@@ -416,7 +444,7 @@ impl Coordinator {
             if hash.partition() != partition {
                 continue;
             }
-            match self.take_offered(hash, &write, now) {
+            match self.take_offered(env, replica, hash, &write, now) {
                 Answer::Stored { .. } => pulled += 1,
                 // A full shard may skip items and still be in sync.
                 Answer::Refused(Refusal::Full) => {}
@@ -427,71 +455,77 @@ impl Coordinator {
             }
         }
         let bytes = items.0.len();
-        self.charge(bytes);
-        let is_primary = self.env.view.owners(partition).first() == Some(&self.env.view.me());
-        let counters = &mut self.repair.counters;
+        self.charge(env, bytes);
+        let is_primary = env.view.owners(partition).first() == Some(&env.view.me());
+        let counters = &mut self.counters;
         counters.keys_pulled += pulled;
-        if self.repair.missing[partition.index()].is_some() && bytes > 0 {
+        if self.missing[partition.index()].is_some() && bytes > 0 {
             counters.keys_copied += pulled;
             counters.keys_copied_as_primary += if is_primary { pulled } else { 0 };
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
             if !refused {
-                self.repair.progressed = self.env.steady.now();
+                self.progressed = env.steady.now();
             }
-            let told = &mut self.repair.session(node).told;
+            let told = &mut self.session(node).told;
             told.copied += pulled;
             told.copied_bytes += bytes as u64;
         }
-        self.repair.session(node).told.pulled += pulled;
+        self.session(node).told.pulled += pulled;
         refused
     }
 
     /// Sends as many requests as allowed, and ends the session when no work is left.
-    pub(super) fn go_on(&mut self, node: NodeIx, now: UnixMs) {
-        while self.repair.session(node).active {
-            match self.next_request(node, now) {
+    pub(super) fn go_on(&mut self, env: &mut Env, replica: &Replica, node: NodeIx, now: UnixMs) {
+        while self.session(node).active {
+            match self.next_request(env, replica, node, now) {
                 Some(true) => {}
                 Some(false) => {
-                    self.repair.session(node).failed = true;
-                    self.end_session(node);
+                    self.session(node).failed = true;
+                    self.end_session(env, replica, node);
                 }
-                None if self.repair.is_throttled() => return,
-                None if !self.repair.session(node).is_idle() => return,
-                None if self.repair.session(node).waits_for_others() => return,
-                None => self.end_session(node),
+                None if self.is_throttled() => return,
+                None if !self.session(node).is_idle() => return,
+                None if self.session(node).waits_for_others() => return,
+                None => self.end_session(env, replica, node),
             }
         }
     }
 
     /// Sends the next request. Returns `None` if none can be sent now, and `Some(false)` if the
     /// peer is unreachable.
-    fn next_request(&mut self, node: NodeIx, now: UnixMs) -> Option<bool> {
-        if self.repair.is_throttled() {
+    fn next_request(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        node: NodeIx,
+        now: UnixMs,
+    ) -> Option<bool> {
+        if self.is_throttled() {
             return None;
         }
-        let session = self.repair.session(node);
+        let session = self.session(node);
         let call = Call::Sync {
             session: session.number,
         };
         if session.offers_open == 0 && !session.wanted.is_empty() {
-            return Some(self.offer_wanted(node, call, now));
+            return Some(self.offer_wanted(env, replica, node, call, now));
         }
         let open = session.exchanges_open;
         if let Some((at, step)) = self.next_step(node) {
-            let keys = self.scan_cost(step.span());
+            let keys = scan_cost(env, step.span());
             if open == 0 || open < EXCHANGES_MAX && (open + 1) * keys <= OPEN_KEYS_MAX {
-                let session = self.repair.session(node);
+                let session = self.session(node);
                 session.steps.remove(at);
                 session.exchanges_open += 1;
-                return Some(self.take_step(node, call, step, now));
+                return Some(self.take_step(env, replica, node, call, step, now));
             }
             return None;
         }
-        let session = self.repair.session(node);
+        let session = self.session(node);
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
-            return Some(self.compare_next(node, call));
+            return Some(self.compare_next(env, node, call));
         }
         None
     }
@@ -501,10 +535,10 @@ impl Coordinator {
     fn next_step(&mut self, node: NodeIx) -> Option<(usize, Step)> {
         let Session {
             steps, fetching, ..
-        } = self.repair.sessions.get_mut(node.index())?;
+        } = self.sessions.get_mut(node.index())?;
         let at = steps.iter_mut().position(|step| {
             let span = step.span();
-            let missing = self.repair.missing[span.partition().index()].as_ref();
+            let missing = self.missing[span.partition().index()].as_ref();
             let waits = missing.is_some_and(|missing| missing.is_copied_from_another(node));
             if waits {
                 if matches!(step, Step::Fetch(_)) {
@@ -517,26 +551,34 @@ impl Coordinator {
         Some((at, steps[at]))
     }
 
-    fn compare_next(&mut self, node: NodeIx, call: Call) -> bool {
-        let to_compare = &mut self.repair.session(node).to_compare;
+    fn compare_next(&mut self, env: &mut Env, node: NodeIx, call: Call) -> bool {
+        let to_compare = &mut self.session(node).to_compare;
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
         let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
         for (partition, digest) in &mut digests {
-            *digest = self.compared_digest((*partition).into());
+            *digest = compared_digest(env, (*partition).into());
         }
         digests.sort_unstable_by_key(|(partition, _)| *partition);
         let mut bytes = Vec::new();
         put_partition_digests(&mut bytes, &digests);
         partition_digests(&bytes).is_some_and(|digests| {
             let op = PeerOp::CompareMany { digests };
-            self.env.push(node, Lane::Bulk, call, &op)
+            env.push(node, Lane::Bulk, call, &op)
         })
     }
 
-    fn take_step(&mut self, node: NodeIx, call: Call, step: Step, now: UnixMs) -> bool {
-        let few_keys = |span| self.env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
+    fn take_step(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        node: NodeIx,
+        call: Call,
+        step: Step,
+        now: UnixMs,
+    ) -> bool {
+        let few_keys = |span| env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
         let step = match step {
-            Step::Compare(span) | Step::Exchange(span, _) if self.is_large(span) => {
+            Step::Compare(span) | Step::Exchange(span, _) if is_large(env, span) => {
                 Step::Compare(span)
             }
             Step::Compare(span) if few_keys(span) => Step::Exchange(span, u64::MAX),
@@ -544,39 +586,39 @@ impl Coordinator {
         };
         match step {
             Step::Compare(span) => {
-                let digest = self.compared_digest(span);
+                let digest = compared_digest(env, span);
                 let op = PeerOp::Compare { span, digest };
-                self.env.push(node, Lane::Bulk, call, &op)
+                env.push(node, Lane::Bulk, call, &op)
             }
             Step::Exchange(span, leaves) => {
                 let partition = span.partition();
-                self.repair.copy_from(partition, node);
+                self.copy_from(partition, node);
                 let mut bytes = Vec::new();
-                self.for_each_entry(span, leaves, now, |entry, _| {
+                self.for_each_entry(env, span, leaves, now, |entry, _| {
                     put_entry(&mut bytes, entry);
                 });
                 let op = PeerOp::Exchange(ExchangeOp {
                     span,
                     leaves,
-                    takes: match self.replica.retired().contains(partition) {
+                    takes: match replica.retired().contains(partition) {
                         true => Takes::Nothing,
-                        false if self.env.view.has_floors() => {
-                            Takes::Above(self.env.local.shard().floor(partition))
+                        false if env.view.has_floors() => {
+                            Takes::Above(env.local.shard().floor(partition))
                         }
-                        false if self.env.local.shard().is_full() => Takes::Newer,
+                        false if env.local.shard().is_full() => Takes::Newer,
                         false => Takes::All,
                     },
                     entries: Entries(&bytes),
                 });
-                self.env.push(node, Lane::Bulk, call, &op)
+                env.push(node, Lane::Bulk, call, &op)
             }
-            Step::Fetch(span) => self.fetch_next(node, call, span),
+            Step::Fetch(span) => self.fetch_next(env, node, call, span),
         }
     }
 
-    fn fetch_next(&mut self, node: NodeIx, call: Call, span: Span) -> bool {
+    fn fetch_next(&mut self, env: &mut Env, node: NodeIx, call: Call, span: Span) -> bool {
         let mut bytes = Vec::new();
-        let fetching = self.repair.session(node).fetching.iter();
+        let fetching = self.session(node).fetching.iter();
         for one in fetching.filter(|one| one.span == span) {
             for &hash in one.hashes.iter().take(HANDED_ITEMS_MAX) {
                 put_hash(&mut bytes, hash);
@@ -584,33 +626,40 @@ impl Coordinator {
         }
         let (partition, hashes) = (span.partition(), Hashes(&bytes));
         let op = PeerOp::Fetch { partition, hashes };
-        self.env.push(node, Lane::Bulk, call, &op)
+        env.push(node, Lane::Bulk, call, &op)
     }
 
     /// Offers `node` some of the items it wants. Returns false if it is unreachable.
-    fn offer_wanted(&mut self, node: NodeIx, call: Call, now: UnixMs) -> bool {
+    fn offer_wanted(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        node: NodeIx,
+        call: Call,
+        now: UnixMs,
+    ) -> bool {
         let mut bytes = Vec::new();
         for _ in 0..OFFERS_MAX {
             if bytes.len() >= OFFERED_BYTES_MAX {
                 break;
             }
-            let Some(hash) = self.repair.session(node).wanted.pop_front() else {
+            let Some(hash) = self.session(node).wanted.pop_front() else {
                 break;
             };
-            for item in self.with_hash(hash, now) {
+            for item in with_hash(env, hash, now) {
                 stored_write(item).encode(&mut bytes);
             }
         }
-        self.charge(bytes.len());
+        self.charge(env, bytes.len());
         for write in Items(&bytes).iter() {
             let partition = KeyHash::of(write.key).partition();
-            let is_retired = self.replica.retired().contains(partition);
-            self.repair.counters.keys_handed_over += u64::from(is_retired);
-            if !self.env.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
+            let is_retired = replica.retired().contains(partition);
+            self.counters.keys_handed_over += u64::from(is_retired);
+            if !env.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
                 return false;
             }
-            self.repair.counters.keys_pushed += 1;
-            let session = self.repair.session(node);
+            self.counters.keys_pushed += 1;
+            let session = self.session(node);
             session.offers_open += 1;
             session.told.pushed += 1;
             session.told.handed_over += u64::from(is_retired);
@@ -619,9 +668,9 @@ impl Coordinator {
     }
 
     /// The digests of a span's leaves.
-    pub(super) fn leaf_digests(&mut self, span: Span, now: UnixMs) -> [Digest; LEAVES] {
+    pub(super) fn leaf_digests(&mut self, env: &Env, span: Span, now: UnixMs) -> [Digest; LEAVES] {
         let mut leaves = [Digest::default(); LEAVES];
-        self.scan(span, now, |item| {
+        self.scan(env, span, now, |item| {
             let leaf = &mut leaves[leaf_of(span, KeyHash::of(item.key()))];
             *leaf = leaf.with(item.digest());
         });
@@ -631,12 +680,13 @@ impl Coordinator {
     /// Visits the entries in the given leaves of a span.
     pub(super) fn for_each_entry(
         &mut self,
+        env: &Env,
         span: Span,
         leaves: u64,
         now: UnixMs,
         mut visit: impl FnMut(Entry, StoredItem<'_>),
     ) {
-        self.scan(span, now, |item| {
+        self.scan(env, span, now, |item| {
             let hash = KeyHash::of(item.key());
             if leaves & 1 << leaf_of(span, hash) != 0 {
                 let known = item.resident();
@@ -650,28 +700,42 @@ impl Coordinator {
         });
     }
 
-    fn scan(&mut self, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
-        let shard = self.env.local.shard();
-        self.repair.counters.keys_scanned += shard.stored_len(span) as u64;
-        let has_floors = self.env.view.has_floors();
+    fn scan(&mut self, env: &Env, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
+        let shard = env.local.shard();
+        self.counters.keys_scanned += shard.stored_len(span) as u64;
+        let has_floors = env.view.has_floors();
         shard.scan_stored(span, |item| {
             if let Some(item) = as_compared(item, has_floors, now) {
                 visit(item);
             }
         });
     }
+}
 
-    /// The items with this key hash, as replicas compare them.
-    pub(super) fn with_hash(
-        &self,
-        hash: KeyHash,
-        now: UnixMs,
-    ) -> impl Iterator<Item = StoredItem<'_>> {
-        let has_floors = self.env.view.has_floors();
-        let items = self.env.local.shard().stored_with_hash(hash);
-        let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
-        items.filter_map(move |item| as_compared(item, has_floors, now))
-    }
+/// Whether a span has too many keys to scan in one step, and can be halved.
+pub(super) fn is_large(env: &Env, span: Span) -> bool {
+    env.local.shard().stored_len(span) > env.config.span_keys_max && span.halves().is_some()
+}
+
+/// About how many keys a step for this span looks at.
+pub(in crate::cluster) fn scan_cost(env: &Env, span: Span) -> usize {
+    let shard = env.local.shard();
+    // Picking a span's keys from a table takes a look at all of them.
+    let table = shard.step_from(span.start()).map_or(0, |(_, len)| len);
+    let keys = shard.stored_len(span).min(env.config.span_keys_max);
+    keys.max(table)
+}
+
+/// The items with this key hash, as replicas compare them.
+pub(super) fn with_hash(
+    env: &Env,
+    hash: KeyHash,
+    now: UnixMs,
+) -> impl Iterator<Item = StoredItem<'_>> {
+    let has_floors = env.view.has_floors();
+    let items = env.local.shard().stored_with_hash(hash);
+    let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
+    items.filter_map(move |item| as_compared(item, has_floors, now))
 }
 
 /// An expired item counts as a tombstone until a floor covers it. Without floors it is left out.

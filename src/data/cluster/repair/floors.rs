@@ -10,9 +10,11 @@
 //! co-owners, less a margin for cluster times that differ. If they differ by more than the margin, a
 //! write may be lost, but none comes back.
 
+use super::Repair;
 use crate::clock::{UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::Env;
 use crate::cluster::message::{WriteOp, leaf_of};
+use crate::cluster::replica::Replica;
 use crate::cluster::replica::disputes::is_claim;
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId, splitmix64};
@@ -32,109 +34,120 @@ pub(super) struct PeerFloor {
     pub(super) undenied: Vec<KeyHash>,
 }
 
-impl Coordinator {
-    /// The digest by which replicas compare a span. That of a whole partition covers the floor.
-    pub(super) fn compared_digest(&self, span: Span) -> Digest {
-        let shard = self.env.local.shard();
-        match shard.floor(span.partition()) {
-            floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
-            floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
-        }
-    }
-
-    /// The horizon that a complete session supports if it starts now.
-    pub(super) fn horizon_of_session(&self, now: UnixMs) -> Option<Version> {
-        let lag_ms = HORIZON_WINDOWS * self.env.config.ack_window_ms;
-        let horizon = Version::at(UnixMs(now.0.saturating_sub(lag_ms)));
-        self.env.view.has_floors().then_some(horizon)
-    }
-
+impl Repair {
     /// Advances the horizons of the partitions shared with `node`, after a complete session.
-    pub(super) fn advance_horizons(&mut self, node: NodeIx) {
-        for partition in self.env.own_partitions() {
-            let is_shared = self.env.view.takes(self.env.view.me(), partition)
-                && self.env.view.takes(node, partition);
-            if !is_shared || !self.replica.holds(partition) {
+    pub(super) fn advance_horizons(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
+        for partition in env.own_partitions() {
+            let is_shared =
+                env.view.takes(env.view.me(), partition) && env.view.takes(node, partition);
+            if !is_shared || !replica.holds(partition) {
                 continue;
             }
-            let supported = self.env.view.co_owners(partition).map(|owner| {
+            let supported = env.view.co_owners(partition).map(|owner| {
                 let owner = if planted(Mutation::HorizonFromOnePeer) {
                     node
                 } else {
                     owner
                 };
-                self.repair.sessions.get(owner.index())?.horizon
+                self.sessions.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
-                self.env
-                    .local
-                    .shard_mut()
-                    .set_horizon(partition, Some(horizon));
+                env.local.shard_mut().set_horizon(partition, Some(horizon));
             }
         }
     }
 
     /// Tells the shard whether this node holds a partition, and whether it is the only owner.
-    pub(super) fn follow_holding(&mut self, partition: PartitionId) {
-        let is_alone =
-            self.env.view.owns(partition) && self.env.view.co_owners(partition).next().is_none();
-        let shard = self.env.local.shard_mut();
+    pub(super) fn follow_holding(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        partition: PartitionId,
+    ) {
+        let is_alone = env.view.owns(partition) && env.view.co_owners(partition).next().is_none();
+        let shard = env.local.shard_mut();
         let horizon = match shard.horizon(partition) {
-            _ if !self.replica.holds(partition) => None,
+            _ if !replica.holds(partition) => None,
             _ if is_alone => Some(Version::MAX),
             None | Some(Version::MAX) => Some(Version::ZERO),
             known => known,
         };
         shard.set_horizon(partition, horizon);
-        if self.repair.missing_count == 0 {
+        if self.missing_count == 0 {
             shard.reset_presumed();
         }
     }
+}
 
-    /// Drops what a peer denies in a span. If that is a whole partition, raises the floor to the
-    /// peer's.
-    pub(super) fn adopt_floor(&mut self, span: Span, peer: &PeerFloor, now: UnixMs) {
-        let partition = span.partition();
-        let is_ignored = planted(Mutation::FloorNotInherited) && !self.replica.holds(partition);
-        if peer.floor == Version::ZERO
-            || !peer.floor.is_credible(now)
-            || !self.env.view.has_floors()
-            || self.replica.retired().contains(partition)
-            || is_ignored
-        {
-            return;
-        }
-        // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
-        let floor = match span.is_whole() {
-            true => peer.floor,
-            false => self.env.local.shard().floor(partition),
-        };
-        let mut to_deny = Vec::new();
-        if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
-            let shard = self.env.local.shard_mut();
-            shard.drop_denied(span, peer.floor, |item| {
-                let hash = KeyHash::of(item.key());
-                let is_denied = peer.leaves & 1 << leaf_of(span, hash) != 0
-                    && peer.undenied.binary_search(&hash).is_err();
-                let is_above =
-                    item.resident().version > floor && !planted(Mutation::DropAboveFloor);
-                if is_denied && (is_above || is_claim(item, now)) {
-                    to_deny.push(item.key().to_vec());
-                    return false;
-                }
-                is_denied
-            });
-        }
-        self.env.local.raise_floor(partition, floor);
-        self.deny(&to_deny, peer.floor, now);
+/// The digest by which replicas compare a span. That of a whole partition covers the floor.
+pub(super) fn compared_digest(env: &Env, span: Span) -> Digest {
+    let shard = env.local.shard();
+    match shard.floor(span.partition()) {
+        floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
+        floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
     }
+}
 
-    /// Applies a peer's denial to each of these keys.
-    pub(super) fn deny(&mut self, keys: &[Vec<u8>], floor: Version, now: UnixMs) {
-        for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
-            let denial = WriteOp::tombstone(key, Resident::denial(floor));
-            self.replica
-                .take_in(&mut self.env, KeyHash::of(key), &denial, now);
-        }
+/// The horizon that a complete session supports if it starts now.
+pub(super) fn horizon_of_session(env: &Env, now: UnixMs) -> Option<Version> {
+    let lag_ms = HORIZON_WINDOWS * env.config.ack_window_ms;
+    let horizon = Version::at(UnixMs(now.0.saturating_sub(lag_ms)));
+    env.view.has_floors().then_some(horizon)
+}
+
+/// Drops what a peer denies in a span. If that is a whole partition, raises the floor to the
+/// peer's.
+pub(super) fn adopt_floor(
+    env: &mut Env,
+    replica: &mut Replica,
+    span: Span,
+    peer: &PeerFloor,
+    now: UnixMs,
+) {
+    let partition = span.partition();
+    let is_ignored = planted(Mutation::FloorNotInherited) && !replica.holds(partition);
+    if peer.floor == Version::ZERO
+        || !peer.floor.is_credible(now)
+        || !env.view.has_floors()
+        || replica.retired().contains(partition)
+        || is_ignored
+    {
+        return;
+    }
+    // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
+    let floor = match span.is_whole() {
+        true => peer.floor,
+        false => env.local.shard().floor(partition),
+    };
+    let mut to_deny = Vec::new();
+    if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
+        let shard = env.local.shard_mut();
+        shard.drop_denied(span, peer.floor, |item| {
+            let hash = KeyHash::of(item.key());
+            let is_denied = peer.leaves & 1 << leaf_of(span, hash) != 0
+                && peer.undenied.binary_search(&hash).is_err();
+            let is_above = item.resident().version > floor && !planted(Mutation::DropAboveFloor);
+            if is_denied && (is_above || is_claim(item, now)) {
+                to_deny.push(item.key().to_vec());
+                return false;
+            }
+            is_denied
+        });
+    }
+    env.local.raise_floor(partition, floor);
+    deny(env, replica, &to_deny, peer.floor, now);
+}
+
+/// Applies a peer's denial to each of these keys.
+pub(super) fn deny(
+    env: &mut Env,
+    replica: &mut Replica,
+    keys: &[Vec<u8>],
+    floor: Version,
+    now: UnixMs,
+) {
+    for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
+        let denial = WriteOp::tombstone(key, Resident::denial(floor));
+        replica.take_in(env, KeyHash::of(key), &denial, now);
     }
 }

@@ -1,14 +1,17 @@
 //! Serves a peer's anti-entropy session. The work for one frame has a [`Budget`].
 
+use super::Repair;
+use super::exchange::{is_large, scan_cost, with_hash};
+use super::floors::{compared_digest, deny};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::Env;
 use crate::cluster::local::LocalStore;
 use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, PartitionDigests, Refusal, Takes, Verdict,
     Verdicts, WriteOp, pack_verdicts, put_differs, put_hash,
 };
 use crate::cluster::replica::disputes::is_claim;
-use crate::cluster::replica::stored_write;
+use crate::cluster::replica::{Replica, stored_write};
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Digest, Span, StoredItem};
 
@@ -66,68 +69,50 @@ impl Budget {
     }
 }
 
-impl Coordinator {
-    pub(in crate::cluster) fn handle_compare_many(
-        &self,
-        digests: PartitionDigests<'_>,
-        reply: &mut Vec<u8>,
-    ) {
-        let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
-            if self.replica.refusal(&self.env, partition).is_some() {
-                Verdict::Refused
-            } else if self.compared_digest(partition.into()) != digest {
-                Verdict::Differs
-            } else {
-                let holding = self.replica.holds(partition);
-                Verdict::Same { holding }
-            }
-        }));
-        let verdicts = Verdicts(&packed);
-        Answer::Compared { verdicts }.encode(reply);
-    }
-
+impl Repair {
     pub(in crate::cluster) fn handle_compare(
         &mut self,
+        env: &Env,
+        replica: &Replica,
         (span, digest): (Span, Digest),
         budget: &mut Budget,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let holding = self.replica.holds(span.partition());
-        let floor = self.env.local.shard().floor(span.partition());
-        let is_same = self.compared_digest(span) == digest;
+        let holding = replica.holds(span.partition());
+        let floor = env.local.shard().floor(span.partition());
+        let is_same = compared_digest(env, span) == digest;
         if is_same && span.is_whole() {
             let floor = Version::ZERO;
             return Answer::Same { holding, floor }.encode(reply);
         }
-        budget.charge_keys(self.scan_cost(span));
+        budget.charge_keys(scan_cost(env, span));
         if is_same {
             Answer::Same { holding, floor }.encode(reply);
-        } else if self.is_large(span) {
+        } else if is_large(env, span) {
             Answer::Large { holding, floor }.encode(reply);
         } else {
-            put_differs(reply, holding, floor, &self.leaf_digests(span, now));
+            put_differs(reply, holding, floor, &self.leaf_digests(env, span, now));
         }
     }
 
     pub(in crate::cluster) fn handle_exchange(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         op: &ExchangeOp<'_>,
         budget: &mut Budget,
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
         let partition = op.span.partition();
-        budget.charge_keys(self.scan_cost(op.span));
-        let (floor, holding) = (
-            self.env.local.shard().floor(partition),
-            self.replica.holds(partition),
-        );
-        if self.is_large(op.span) {
+        budget.charge_keys(scan_cost(env, op.span));
+        let (floor, holding) = (env.local.shard().floor(partition), replica.holds(partition));
+        if is_large(env, op.span) {
             return Answer::Large { holding, floor }.encode(reply);
         }
         let their_floor = match op.takes {
-            Takes::Above(floor) if self.env.view.has_floors() => floor,
+            Takes::Above(floor) if env.view.has_floors() => floor,
             _ => Version::ZERO,
         };
         let mut theirs = Theirs::new(op.entries);
@@ -135,7 +120,7 @@ impl Coordinator {
         let (mut kept_back, mut denied_keys) = (0, Vec::new());
         // A holder takes no doubts, so asking for them would never end.
         let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
-        self.for_each_entry(op.span, op.leaves, now, |entry, item| {
+        self.for_each_entry(env, op.span, op.leaves, now, |entry, item| {
             let own = (entry.version, entry.origin);
             // A sender that denies a claim must hear of it all the same, to record its doubt.
             let hands_over = match theirs.take(entry.hash) {
@@ -164,14 +149,14 @@ impl Coordinator {
                 false => {}
             }
         });
-        self.deny(&denied_keys, their_floor, now);
+        deny(env, replica, &denied_keys, their_floor, now);
         let mut denied = Vec::new();
-        let takes_new_keys = self.takes_new_keys();
+        let takes_new_keys = takes_new_keys(env);
         for entry in theirs.untaken() {
             if floor > Version::ZERO && entry.version <= floor {
                 put_hash(&mut denied, entry.hash);
             } else if !takes_new_keys {
-                self.repair.leave_keys(1);
+                self.leave_keys(1);
             } else if wants(entry.origin) {
                 put_hash(&mut wanted, entry.hash);
             }
@@ -188,69 +173,86 @@ impl Coordinator {
         answer.encode(reply);
     }
 
-    pub(in crate::cluster) fn handle_fetch(
-        &self,
-        partition: PartitionId,
-        hashes: Hashes<'_>,
-        budget: &mut Budget,
-        now: UnixMs,
-        reply: &mut Vec<u8>,
-    ) {
-        let mut handed = Vec::new();
-        let mut done = 0;
-        for hash in hashes.iter() {
-            if !budget.admits_item() {
-                break;
-            }
-            done += 1;
-            if hash.partition() == partition {
-                for item in self.with_hash(hash, now) {
-                    budget.hand_over(item, &mut handed);
-                }
-            }
-        }
-        let answer = Answer::Fetched {
-            holding: self.replica.holds(partition),
-            done,
-            items: Items(&handed),
-        };
-        answer.encode(reply);
-    }
-
-    /// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
-    /// items would refill each other forever.
-    fn takes_new_keys(&self) -> bool {
-        self.env.view.has_floors() || !self.env.local.shard().is_full()
-    }
-
     /// Applies a write from anti-entropy.
     pub(in crate::cluster) fn take_offered(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         hash: KeyHash,
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let shard = self.env.local.shard();
-        if !self.takes_new_keys()
+        let shard = env.local.shard();
+        if !takes_new_keys(env)
             && shard.resident(hash, write.key).is_none()
             && !shard.can_keep(&write.for_store(hash))
         {
-            self.repair.leave_keys(1);
+            self.leave_keys(1);
             return Answer::Refused(Refusal::Full);
         }
-        self.replica
-            .doubt_if_denied(&mut self.env, hash, write, now);
-        let answer =
-            self.replica
-                .take_in_with(&mut self.env, LocalStore::apply_copied, hash, write, now);
+        replica.doubt_if_denied(env, hash, write, now);
+        let answer = replica.take_in_with(env, LocalStore::apply_copied, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
-            self.env
-                .local
-                .shard_mut()
-                .set_heat(hash, write.key, write.heat);
+            env.local.shard_mut().set_heat(hash, write.key, write.heat);
         }
         answer
     }
+}
+
+pub(in crate::cluster) fn handle_compare_many(
+    env: &Env,
+    replica: &Replica,
+    digests: PartitionDigests<'_>,
+    reply: &mut Vec<u8>,
+) {
+    let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
+        if replica.refusal(env, partition).is_some() {
+            Verdict::Refused
+        } else if compared_digest(env, partition.into()) != digest {
+            Verdict::Differs
+        } else {
+            let holding = replica.holds(partition);
+            Verdict::Same { holding }
+        }
+    }));
+    let verdicts = Verdicts(&packed);
+    Answer::Compared { verdicts }.encode(reply);
+}
+
+pub(in crate::cluster) fn handle_fetch(
+    env: &Env,
+    replica: &Replica,
+    partition: PartitionId,
+    hashes: Hashes<'_>,
+    budget: &mut Budget,
+    now: UnixMs,
+    reply: &mut Vec<u8>,
+) {
+    let mut handed = Vec::new();
+    let mut done = 0;
+    for hash in hashes.iter() {
+        if !budget.admits_item() {
+            break;
+        }
+        done += 1;
+        if hash.partition() == partition {
+            for item in with_hash(env, hash, now) {
+                budget.hand_over(item, &mut handed);
+            }
+        }
+    }
+    let answer = Answer::Fetched {
+        holding: replica.holds(partition),
+        done,
+        items: Items(&handed),
+    };
+    answer.encode(reply);
+}
+
+/// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
+/// items would refill each other forever.
+fn takes_new_keys(env: &Env) -> bool {
+    env.view.has_floors() || !env.local.shard().is_full()
 }
 
 /// The peer's entries in an exchange.

@@ -278,7 +278,9 @@ fn one_tick_drops_few_keys_of_a_partition_that_others_own() {
     }
     let mut lens = Vec::new();
     while cluster.retired().contains(partition) {
-        cluster.drop_retired();
+        cluster
+            .repair
+            .drop_retired(&mut cluster.env, &mut cluster.replica);
         lens.push(cluster.local().shard().stored_len(partition));
     }
     assert_eq!(lens, [KEYS - DROPPED_KEYS_MAX, 10, 0]);
