@@ -301,7 +301,7 @@ impl Coordinator {
             self.env.peers.links.len().max(count.unwrap_or(0)),
             Link::default,
         );
-        self.rank_peers();
+        self.quorum.rank_peers(&self.env);
         for index in 0..self.env.peers.links.len() {
             let ix = NodeIx(index as u16);
             self.env.peers.links[index].crosses_zones = view.is_far(ix);

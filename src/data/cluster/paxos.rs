@@ -257,8 +257,17 @@ impl Coordinator {
                 let newest = work.newest.take();
                 self.drop_change(slot);
                 match newest {
-                    Some(newest) => self.finish_with_best(slot, &newest, now),
-                    None => self.finish(slot, Outcome::Missing),
+                    Some(newest) => self.quorum.finish_with_best(
+                        &mut self.env,
+                        &self.replica,
+                        slot,
+                        &newest,
+                        now,
+                    ),
+                    None => {
+                        self.quorum
+                            .finish(&mut self.env, &self.replica, slot, Outcome::Missing)
+                    }
                 }
             }
             Step::Committed(outcome) => self.commit(slot, outcome, now),
@@ -283,7 +292,14 @@ impl Coordinator {
             };
             // The outcome is final, so the key's next change need not wait for the reply.
             self.drop_change(slot);
-            self.spread(slot, committed, outcome, now);
+            self.quorum.spread(
+                &mut self.env,
+                &mut self.replica,
+                slot,
+                committed,
+                outcome,
+                now,
+            );
         }
     }
 
@@ -332,7 +348,8 @@ impl Coordinator {
         }
         self.count_change(&outcome);
         self.drop_change(slot);
-        self.finish(slot, outcome);
+        self.quorum
+            .finish(&mut self.env, &self.replica, slot, outcome);
     }
 
     fn count_change(&mut self, outcome: &Outcome<ValueView<'static>>) {

@@ -8,15 +8,15 @@
 //! | `leases` | reads that request a lease |
 
 mod forward;
-mod leases;
+pub mod leases;
 mod reads;
 pub mod spread;
 pub mod writes;
 
 use std::collections::HashSet;
 
-use super::coordinator::Coordinator;
-use super::env::{Runner, found};
+use super::env::{Env, Runner, found};
+use super::replica::Replica;
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::{LeaseAsk, Outcome};
@@ -98,92 +98,112 @@ impl Quorum {
             _ => None,
         })
     }
-}
 
-impl Coordinator {
     /// Follows a new view, once its peers have their links.
-    pub(super) fn rank_peers(&mut self) {
-        let count = self.env.peers.links.len();
-        self.quorum.committed.resize_with(count, HashSet::new);
-        self.quorum
-            .preferences
-            .resize_with(count, Preference::default);
-        for (rank, ix) in peers_in_ring_order(&self.env.view).into_iter().enumerate() {
-            let is_near = self.env.view.is_near(ix);
-            self.quorum.preferences[ix.index()] = Preference { rank, is_near };
+    pub fn rank_peers(&mut self, env: &Env) {
+        let count = env.peers.links.len();
+        self.committed.resize_with(count, HashSet::new);
+        self.preferences.resize_with(count, Preference::default);
+        for (rank, ix) in peers_in_ring_order(&env.view).into_iter().enumerate() {
+            let is_near = env.view.is_near(ix);
+            self.preferences[ix.index()] = Preference { rank, is_near };
         }
     }
 
     /// Restarts an operation after a roster change. Returns false if it needs no restart.
-    pub(super) fn restart_plain(&mut self, slot: usize, now: UnixMs) -> bool {
-        match self.quorum.work[slot] {
-            Work::Write(_) => self.send_write_again(slot, now),
-            Work::Collect(_) => self.collect_again(slot, now),
+    pub fn restart_plain(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        now: UnixMs,
+    ) -> bool {
+        match self.work[slot] {
+            Work::Write(_) => self.send_write_again(env, replica, slot, now),
+            Work::Collect(_) => self.collect_again(env, replica, slot, now),
             _ => return false,
         }
         true
     }
 
     /// Lets an operation go on without the owners that have been left behind.
-    pub(super) fn pass_over_laggards(&mut self, slot: usize, now: UnixMs) {
-        match self.quorum.work[slot] {
-            Work::Spread(_) => self.check_spread(slot),
-            Work::Lease(_) => self.pass_over_grantor(slot, now),
+    pub fn pass_over_laggards(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        now: UnixMs,
+    ) {
+        match self.work[slot] {
+            Work::Spread(_) => self.check_spread(env, slot),
+            Work::Lease(_) => self.pass_over_grantor(env, replica, slot, now),
             _ => {}
         }
     }
 
-    fn wait(&mut self, place: (usize, usize), work: Work) {
-        let slot = self.env.operations.wait(place, Runner::Quorum);
-        self.quorum.put(slot, work);
+    fn wait(&mut self, env: &mut Env, place: (usize, usize), work: Work) {
+        let slot = env.operations.wait(place, Runner::Quorum);
+        self.put(slot, work);
     }
 
     /// Ends a slot's operation, unless it is a read that goes on to request a lease.
-    pub(super) fn finish(&mut self, slot: usize, outcome: Outcome<ValueView<'_>>) {
+    pub fn finish(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        outcome: Outcome<ValueView<'_>>,
+    ) {
         let may_ask = self.may_ask(slot);
-        if let Some(place) = self.release(slot) {
-            let now = self.env.steady.told();
-            let ask = self.env.operations.batches[place.0]
+        if let Some(place) = self.release(env, slot) {
+            let now = env.steady.told();
+            let ask = env.operations.batches[place.0]
                 .as_mut()
                 .and_then(|held| held.finish(place.1, outcome, may_ask, now));
-            self.complete_or_ask_lease(place, ask);
+            self.complete_or_ask_lease(env, replica, place, ask);
         }
     }
 
     /// Whether the operation may still request a lease.
     fn may_ask(&self, slot: usize) -> bool {
-        !matches!(self.quorum.work.get(slot), Some(Work::Lease(_)))
+        !matches!(self.work.get(slot), Some(Work::Lease(_)))
     }
 
-    fn complete_or_ask_lease(&mut self, place: (usize, usize), ask: Option<LeaseAsk>) {
+    fn complete_or_ask_lease(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        place: (usize, usize),
+        ask: Option<LeaseAsk>,
+    ) {
         match ask {
-            None => self.env.operations.count_completed(place.0),
-            Some(ask) => self.ask_after_read(place, ask),
+            None => env.operations.count_completed(place.0),
+            Some(ask) => self.ask_after_read(env, replica, place, ask),
         }
     }
 
     /// Like `finish`, reading the outcome from the local store.
-    fn finish_from_local(&mut self, slot: usize, now: UnixMs) {
+    fn finish_from_local(&mut self, env: &mut Env, replica: &Replica, slot: usize, now: UnixMs) {
         let may_ask = self.may_ask(slot);
-        if let Some(place) = self.release(slot) {
+        if let Some(place) = self.release(env, slot) {
             let mut ask = None;
-            if let Some(held) = &mut self.env.operations.batches[place.0] {
+            if let Some(held) = &mut env.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
-                let outcome = found(self.env.local.get(command.hash, command.key, now));
+                let outcome = found(env.local.get(command.hash, command.key, now));
                 ask = held.finish(place.1, outcome, may_ask, now);
             }
-            self.complete_or_ask_lease(place, ask);
+            self.complete_or_ask_lease(env, replica, place, ask);
         }
     }
 
     /// Drops a slot's work and frees it. Returns its operation's batch and index.
-    fn release(&mut self, slot: usize) -> Option<(usize, usize)> {
-        if let Some(work) = self.quorum.work.get_mut(slot) {
+    fn release(&mut self, env: &mut Env, slot: usize) -> Option<(usize, usize)> {
+        if let Some(work) = self.work.get_mut(slot) {
             if let Work::Collect(work) = work {
-                self.env.operations.collected_bytes -= work.best_bytes();
+                env.operations.collected_bytes -= work.best_bytes();
             }
             *work = Work::Vacant;
         }
-        self.env.operations.release(slot)
+        env.operations.release(slot)
     }
 }

@@ -3,6 +3,7 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::found;
+use crate::cluster::quorum::writes::write_alone;
 use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome};
 use crate::hash::{KeyHash, RoughCores};
 use crate::store::{ItemView, ValueView};
@@ -97,7 +98,7 @@ impl Coordinator {
         }
         Some(match command.action {
             Action::Change(..) => self.change_alone(command, now),
-            _ => self.write_alone(command, now),
+            _ => write_alone(&mut self.env, command, now),
         })
     }
 

@@ -4,6 +4,7 @@ use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer, Runner};
 use crate::cluster::message::{Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, Refusal};
+use crate::cluster::quorum::writes::keep_hint_of_untaken;
 use crate::cluster::view::NodeIx;
 use crate::store::{Attributes, Fate, NewAttributes};
 
@@ -38,24 +39,44 @@ impl Coordinator {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
                 match op {
-                    PeerOp::Write(write) => self.keep_hint_of_untaken(node, write, answer),
-                    _ => self.hint_if_committed(node, op, Some(answer)),
+                    PeerOp::Write(write) => {
+                        keep_hint_of_untaken(&mut self.env, node, write, answer)
+                    }
+                    _ => self
+                        .quorum
+                        .hint_if_committed(&mut self.env, node, op, Some(answer)),
                 }
                 match (self.env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
-                    (Some(Runner::Quorum), _) if self.quorum.is_spreading(slot) => {
-                        self.spread_answered(slot, node, op, Some(answer))
-                    }
-                    (_, PeerOp::Write(write)) => self.write_answered(slot, write, peer, now),
+                    (Some(Runner::Quorum), _) if self.quorum.is_spreading(slot) => self
+                        .quorum
+                        .spread_answered(&mut self.env, slot, node, op, Some(answer)),
+                    (_, PeerOp::Write(write)) => self.quorum.write_answered(
+                        &mut self.env,
+                        &mut self.replica,
+                        slot,
+                        write,
+                        peer,
+                        now,
+                    ),
                     _ if *answer == Answer::Refused(Refusal::Later)
                         && self.env.push(node, Lane::Data, call, op) => {}
                     (Some(Runner::Paxos), _) => {
                         self.note_answer(slot, op, peer, now);
                         self.advance_change(slot, now);
                     }
-                    (_, PeerOp::Lease(_)) => self.lease_answered(slot, answer, now),
+                    (_, PeerOp::Lease(_)) => {
+                        self.quorum
+                            .lease_answered(&mut self.env, &self.replica, slot, answer, now)
+                    }
                     _ => {
-                        self.read_answered(slot, peer, now);
+                        self.quorum.read_answered(
+                            &mut self.env,
+                            &mut self.replica,
+                            slot,
+                            peer,
+                            now,
+                        );
                         self.vote_if_disputed(slot);
                     }
                 }
@@ -126,7 +147,7 @@ impl Coordinator {
                 let slot = slot as usize;
                 match op {
                     PeerOp::Write(write) => self.env.note_missed(node, write),
-                    _ => self.hint_if_committed(node, op, None),
+                    _ => self.quorum.hint_if_committed(&mut self.env, node, op, None),
                 }
                 if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
                     // The peer may have missed a write that is never known to be committed.
@@ -139,12 +160,24 @@ impl Coordinator {
                         self.advance_change(slot, now);
                     }
                     _ if self.quorum.is_spreading(slot) => {
-                        self.spread_answered(slot, node, op, None)
+                        self.quorum
+                            .spread_answered(&mut self.env, slot, node, op, None)
                     }
-                    (_, PeerOp::Write(write)) => self.write_failed(slot, node, write.version, now),
-                    (_, PeerOp::Lease(_)) => self.lease_failed(slot, now),
+                    (_, PeerOp::Write(write)) => self.quorum.write_failed(
+                        &mut self.env,
+                        &mut self.replica,
+                        slot,
+                        node,
+                        write.version,
+                        now,
+                    ),
+                    (_, PeerOp::Lease(_)) => {
+                        self.quorum
+                            .lease_failed(&mut self.env, &self.replica, slot, now)
+                    }
                     _ => {
-                        self.read_failed(slot, now);
+                        self.quorum
+                            .read_failed(&mut self.env, &mut self.replica, slot, now);
                         self.vote_if_disputed(slot);
                     }
                 }

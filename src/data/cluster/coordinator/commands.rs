@@ -3,6 +3,7 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
+use crate::cluster::quorum::leases::lease_here;
 use crate::commands::{Action, Batch, Command, Consistency, Outcome, ReplyTo};
 use crate::hash::KeyHash;
 use crate::store::{PREFETCHED_MAX, ValueView};
@@ -86,7 +87,8 @@ impl Coordinator {
                 if level == Consistency::One
                     || self.replica.answers_alone(&self.env, partition, level) =>
             {
-                self.start_lease(&command, ask, place, now)
+                self.quorum
+                    .start_lease(&mut self.env, &self.replica, &command, ask, place, now)
             }
             // The lease is requested when the read has ended.
             Action::Lease(ask) => match self.start_read(&command, place, now)? {
@@ -94,9 +96,12 @@ impl Coordinator {
                     Some(Outcome::TooFewOwners { reached, needed })
                 }
                 // This node is the only owner.
-                _ => Some(self.lease_here(&command, ask, now)),
+                _ => Some(lease_here(&mut self.env, &command, ask, now)),
             },
-            Action::Put { .. } | Action::Delete => self.start_write(&command, place, now),
+            Action::Put { .. } | Action::Delete => {
+                self.quorum
+                    .start_write(&mut self.env, &self.replica, &command, place, now)
+            }
             Action::Change(..) => self.start_change(&command, place, now),
         }
     }
@@ -112,9 +117,15 @@ impl Coordinator {
             level if self.replica.answers_alone(&self.env, partition, level) => {
                 Some(found(self.env.local.get(command.hash, command.key, now)))
             }
-            Consistency::One => self.start_forward(command, place, now),
+            Consistency::One => {
+                self.quorum
+                    .start_forward(&mut self.env, &self.replica, command, place, now)
+            }
             Consistency::Linearizable => self.start_change(command, place, now),
-            Consistency::Quorum | Consistency::All => self.start_collect(command, place, now),
+            Consistency::Quorum | Consistency::All => {
+                self.quorum
+                    .start_collect(&mut self.env, &self.replica, command, place, now)
+            }
         }
     }
 }

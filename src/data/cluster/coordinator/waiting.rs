@@ -56,7 +56,8 @@ impl Coordinator {
         for slot in self.env.operations.slots() {
             match self.env.operations.runner(slot) {
                 Some(Runner::Quorum) => {
-                    self.env.counters.hedges += u64::from(self.hedge_read(slot))
+                    self.env.counters.hedges +=
+                        u64::from(self.quorum.hedge_read(&mut self.env, slot))
                 }
                 Some(Runner::Paxos) => self.review_change(slot),
                 None => {}
@@ -74,7 +75,10 @@ impl Coordinator {
         }
         for slot in self.env.operations.slots() {
             match self.env.operations.runner(slot) {
-                Some(Runner::Quorum) => self.pass_over_laggards(slot, now),
+                Some(Runner::Quorum) => {
+                    self.quorum
+                        .pass_over_laggards(&mut self.env, &self.replica, slot, now)
+                }
                 Some(Runner::Paxos) => self.pass_over_first_owner(slot),
                 None => {}
             }
@@ -135,7 +139,10 @@ impl Coordinator {
     fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
         match self.env.operations.runner(slot) {
             Some(Runner::Quorum) => {
-                if !self.restart_plain(slot, now) {
+                if !self
+                    .quorum
+                    .restart_plain(&mut self.env, &mut self.replica, slot, now)
+                {
                     return;
                 }
                 self.vote_if_disputed(slot);

@@ -8,13 +8,13 @@
 //! The choice ignores which frames are open. One node thus reads a key from one owner while that is
 //! well, and does not see a write in progress come and go.
 
-use super::Work;
 use super::reads::NOBODY;
+use super::{Quorum, Work};
 use crate::clock::UnixMs;
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Call, Lane, Targets, found};
+use crate::cluster::env::{Call, Env, Lane, Targets, found};
 use crate::cluster::membership::State;
 use crate::cluster::message::PeerOp;
+use crate::cluster::replica::Replica;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Outcome};
 use crate::hash::PartitionId;
@@ -55,34 +55,42 @@ pub(super) fn peers_in_ring_order(view: &View) -> Vec<NodeIx> {
     peers.into_iter().map(|(ix, _)| ix).collect()
 }
 
-impl Coordinator {
-    pub(in crate::cluster) fn start_forward(
+impl Quorum {
+    pub fn start_forward<'a>(
         &mut self,
+        env: &'a mut Env,
+        replica: &Replica,
         command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
-        self.env.counters.forward_get += 1;
-        let call = self.env.operations.next_call();
+    ) -> Option<Outcome<ValueView<'a>>> {
+        env.counters.forward_get += 1;
+        let call = env.operations.next_call();
         let mut work = ForwardWork::default();
-        if self.forward(command, &mut work, call) {
-            self.wait(place, Work::Forward(work));
+        if self.forward(env, command, &mut work, call) {
+            self.wait(env, place, Work::Forward(work));
             return None;
         }
-        if self.knows(command, &work) {
-            return Some(found(self.env.local.get(command.hash, command.key, now)));
+        if knows(env, replica, command, &work) {
+            return Some(found(env.local.get(command.hash, command.key, now)));
         }
-        self.env.counters.read_quorum_failures += 1;
+        env.counters.read_quorum_failures += 1;
         Some(NOBODY)
     }
 
     /// Asks the next owner: same zone first, then slow ones; stalled, suspect or draining last. False if none is left.
-    fn forward(&mut self, command: &Command<'_>, work: &mut ForwardWork, call: Call) -> bool {
+    fn forward(
+        &self,
+        env: &mut Env,
+        command: &Command<'_>,
+        work: &mut ForwardWork,
+        call: Call,
+    ) -> bool {
         let (partition, key) = (command.hash.partition(), command.key);
-        while let Some((bit, owner, steps_in)) = self.next_owner(partition, work) {
+        while let Some((bit, owner, steps_in)) = self.next_owner(env, partition, work) {
             work.tried |= bit;
-            if self.env.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
-                self.env.counters.read_primary_promote += u64::from(steps_in);
+            if env.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
+                env.counters.read_primary_promote += u64::from(steps_in);
                 (work.open, work.last) = (work.open + 1, owner);
                 return true;
             }
@@ -94,17 +102,18 @@ impl Coordinator {
     /// The best owner that is untried, its bit, and whether it steps in for a better one.
     fn next_owner(
         &self,
+        env: &Env,
         partition: PartitionId,
         work: &ForwardWork,
     ) -> Option<(u32, NodeIx, bool)> {
         let mut best: Option<((usize, usize), u32, NodeIx)> = None;
         let mut first_rank = usize::MAX;
-        for (position, &owner) in self.env.view.owners(partition).iter().enumerate() {
+        for (position, &owner) in env.view.owners(partition).iter().enumerate() {
             let bit = 1 << position;
-            if owner == self.env.view.me() || work.tried & bit != 0 {
+            if owner == env.view.me() || work.tried & bit != 0 {
                 continue;
             }
-            let order = (self.turn_of(owner), self.preference(owner).rank);
+            let order = (self.turn_of(env, owner), self.preference(owner).rank);
             first_rank = first_rank.min(order.1);
             if best.is_none_or(|(best, ..)| order < best) {
                 best = Some((order, bit, owner));
@@ -121,82 +130,88 @@ impl Coordinator {
     }
 
     fn preference(&self, owner: NodeIx) -> Preference {
-        self.quorum
-            .preferences
+        self.preferences
             .get(owner.index())
             .copied()
             .unwrap_or_default()
     }
 
     /// An owner's place in the order of `forward`.
-    fn turn_of(&self, owner: NodeIx) -> usize {
-        let node = self.env.view.node(owner);
+    fn turn_of(&self, env: &Env, owner: NodeIx) -> usize {
+        let node = env.view.node(owner);
         let is_well = node.is_some_and(|node| node.state == State::Alive && !node.draining);
-        match is_well && !self.env.is_stalled(owner) {
+        match is_well && !env.is_stalled(owner) {
             false => LAST_TURN,
-            true if self.env.is_slow(owner) => LAST_TURN - 1,
+            true if env.is_slow(owner) => LAST_TURN - 1,
             true => usize::from(!self.preference(owner).is_near),
         }
     }
 
     /// Asks another owner too if a forwarded read waits for a stalled one. Returns whether it did.
-    pub(in crate::cluster) fn hedge_read(&mut self, slot: usize) -> bool {
-        let Work::Forward(work) = &self.quorum.work[slot] else {
+    pub fn hedge_read(&mut self, env: &mut Env, slot: usize) -> bool {
+        let Work::Forward(work) = &self.work[slot] else {
             return false;
         };
-        let (mut work, call) = (*work, self.env.operations.call(slot));
-        let (batch, index) = self.env.operations.place(slot);
-        let Some(held) = self.env.operations.batches[batch].take() else {
+        let (mut work, call) = (*work, env.operations.call(slot));
+        let (batch, index) = env.operations.place(slot);
+        let Some(held) = env.operations.batches[batch].take() else {
             return false;
         };
         let command = held.batch.command(index);
-        let owners = Targets::of(&self.env.view, command.hash.partition());
+        let owners = Targets::of(&env.view, command.hash.partition());
         let mut untried = owners.among(owners.reading & !work.tried);
-        let is_prompt = |owner| owner != self.env.view.me() && self.turn_of(owner) < LAST_TURN;
-        let asked = self.env.is_stalled(work.last)
+        let is_prompt = |owner| owner != env.view.me() && self.turn_of(env, owner) < LAST_TURN;
+        let asked = env.is_stalled(work.last)
             && untried.any(|(_, owner)| is_prompt(owner))
-            && self.forward(&command, &mut work, call);
-        self.env.operations.batches[batch] = Some(held);
-        self.quorum.work[slot] = Work::Forward(work);
+            && self.forward(env, &command, &mut work, call);
+        env.operations.batches[batch] = Some(held);
+        self.work[slot] = Work::Forward(work);
         asked
     }
 
-    /// Whether the local store can answer once all owners were tried: either this node is an owner
-    /// that has the key or holds its partition, or no owner failed.
-    fn knows(&self, command: &Command<'_>, work: &ForwardWork) -> bool {
-        let resident = self.env.local.resident(command.hash, command.key);
-        let partition = command.hash.partition();
-        let is_informed = resident.is_some() || self.replica.holds(partition);
-        self.env.view.owns(partition) && is_informed || !work.failed
-    }
-
     /// Tries the next owner after one could not answer.
-    pub(super) fn forward_on(&mut self, slot: usize, failed: bool, now: UnixMs) {
-        let call = self.env.operations.call(slot);
-        let Work::Forward(work) = &mut self.quorum.work[slot] else {
+    pub(super) fn forward_on(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        failed: bool,
+        now: UnixMs,
+    ) {
+        let call = env.operations.call(slot);
+        let Work::Forward(work) = &mut self.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
         work.open -= 1;
-        let (batch, index) = self.env.operations.place(slot);
-        let Some(held) = self.env.operations.batches[batch].take() else {
+        let (batch, index) = env.operations.place(slot);
+        let Some(held) = env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
-        let asked = self.forward(&command, &mut work, call);
-        let knows = !asked && self.knows(&command, &work);
-        self.env.operations.batches[batch] = Some(held);
-        self.quorum.work[slot] = Work::Forward(work);
+        let asked = self.forward(env, &command, &mut work, call);
+        let knows = !asked && knows(env, replica, &command, &work);
+        env.operations.batches[batch] = Some(held);
+        self.work[slot] = Work::Forward(work);
         if asked || work.open > 0 && !work.met_behind {
             return;
         }
         if work.met_behind {
-            self.collect_instead(slot, now);
+            self.collect_instead(env, replica, slot, now);
         } else if knows {
-            self.finish_from_local(slot, now);
+            self.finish_from_local(env, replica, slot, now);
         } else {
-            self.unreached(slot, 0, 1);
+            self.unreached(env, replica, slot, 0, 1);
         }
     }
+}
+
+/// Whether the local store can answer once all owners were tried: either this node is an owner
+/// that has the key or holds its partition, or no owner failed.
+fn knows(env: &Env, replica: &Replica, command: &Command<'_>, work: &ForwardWork) -> bool {
+    let resident = env.local.resident(command.hash, command.key);
+    let partition = command.hash.partition();
+    let is_informed = resident.is_some() || replica.holds(partition);
+    env.view.owns(partition) && is_informed || !work.failed
 }

@@ -12,14 +12,14 @@
 //! A hit costs nothing extra, and a miss one message. If an owner fails or is behind, the next is
 //! tried.
 
-use super::Work;
 use super::reads::{NOBODY, visible};
+use super::{Quorum, Work};
 use crate::clock::{SteadyMs, UnixMs};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{HeldBatch, Lane, Targets, found};
+use crate::cluster::env::{Env, HeldBatch, Lane, Targets, found};
 use crate::cluster::leases::LeaseAnswer;
 use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, LeaseOp, PeerOp, Refusal};
+use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::commands::{Command, Found, Outcome};
@@ -52,169 +52,101 @@ enum Grantor {
     Nobody,
 }
 
-impl Coordinator {
+impl Quorum {
     /// Starts a read with a lease that needs no quorum.
-    pub(in crate::cluster) fn start_lease(
+    pub fn start_lease<'a>(
         &mut self,
+        env: &'a mut Env,
+        replica: &Replica,
         command: &Command<'_>,
         ask: LeaseAsk,
         place: (usize, usize),
         now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
-        if self.replica.is_fresh(&mut self.env, command, &ask, now) {
-            return Some(found(self.env.local.get(command.hash, command.key, now)));
+    ) -> Option<Outcome<ValueView<'a>>> {
+        if replica.is_fresh(env, command, &ask, now) {
+            return Some(found(env.local.get(command.hash, command.key, now)));
         }
         let mut work = LeaseWork::default();
-        match self.ask_grantor(command, ask, &mut work, None) {
-            Grantor::Here => Some(self.lease_here(command, ask, now)),
+        match ask_grantor(env, replica, command, ask, &mut work, None) {
+            Grantor::Here => Some(lease_here(env, command, ask, now)),
             Grantor::There => {
-                self.env.counters.forward_get += 1;
-                self.wait(place, Work::Lease(work));
+                env.counters.forward_get += 1;
+                self.wait(env, place, Work::Lease(work));
                 None
             }
             Grantor::Nobody => {
-                self.env.counters.read_quorum_failures += 1;
+                env.counters.read_quorum_failures += 1;
                 Some(NOBODY)
             }
         }
     }
 
-    /// Reads a key locally, and grants its lease if that is due and free.
-    pub(in crate::cluster) fn lease_here(
-        &mut self,
-        command: &Command<'_>,
-        ask: LeaseAsk,
-        now: UnixMs,
-    ) -> Outcome<ValueView<'_>> {
-        let (hash, key) = (command.hash, command.key);
-        let lease = match self.env.local.ask_lease(hash, key, &ask, now) {
-            LeaseAnswer::NotDue => return found(self.env.local.get(hash, key, now)),
-            LeaseAnswer::Taken => None,
-            LeaseAnswer::Given(token) => Some(token),
-        };
-        let found = self.env.local.get(hash, key, now).map(Found::from);
-        Outcome::Due { lease, found }
-    }
-
-    /// Asks the next reachable owner, suspect, draining or lagging ones last. The response goes to `slot`,
-    /// or by default to the next free slot.
-    fn ask_grantor(
-        &mut self,
-        command: &Command<'_>,
-        ask: LeaseAsk,
-        work: &mut LeaseWork,
-        slot: Option<usize>,
-    ) -> Grantor {
-        let partition = command.hash.partition();
-        let slot = slot.unwrap_or_else(|| self.env.operations.next_slot());
-        let call = self.env.operations.call(slot);
-        let owners = Targets::of(&self.env.view, partition);
-        for is_preferred in [true, false] {
-            for (bit, owner) in owners.among(owners.reading & !work.tried) {
-                if self.is_preferred_grantor(owner) != is_preferred {
-                    continue;
-                }
-                work.tried |= bit;
-                let op = PeerOp::Lease(LeaseOp {
-                    key: command.key,
-                    value: !work.has_read,
-                    ask,
-                    unless_behind: is_preferred && !work.insists,
-                });
-                if owner == self.env.view.me() {
-                    // A node that came back empty does not know whether the key has a value.
-                    if self.replica.holds(partition) {
-                        return Grantor::Here;
-                    }
-                } else if self.env.push(owner, Lane::Data, call, &op) {
-                    (work.grantor, work.since) = (owner, self.env.peers.wait_clock.now());
-                    return Grantor::There;
-                }
-            }
-        }
-        if work.met_behind && !work.insists {
-            (work.tried, work.insists) = (0, true);
-            return self.ask_grantor(command, ask, work, Some(slot));
-        }
-        Grantor::Nobody
-    }
-
-    fn is_preferred_grantor(&self, owner: NodeIx) -> bool {
-        let node = self.env.view.node(owner);
-        node.is_some_and(|node| node.state == State::Alive && !node.draining)
-            && self.replica.may_lead(&self.env, owner)
-    }
-
     /// Asks the next owner if the one that a slot waits for has been left behind.
-    pub(super) fn pass_over_grantor(&mut self, slot: usize, now: UnixMs) {
-        let (place, work) = (self.env.operations.place(slot), &self.quorum.work[slot]);
-        let (Work::Lease(work), Some(held)) = (work, &self.env.operations.batches[place.0]) else {
+    pub(super) fn pass_over_grantor(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        now: UnixMs,
+    ) {
+        let (place, work) = (env.operations.place(slot), &self.work[slot]);
+        let (Work::Lease(work), Some(held)) = (work, &env.operations.batches[place.0]) else {
             return;
         };
-        let owners = Targets::of(&self.env.view, held.batch.command(place.1).hash.partition());
+        let owners = Targets::of(&env.view, held.batch.command(place.1).hash.partition());
         // Asked again, the same owner would say that the lease is taken: by the abandoned request.
         let has_other = (owners.among(owners.reading & !work.tried))
-            .any(|(_, owner)| self.is_preferred_grantor(owner));
-        if self.env.waits_for(work.grantor) || !has_other {
+            .any(|(_, owner)| is_preferred_grantor(env, replica, owner));
+        if env.waits_for(work.grantor) || !has_other {
             return;
         }
-        if let Work::Lease(work) = &mut self.quorum.work[slot] {
+        if let Work::Lease(work) = &mut self.work[slot] {
             work.met_behind = true;
         }
-        self.env.operations.renew_call(slot);
-        self.lease_failed(slot, now);
+        env.operations.renew_call(slot);
+        self.lease_failed(env, replica, slot, now);
     }
 
     /// Requests the lease after a read found the value missing or stale.
-    pub(super) fn ask_after_read(&mut self, (batch, index): (usize, usize), ask: LeaseAsk) {
-        let now = self.env.steady.told();
+    pub(super) fn ask_after_read(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        (batch, index): (usize, usize),
+        ask: LeaseAsk,
+    ) {
+        let now = env.steady.told();
         let mut work = LeaseWork {
             has_read: true,
             ..LeaseWork::default()
         };
-        let Some(mut held) = self.env.operations.batches[batch].take() else {
+        let Some(mut held) = env.operations.batches[batch].take() else {
             return;
         };
-        self.env.operations.context = held.batch.context(index);
+        env.operations.context = held.batch.context(index);
         let command = held.batch.command(index);
-        let grantor = self.ask_grantor(&command, ask, &mut work, None);
-        self.env.operations.context = None;
+        let grantor = ask_grantor(env, replica, &command, ask, &mut work, None);
+        env.operations.context = None;
         if grantor == Grantor::Here {
-            let lease = self.lease_after_read(&command, ask, now);
+            let lease = lease_after_read(env, &command, ask, now);
             held.batch.set_due(index, lease);
         }
-        self.env.operations.batches[batch] = Some(held);
+        env.operations.batches[batch] = Some(held);
         match grantor {
-            Grantor::There => self.wait((batch, index), Work::Lease(work)),
-            _ => self.env.operations.count_completed(batch),
+            Grantor::There => self.wait(env, (batch, index), Work::Lease(work)),
+            _ => env.operations.count_completed(batch),
         }
     }
 
-    /// Requests the lease locally after a quorum found the value missing or stale. A fresh local
-    /// value must be a very recent write: the reader gets no lease and finds the value on retry.
-    fn lease_after_read(
+    pub fn lease_answered(
         &mut self,
-        command: &Command<'_>,
-        ask: LeaseAsk,
-        now: UnixMs,
-    ) -> Option<LeaseToken> {
-        match self
-            .env
-            .local
-            .ask_lease(command.hash, command.key, &ask, now)
-        {
-            LeaseAnswer::Given(token) => Some(token),
-            LeaseAnswer::NotDue | LeaseAnswer::Taken => None,
-        }
-    }
-
-    pub(in crate::cluster) fn lease_answered(
-        &mut self,
+        env: &mut Env,
+        replica: &Replica,
         slot: usize,
         answer: &Answer<'_>,
         now: UnixMs,
     ) {
-        let Work::Lease(work) = &mut self.quorum.work[slot] else {
+        let Work::Lease(work) = &mut self.work[slot] else {
             return;
         };
         work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
@@ -223,75 +155,163 @@ impl Coordinator {
             _ => None,
         };
         if held.is_some_and(|held| !held.version.is_credible(now)) {
-            self.env.counters.versions_refused += 1;
-            return self.lease_failed(slot, now);
+            env.counters.versions_refused += 1;
+            return self.lease_failed(env, replica, slot, now);
         }
         match *answer {
-            Answer::Due { lease, .. } if work.has_read => self.finish_read(slot, lease),
+            Answer::Due { lease, .. } if work.has_read => self.finish_read(env, slot, lease),
             Answer::Due { lease, held } => {
                 let found = held.and_then(|held| visible(&held, now));
-                self.finish(slot, Outcome::Due { lease, found });
+                self.finish(env, replica, slot, Outcome::Due { lease, found });
             }
             // The owner has a fresh value by now.
-            Answer::Read { holding: true, .. } if work.has_read => self.finish_read(slot, None),
+            Answer::Read { holding: true, .. } if work.has_read => {
+                self.finish_read(env, slot, None)
+            }
             Answer::Read {
                 holding: true,
                 held,
             } => {
                 let found = held.and_then(|held| visible(&held, now));
-                self.finish(slot, found.map_or(Outcome::Missing, Outcome::Found));
+                self.finish(
+                    env,
+                    replica,
+                    slot,
+                    found.map_or(Outcome::Missing, Outcome::Found),
+                );
             }
-            _ => self.lease_failed(slot, now),
+            _ => self.lease_failed(env, replica, slot, now),
         }
     }
 
     /// Tries the next owner after one failed or could not answer.
-    pub(in crate::cluster) fn lease_failed(&mut self, slot: usize, now: UnixMs) {
-        let Work::Lease(work) = &mut self.quorum.work[slot] else {
+    pub fn lease_failed(&mut self, env: &mut Env, replica: &Replica, slot: usize, now: UnixMs) {
+        let Work::Lease(work) = &mut self.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
-        let (batch, index) = self.env.operations.place(slot);
+        let (batch, index) = env.operations.place(slot);
         let has_read = work.has_read;
-        let mut held = self.env.operations.batches[batch].take();
+        let mut held = env.operations.batches[batch].take();
         let grantor = held.as_mut().and_then(|HeldBatch { batch, .. }| {
             let ask = batch.lease_ask(index)?;
             let command = batch.command(index);
-            let grantor = self.ask_grantor(&command, ask, &mut work, Some(slot));
+            let grantor = ask_grantor(env, replica, &command, ask, &mut work, Some(slot));
             match grantor {
                 Grantor::Here if has_read => {
-                    let lease = self.lease_after_read(&command, ask, now);
+                    let lease = lease_after_read(env, &command, ask, now);
                     batch.set_due(index, lease);
                 }
                 Grantor::Here => {
-                    let outcome = self.lease_here(&batch.command(index), ask, now);
+                    let outcome = lease_here(env, &batch.command(index), ask, now);
                     batch.finish(index, outcome);
                 }
                 Grantor::Nobody if !has_read => {
-                    self.env.counters.read_quorum_failures += 1;
+                    env.counters.read_quorum_failures += 1;
                     batch.finish(index, NOBODY);
                 }
                 _ => {}
             }
             Some(grantor)
         });
-        self.env.operations.batches[batch] = held;
+        env.operations.batches[batch] = held;
         if grantor == Some(Grantor::There) {
-            self.quorum.work[slot] = Work::Lease(work);
+            self.work[slot] = Work::Lease(work);
             return;
         }
-        if self.release(slot).is_some() {
-            self.env.operations.count_completed(batch);
+        if self.release(env, slot).is_some() {
+            env.operations.count_completed(batch);
         }
     }
 
     /// Ends a read whose value is in the batch.
-    fn finish_read(&mut self, slot: usize, lease: Option<LeaseToken>) {
-        if let Some((batch, index)) = self.release(slot) {
-            if let Some(held) = &mut self.env.operations.batches[batch] {
+    fn finish_read(&mut self, env: &mut Env, slot: usize, lease: Option<LeaseToken>) {
+        if let Some((batch, index)) = self.release(env, slot) {
+            if let Some(held) = &mut env.operations.batches[batch] {
                 held.batch.set_due(index, lease);
             }
-            self.env.operations.count_completed(batch);
+            env.operations.count_completed(batch);
         }
+    }
+}
+
+/// Reads a key locally, and grants its lease if that is due and free.
+pub fn lease_here<'a>(
+    env: &'a mut Env,
+    command: &Command<'_>,
+    ask: LeaseAsk,
+    now: UnixMs,
+) -> Outcome<ValueView<'a>> {
+    let (hash, key) = (command.hash, command.key);
+    let lease = match env.local.ask_lease(hash, key, &ask, now) {
+        LeaseAnswer::NotDue => return found(env.local.get(hash, key, now)),
+        LeaseAnswer::Taken => None,
+        LeaseAnswer::Given(token) => Some(token),
+    };
+    let found = env.local.get(hash, key, now).map(Found::from);
+    Outcome::Due { lease, found }
+}
+
+/// Asks the next reachable owner, suspect, draining or lagging ones last. The response goes to `slot`,
+/// or by default to the next free slot.
+fn ask_grantor(
+    env: &mut Env,
+    replica: &Replica,
+    command: &Command<'_>,
+    ask: LeaseAsk,
+    work: &mut LeaseWork,
+    slot: Option<usize>,
+) -> Grantor {
+    let partition = command.hash.partition();
+    let slot = slot.unwrap_or_else(|| env.operations.next_slot());
+    let call = env.operations.call(slot);
+    let owners = Targets::of(&env.view, partition);
+    for is_preferred in [true, false] {
+        for (bit, owner) in owners.among(owners.reading & !work.tried) {
+            if is_preferred_grantor(env, replica, owner) != is_preferred {
+                continue;
+            }
+            work.tried |= bit;
+            let op = PeerOp::Lease(LeaseOp {
+                key: command.key,
+                value: !work.has_read,
+                ask,
+                unless_behind: is_preferred && !work.insists,
+            });
+            if owner == env.view.me() {
+                // A node that came back empty does not know whether the key has a value.
+                if replica.holds(partition) {
+                    return Grantor::Here;
+                }
+            } else if env.push(owner, Lane::Data, call, &op) {
+                (work.grantor, work.since) = (owner, env.peers.wait_clock.now());
+                return Grantor::There;
+            }
+        }
+    }
+    if work.met_behind && !work.insists {
+        (work.tried, work.insists) = (0, true);
+        return ask_grantor(env, replica, command, ask, work, Some(slot));
+    }
+    Grantor::Nobody
+}
+
+fn is_preferred_grantor(env: &Env, replica: &Replica, owner: NodeIx) -> bool {
+    let node = env.view.node(owner);
+    node.is_some_and(|node| node.state == State::Alive && !node.draining)
+        && replica.may_lead(env, owner)
+}
+
+/// Requests the lease locally after a quorum found the value missing or stale. A fresh local
+/// value must be a very recent write: the reader gets no lease and finds the value on retry.
+fn lease_after_read(
+    env: &mut Env,
+    command: &Command<'_>,
+    ask: LeaseAsk,
+    now: UnixMs,
+) -> Option<LeaseToken> {
+    match env.local.ask_lease(command.hash, command.key, &ask, now) {
+        LeaseAnswer::Given(token) => Some(token),
+        LeaseAnswer::NotDue | LeaseAnswer::Taken => None,
     }
 }

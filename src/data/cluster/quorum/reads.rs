@@ -4,13 +4,13 @@
 //! A read at ONE also comes here if every owner that it reached is behind. It then settles for fewer
 //! responses if it must.
 
-use super::Work;
+use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::env::{
-    Best, BestBody, COLLECTED_BYTES_MAX, Call, Lane, Link, PeerAnswer, Stamp, Targets, found,
+    Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
 };
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
+use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -52,118 +52,102 @@ impl CollectWork {
     }
 }
 
-impl Coordinator {
-    pub(super) fn unreached(&mut self, slot: usize, reached: usize, needed: usize) {
-        self.env.counters.read_quorum_failures += 1;
-        self.finish(slot, Outcome::TooFewOwners { reached, needed });
+impl Quorum {
+    pub(super) fn unreached(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        reached: usize,
+        needed: usize,
+    ) {
+        env.counters.read_quorum_failures += 1;
+        self.finish(
+            env,
+            replica,
+            slot,
+            Outcome::TooFewOwners { reached, needed },
+        );
     }
 
-    pub(in crate::cluster) fn start_collect(
+    pub fn start_collect<'a>(
         &mut self,
+        env: &'a mut Env,
+        replica: &Replica,
         command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
-        let call = self.env.operations.next_call();
-        let work = self.collect(command, call, self.env.patience(), now);
+    ) -> Option<Outcome<ValueView<'a>>> {
+        let call = env.operations.next_call();
+        let work = collect(env, replica, command, call, env.patience(), now);
         if work.got >= work.needed {
-            self.env.operations.abandon_call();
-            return Some(found(self.env.local.get(command.hash, command.key, now)));
+            env.operations.abandon_call();
+            return Some(found(env.local.get(command.hash, command.key, now)));
         }
         if work.got + work.open < work.needed {
-            self.env.operations.abandon_call();
-            self.env.counters.read_quorum_failures += 1;
+            env.operations.abandon_call();
+            env.counters.read_quorum_failures += 1;
             return Some(Outcome::TooFewOwners {
                 reached: work.got,
                 needed: work.needed,
             });
         }
-        self.wait(place, Work::Collect(work));
+        self.wait(env, place, Work::Collect(work));
         None
     }
 
-    /// Asks all owners for their versions, and one for the value if there is no local item.
-    fn collect(
-        &mut self,
-        command: &Command<'_>,
-        call: Call,
-        patience: SteadyMs,
-        now: UnixMs,
-    ) -> CollectWork {
-        let partition = command.hash.partition();
-        let targets = Targets::of(&self.env.view, partition);
-        let (owners, me) = (targets.readers(), self.env.view.me());
-        let is_lenient = command.consistency == Consistency::One;
-        let level = match is_lenient {
-            true => Consistency::Quorum,
-            false => command.consistency,
-        };
-        let mut work = CollectWork {
-            needed: level.needed(owners.len()),
-            is_lenient,
-            patience,
-            ..CollectWork::default()
-        };
-        if owners.contains(&me) {
-            let (held, holding) = self
-                .replica
-                .report(&self.env, command.hash, command.key, now);
-            work.got += usize::from(holding || planted(Mutation::TrustEmptyReplicas));
-            work.seen.push((me, held.as_ref().map(Held::stamp)));
-            work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
-            work.best = held.map(|held| Best::local(&held, me));
-        } else {
-            self.env.counters.forward_get += 1;
-        }
-        if work.got >= work.needed {
-            return work;
-        }
-        let mut value = work.best.as_ref().is_none_or(Best::is_denial);
-        for &owner in owners {
-            let key = command.key;
-            if owner != me
-                && self
-                    .env
-                    .push(owner, Lane::Data, call, &PeerOp::Read { key, value })
-            {
-                work.open += 1;
-                value &= self.env.is_slow(owner);
-            }
-        }
-        work
-    }
-
     /// Turns a forwarded read into one that compares the owners.
-    pub(super) fn collect_instead(&mut self, slot: usize, now: UnixMs) {
+    pub(super) fn collect_instead(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        now: UnixMs,
+    ) {
         let work = CollectWork {
-            patience: self.env.patience(),
+            patience: env.patience(),
             ..CollectWork::default()
         };
-        self.quorum.work[slot] = Work::Collect(work);
-        self.collect_again(slot, now);
+        self.work[slot] = Work::Collect(work);
+        self.collect_again(env, replica, slot, now);
     }
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
-    pub(super) fn collect_again(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.quorum.work[slot] else {
+    pub(super) fn collect_again(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        now: UnixMs,
+    ) {
+        let Work::Collect(work) = &mut self.work[slot] else {
             return;
         };
         let patience = work.patience;
-        self.env.operations.collected_bytes -= work.best_bytes();
+        env.operations.collected_bytes -= work.best_bytes();
         work.best = None;
-        let (batch, index) = self.env.operations.place(slot);
-        let Some(held) = self.env.operations.batches[batch].take() else {
+        let (batch, index) = env.operations.place(slot);
+        let Some(held) = env.operations.batches[batch].take() else {
             return;
         };
-        let call = self.env.operations.renew_call(slot);
-        let work = self.collect(&held.batch.command(index), call, patience, now);
-        self.env.operations.batches[batch] = Some(held);
-        self.quorum.work[slot] = Work::Collect(work);
-        self.check_collect(slot, now);
+        let call = env.operations.renew_call(slot);
+        let work = collect(
+            env,
+            replica,
+            &held.batch.command(index),
+            call,
+            patience,
+            now,
+        );
+        env.operations.batches[batch] = Some(held);
+        self.work[slot] = Work::Collect(work);
+        self.check_collect(env, replica, slot, now);
     }
 
-    pub(in crate::cluster) fn read_answered(
+    pub fn read_answered(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         slot: usize,
         peer: &PeerAnswer<'_>,
         now: UnixMs,
@@ -178,32 +162,32 @@ impl Coordinator {
             answer,
             Answer::Refused(Refusal::NotOwner | Refusal::NotJoined)
         );
-        if let Work::Collect(work) = &mut self.quorum.work[slot] {
+        if let Work::Collect(work) = &mut self.work[slot] {
             work.refused |= is_refused || !agrees;
         }
-        if let Work::Forward(work) = &mut self.quorum.work[slot] {
+        if let Work::Forward(work) = &mut self.work[slot] {
             work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
         }
         let Answer::Read { holding, held } = *answer else {
-            self.read_failed(slot, now);
+            self.read_failed(env, replica, slot, now);
             return;
         };
         // `holding` means nothing from a peer that uses different rosters.
         let holding = holding && agrees;
         if held.is_some_and(|held| !held.version.is_credible(now)) {
-            self.env.counters.versions_refused += 1;
-            self.read_failed(slot, now);
+            env.counters.versions_refused += 1;
+            self.read_failed(env, replica, slot, now);
             return;
         }
-        match &mut self.quorum.work[slot] {
+        match &mut self.work[slot] {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
-                Some(held) => self.finish_with(slot, &held, now),
+                Some(held) => self.finish_with(env, replica, slot, &held, now),
                 None if holding => {
-                    self.env.counters.replica_get_miss += 1;
-                    self.finish(slot, Outcome::Missing);
+                    env.counters.replica_get_miss += 1;
+                    self.finish(env, replica, slot, Outcome::Missing);
                 }
-                None => self.forward_on(slot, false, now),
+                None => self.forward_on(env, replica, slot, false, now),
             },
             Work::Collect(work) if work.fetching => {
                 let sought = work.best.as_ref().map(Best::stamp);
@@ -213,14 +197,14 @@ impl Coordinator {
                         let best = Best::from_held(&held, node, usize::MAX);
                         if best.is_elsewhere() {
                             // The owner omitted the requested value: it expired by its clock.
-                            self.finish(slot, Outcome::Missing);
+                            self.finish(env, replica, slot, Outcome::Missing);
                             return;
                         }
-                        self.env.operations.collected_bytes += best.bytes();
+                        env.operations.collected_bytes += best.bytes();
                         work.best = Some(best);
-                        self.conclude(slot, now);
+                        self.conclude(env, replica, slot, now);
                     }
-                    _ => self.read_failed(slot, now),
+                    _ => self.read_failed(env, replica, slot, now),
                 }
             }
             Work::Collect(work) => {
@@ -233,82 +217,81 @@ impl Coordinator {
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
-                    self.env.operations.collected_bytes -= work.best_bytes();
-                    let room =
-                        COLLECTED_BYTES_MAX.saturating_sub(self.env.operations.collected_bytes);
+                    env.operations.collected_bytes -= work.best_bytes();
+                    let room = COLLECTED_BYTES_MAX.saturating_sub(env.operations.collected_bytes);
                     work.best = Some(Best::from_held(held, node, room));
-                    self.env.operations.collected_bytes += work.best_bytes();
+                    env.operations.collected_bytes += work.best_bytes();
                 }
-                self.check_collect(slot, now);
+                self.check_collect(env, replica, slot, now);
             }
         }
     }
 
-    pub(in crate::cluster) fn read_failed(&mut self, slot: usize, now: UnixMs) {
-        match &mut self.quorum.work[slot] {
+    pub fn read_failed(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        match &mut self.work[slot] {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
-            Work::Forward(_) => self.forward_on(slot, true, now),
+            Work::Forward(_) => self.forward_on(env, replica, slot, true, now),
             // Other owners may have the value: a quorum has just answered.
-            Work::Collect(work) if work.fetching && self.env.steady.now() < work.patience => {
-                self.collect_again(slot, now);
+            Work::Collect(work) if work.fetching && env.steady.now() < work.patience => {
+                self.collect_again(env, replica, slot, now);
             }
             Work::Collect(work) if work.fetching => {
                 let needed = work.needed;
-                self.unreached(slot, needed - 1, needed);
+                self.unreached(env, replica, slot, needed - 1, needed);
             }
             Work::Collect(work) => {
                 work.open -= 1;
-                self.check_collect(slot, now);
+                self.check_collect(env, replica, slot, now);
             }
         }
     }
 
-    fn check_collect(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &self.quorum.work[slot] else {
+    fn check_collect(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        let Work::Collect(work) = &self.work[slot] else {
             return;
         };
         debug_assert!(work.got <= work.seen.len(), "only an answer counts");
         let has_any = work.is_lenient && !work.seen.is_empty();
         if work.got >= work.needed || has_any && work.open == 0 {
-            self.conclude(slot, now);
+            self.conclude(env, replica, slot, now);
         } else if work.is_lenient && work.open == 0 {
-            self.unreached(slot, 0, 1);
+            self.unreached(env, replica, slot, 0, 1);
         } else if !work.is_lenient && work.got + work.open < work.needed {
-            if work.refused && self.env.steady.now() < work.patience {
-                self.env.operations.wait_for_rosters(slot);
+            if work.refused && env.steady.now() < work.patience {
+                env.operations.wait_for_rosters(slot);
                 return;
             }
-            self.unreached(slot, work.got, work.needed);
+            self.unreached(env, replica, slot, work.got, work.needed);
         }
     }
 
     /// Finishes a read with enough responses: fetches the value if needed and does read repair.
-    fn conclude(&mut self, slot: usize, now: UnixMs) {
-        let Work::Collect(work) = &mut self.quorum.work[slot] else {
+    fn conclude(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        let Work::Collect(work) = &mut self.work[slot] else {
             return;
         };
         let Some(mut best) = work.best.take() else {
-            self.finish(slot, Outcome::Missing);
+            self.finish(env, replica, slot, Outcome::Missing);
             return;
         };
-        self.env.operations.collected_bytes -= best.bytes();
+        env.operations.collected_bytes -= best.bytes();
         if best.is_denial() && work.has_kept && work.is_lenient {
-            return self.finish_from_local(slot, now);
+            return self.finish_from_local(env, replica, slot, now);
         }
         if best.is_denial() && work.has_kept {
             // A lock must not look free because one owner denies it.
-            self.quorum.work[slot] = Work::Disputed;
+            self.work[slot] = Work::Disputed;
             return;
         }
         let seen = std::mem::take(&mut work.seen);
-        let (batch, index) = self.env.operations.place(slot);
-        let Some(held) = self.env.operations.batches[batch].take() else {
+        let (batch, index) = env.operations.place(slot);
+        let Some(held) = env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
-        if matches!(best.body, BestBody::Local) && !self.still_holds(&command, &best) {
+        if matches!(best.body, BestBody::Local) && !still_holds(env, &command, &best) {
             // Evicted meanwhile: fall back to an owner that reported the same stamp.
-            let me = self.env.view.me();
+            let me = env.view.me();
             let same = |(node, stamp): &&(NodeIx, Option<Stamp>)| {
                 *node != me && *stamp == Some(best.stamp())
             };
@@ -320,25 +303,32 @@ impl Coordinator {
         if let BestBody::At(node) = best.body
             && best.is_visible(now)
         {
-            let asked = self.fetch(slot, node, command.key);
-            self.env.operations.batches[batch] = Some(held);
-            if let Work::Collect(work) = &mut self.quorum.work[slot] {
+            let asked = fetch(env, slot, node, command.key);
+            env.operations.batches[batch] = Some(held);
+            if let Work::Collect(work) = &mut self.work[slot] {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
             if !asked {
-                self.read_failed(slot, now);
+                self.read_failed(env, replica, slot, now);
             }
             return;
         }
-        self.repair_owners(&command, &best, &seen, now);
-        self.env.operations.batches[batch] = Some(held);
-        self.finish_with_best(slot, &best, now);
+        repair_owners(env, replica, &command, &best, &seen, now);
+        env.operations.batches[batch] = Some(held);
+        self.finish_with_best(env, replica, slot, &best, now);
     }
 
     /// Finishes with the newest item, whose value must be on this core.
-    pub(in crate::cluster) fn finish_with_best(&mut self, slot: usize, best: &Best, now: UnixMs) {
+    pub fn finish_with_best(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        best: &Best,
+        now: UnixMs,
+    ) {
         match &best.body {
-            _ if !best.is_visible(now) => self.finish(slot, Outcome::Missing),
+            _ if !best.is_visible(now) => self.finish(env, replica, slot, Outcome::Missing),
             BestBody::Value(value) => {
                 let attributes = &best.attributes;
                 let item = Found {
@@ -348,95 +338,153 @@ impl Coordinator {
                     origin: best.origin,
                     expires_at: best.expires_at,
                 };
-                self.finish(slot, Outcome::Found(item));
+                self.finish(env, replica, slot, Outcome::Found(item));
             }
-            _ => self.finish_from_local(slot, now),
+            _ => self.finish_from_local(env, replica, slot, now),
         }
     }
 
-    /// Whether the local store still has `best` or a newer item.
-    fn still_holds(&self, command: &Command<'_>, best: &Best) -> bool {
-        let resident = self.env.local.resident(command.hash, command.key);
-        resident.map(|item| (item.version, item.origin)) >= Some(best.stamp())
-    }
-
-    /// Fetches the value from `node`. Responses to earlier calls no longer count.
-    fn fetch(&mut self, slot: usize, node: NodeIx, key: &[u8]) -> bool {
-        let call = self.env.operations.renew_call(slot);
-        self.env
-            .push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
-    }
-
-    /// Read repair: sends the newest item to the outdated owners.
-    fn repair_owners(
+    fn finish_with(
         &mut self,
-        command: &Command<'_>,
-        best: &Best,
-        seen: &[(NodeIx, Option<Stamp>)],
+        env: &mut Env,
+        replica: &Replica,
+        slot: usize,
+        held: &Held<'_>,
         now: UnixMs,
     ) {
-        let Command { hash, key, .. } = *command;
-        // An owner without an item has nothing that a denial or an expired value could replace.
-        let has_ended = best.expires_at.is_some_and(|at| at <= now);
-        let is_older = |(_, stamp): &&(NodeIx, Option<Stamp>)| {
-            let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
-            *stamp < Some(best.stamp()) && (has_item || !has_ended)
-        };
-        if has_ended && !self.env.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
-            return;
-        }
-        // A copy, because the store is borrowed again below.
-        let copy;
-        let (value, attributes) = match &best.body {
-            _ if has_ended => (None, &best.attributes),
-            BestBody::Tombstone => (None, &best.attributes),
-            BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
-            BestBody::Local => {
-                let Some((value, attributes)) = self.env.value_of(command, best, now) else {
-                    return;
-                };
-                copy = (value.to_vec(), attributes.bytes().to_vec());
-                (Some(copy.0.as_slice()), &copy.1)
-            }
-            BestBody::At(_) | BestBody::Gone => return,
-        };
-        let write = WriteOp {
-            key,
-            version: best.version,
-            origin: best.origin,
-            value,
-            attributes: Attributes::of(attributes),
-            expires_at: best.expires_at,
-            heat: Heat::UNKNOWN,
-        };
-        for &(node, _) in seen.iter().filter(is_older) {
-            self.env.counters.read_repair += 1;
-            let waits = |link: &Link| !link.data.is_idle();
-            let coalesced = self.env.peers.links.get(node.index()).is_some_and(waits);
-            if node == self.env.view.me() {
-                self.replica.take_in(&mut self.env, hash, &write, now);
-                continue;
-            }
-            // An unacknowledged conditional write must not reach an owner that has promised a newer
-            // ballot, or has forgotten its promise.
-            let op = match best.version.is_conditional() {
-                true => PeerOp::Accept {
-                    configuration: self.env.view.configuration(hash.partition()),
-                    made_from: None,
-                    write,
-                },
-                false => PeerOp::Apply(write),
-            };
-            if self.env.push(node, Lane::Data, Call::Repair, &op) {
-                self.env.counters.read_repair_batched += 1;
-                self.env.counters.read_repair_coalesced += u64::from(coalesced);
-            }
+        let found = visible(held, now);
+        self.finish(
+            env,
+            replica,
+            slot,
+            found.map_or(Outcome::Missing, Outcome::Found),
+        );
+    }
+}
+
+/// Asks all owners for their versions, and one for the value if there is no local item.
+fn collect(
+    env: &mut Env,
+    replica: &Replica,
+    command: &Command<'_>,
+    call: Call,
+    patience: SteadyMs,
+    now: UnixMs,
+) -> CollectWork {
+    let partition = command.hash.partition();
+    let targets = Targets::of(&env.view, partition);
+    let (owners, me) = (targets.readers(), env.view.me());
+    let is_lenient = command.consistency == Consistency::One;
+    let level = match is_lenient {
+        true => Consistency::Quorum,
+        false => command.consistency,
+    };
+    let mut work = CollectWork {
+        needed: level.needed(owners.len()),
+        is_lenient,
+        patience,
+        ..CollectWork::default()
+    };
+    if owners.contains(&me) {
+        let (held, holding) = replica.report(env, command.hash, command.key, now);
+        work.got += usize::from(holding || planted(Mutation::TrustEmptyReplicas));
+        work.seen.push((me, held.as_ref().map(Held::stamp)));
+        work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
+        work.best = held.map(|held| Best::local(&held, me));
+    } else {
+        env.counters.forward_get += 1;
+    }
+    if work.got >= work.needed {
+        return work;
+    }
+    let mut value = work.best.as_ref().is_none_or(Best::is_denial);
+    for &owner in owners {
+        let key = command.key;
+        if owner != me && env.push(owner, Lane::Data, call, &PeerOp::Read { key, value }) {
+            work.open += 1;
+            value &= env.is_slow(owner);
         }
     }
+    work
+}
 
-    fn finish_with(&mut self, slot: usize, held: &Held<'_>, now: UnixMs) {
-        let found = visible(held, now);
-        self.finish(slot, found.map_or(Outcome::Missing, Outcome::Found));
+/// Whether the local store still has `best` or a newer item.
+fn still_holds(env: &Env, command: &Command<'_>, best: &Best) -> bool {
+    let resident = env.local.resident(command.hash, command.key);
+    resident.map(|item| (item.version, item.origin)) >= Some(best.stamp())
+}
+
+/// Fetches the value from `node`. Responses to earlier calls no longer count.
+fn fetch(env: &mut Env, slot: usize, node: NodeIx, key: &[u8]) -> bool {
+    let call = env.operations.renew_call(slot);
+    env.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
+}
+
+/// Read repair: sends the newest item to the outdated owners.
+fn repair_owners(
+    env: &mut Env,
+    replica: &mut Replica,
+    command: &Command<'_>,
+    best: &Best,
+    seen: &[(NodeIx, Option<Stamp>)],
+    now: UnixMs,
+) {
+    let Command { hash, key, .. } = *command;
+    // An owner without an item has nothing that a denial or an expired value could replace.
+    let has_ended = best.expires_at.is_some_and(|at| at <= now);
+    let is_older = |(_, stamp): &&(NodeIx, Option<Stamp>)| {
+        let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
+        *stamp < Some(best.stamp()) && (has_item || !has_ended)
+    };
+    if has_ended && !env.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
+        return;
+    }
+    // A copy, because the store is borrowed again below.
+    let copy;
+    let (value, attributes) = match &best.body {
+        _ if has_ended => (None, &best.attributes),
+        BestBody::Tombstone => (None, &best.attributes),
+        BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
+        BestBody::Local => {
+            let Some((value, attributes)) = env.value_of(command, best, now) else {
+                return;
+            };
+            copy = (value.to_vec(), attributes.bytes().to_vec());
+            (Some(copy.0.as_slice()), &copy.1)
+        }
+        BestBody::At(_) | BestBody::Gone => return,
+    };
+    let write = WriteOp {
+        key,
+        version: best.version,
+        origin: best.origin,
+        value,
+        attributes: Attributes::of(attributes),
+        expires_at: best.expires_at,
+        heat: Heat::UNKNOWN,
+    };
+    for &(node, _) in seen.iter().filter(is_older) {
+        env.counters.read_repair += 1;
+        let waits = |link: &Link| !link.data.is_idle();
+        let coalesced = env.peers.links.get(node.index()).is_some_and(waits);
+        if node == env.view.me() {
+            replica.take_in(env, hash, &write, now);
+            continue;
+        }
+        // An unacknowledged conditional write must not reach an owner that has promised a newer
+        // ballot, or has forgotten its promise.
+        let op = match best.version.is_conditional() {
+            true => PeerOp::Accept {
+                configuration: env.view.configuration(hash.partition()),
+                made_from: None,
+                write,
+            },
+            false => PeerOp::Apply(write),
+        };
+        if env.push(node, Lane::Data, Call::Repair, &op) {
+            env.counters.read_repair_batched += 1;
+            env.counters.read_repair_coalesced += u64::from(coalesced);
+        }
     }
 }
 

@@ -5,11 +5,11 @@
 //! write, for a promise or a different base, gets it again as a repair. An owner that cannot be
 //! reached gets a hint, and one that takes too long is left behind (`env::lagging`).
 
-use super::Work;
+use super::{Quorum, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Lane, Runner, Targets};
+use crate::cluster::env::{Env, Lane, Runner, Targets};
 use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
+use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
 use crate::hash::KeyHash;
@@ -69,11 +69,13 @@ pub struct Committed {
     pub followers: Vec<usize>,
 }
 
-impl Coordinator {
+impl Quorum {
     /// Sets the outcome of a slot's operation. Its batch and those of its followers go on once the
     /// write has spread.
-    pub(in crate::cluster) fn spread(
+    pub fn spread(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         slot: usize,
         committed: Committed,
         outcome: Outcome<ValueView<'_>>,
@@ -83,46 +85,31 @@ impl Coordinator {
             targets: committed.targets,
             version: committed.version,
             open: committed.open,
-            since: self.env.peers.wait_clock.now(),
+            since: env.peers.wait_clock.now(),
             followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
-                if owner == self.env.view.me() {
-                    self.replica
-                        .take_in(&mut self.env, KeyHash::of(write.key), &write, now);
-                } else if self.resend(slot, owner, &write) {
+                if owner == env.view.me() {
+                    replica.take_in(env, KeyHash::of(write.key), &write, now);
+                } else if resend(env, slot, owner, &write) {
                     work.open |= bit;
                 }
             }
         }
-        let (batch, index) = self.env.operations.place(slot);
-        self.env.operations.hand_to(slot, Runner::Quorum);
-        self.quorum.put(slot, Work::Spread(work));
-        if let Some(held) = &mut self.env.operations.batches[batch] {
+        let (batch, index) = env.operations.place(slot);
+        env.operations.hand_to(slot, Runner::Quorum);
+        self.put(slot, Work::Spread(work));
+        if let Some(held) = &mut env.operations.batches[batch] {
             held.batch.finish(index, outcome);
         }
-        self.check_spread(slot);
-    }
-
-    /// Sends a committed write to an owner that lacks it. Returns whether an answer will come.
-    fn resend(&mut self, slot: usize, owner: NodeIx, write: &WriteOp<'_>) -> bool {
-        if planted(Mutation::RefusalIsStored) {
-            return false;
-        }
-        let call = self.env.operations.call(slot);
-        let is_sent = self
-            .env
-            .push(owner, Lane::Data, call, &PeerOp::Apply(*write));
-        if !is_sent {
-            self.env.note_missed(owner, write);
-        }
-        is_sent
+        self.check_spread(env, slot);
     }
 
     /// Handles an owner's response to a committed write, or the failure of the call (`None`).
-    pub(in crate::cluster) fn spread_answered(
+    pub fn spread_answered(
         &mut self,
+        env: &mut Env,
         slot: usize,
         node: NodeIx,
         op: &PeerOp<'_>,
@@ -132,47 +119,47 @@ impl Coordinator {
             (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), _) => false,
             (PeerOp::Write(write), answer) => {
                 let is_outbid = answer.is_some_and(|answer| answer.outbids(write));
-                is_outbid && self.resend(slot, node, write)
+                is_outbid && resend(env, slot, node, write)
             }
             _ => op
                 .write()
-                .is_some_and(|write| self.resend(slot, node, write)),
+                .is_some_and(|write| resend(env, slot, node, write)),
         };
-        if !is_resent && let Work::Spread(work) = &mut self.quorum.work[slot] {
+        if !is_resent && let Work::Spread(work) = &mut self.work[slot] {
             work.open &= !work.targets.bit(node);
-            self.check_spread(slot);
+            self.check_spread(env, slot);
         }
     }
 
     /// Releases the reply unless an awaited owner has yet to respond.
-    pub(super) fn check_spread(&mut self, slot: usize) {
-        let Work::Spread(work) = &self.quorum.work[slot] else {
+    pub(super) fn check_spread(&mut self, env: &mut Env, slot: usize) {
+        let Work::Spread(work) = &self.work[slot] else {
             return;
         };
-        if work.open_owners().any(|owner| self.env.waits_for(owner))
-            && !planted(Mutation::ReplyAtQuorum)
+        if work.open_owners().any(|owner| env.waits_for(owner)) && !planted(Mutation::ReplyAtQuorum)
         {
             return;
         }
         if work.version.is_conditional() {
             for owner in work.open_owners() {
-                self.quorum.committed[owner.index()].insert(work.version);
+                self.committed[owner.index()].insert(work.version);
             }
         }
-        if let Work::Spread(work) = &mut self.quorum.work[slot] {
+        if let Work::Spread(work) = &mut self.work[slot] {
             for batch in std::mem::take(&mut work.followers) {
-                self.env.operations.count_completed(batch);
+                env.operations.count_completed(batch);
             }
         }
-        if let Some((batch, _)) = self.release(slot) {
-            self.env.operations.count_completed(batch);
+        if let Some((batch, _)) = self.release(env, slot) {
+            env.operations.count_completed(batch);
         }
     }
 
     /// Keeps a hint if an owner failed to store a conditional write or a repair that no operation
     /// waits for any more. Only a committed write may be hinted: any other could be resurrected.
-    pub(in crate::cluster) fn hint_if_committed(
+    pub fn hint_if_committed(
         &mut self,
+        env: &mut Env,
         node: NodeIx,
         op: &PeerOp<'_>,
         answer: Option<&Answer<'_>>,
@@ -180,14 +167,27 @@ impl Coordinator {
         let Some(write) = op.write() else {
             return;
         };
-        let committed = &mut self.quorum.committed[node.index()];
+        let committed = &mut self.committed[node.index()];
         let is_committed = !committed.is_empty() && committed.remove(&write.version)
             || matches!(op, PeerOp::Apply(_))
             || planted(Mutation::HintUncommitted);
         match (op, answer) {
             _ if !is_committed => {}
             (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), Some(Answer::Stale { .. })) => {}
-            _ => self.env.note_missed(node, write),
+            _ => env.note_missed(node, write),
         }
     }
+}
+
+/// Sends a committed write to an owner that lacks it. Returns whether an answer will come.
+fn resend(env: &mut Env, slot: usize, owner: NodeIx, write: &WriteOp<'_>) -> bool {
+    if planted(Mutation::RefusalIsStored) {
+        return false;
+    }
+    let call = env.operations.call(slot);
+    let is_sent = env.push(owner, Lane::Data, call, &PeerOp::Apply(*write));
+    if !is_sent {
+        env.note_missed(owner, write);
+    }
+    is_sent
 }

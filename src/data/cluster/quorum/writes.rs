@@ -28,12 +28,12 @@
 //! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
 //! [`Config::ack_window_ms`](crate::cluster::env::Config::ack_window_ms) ago. Either is restamped, and never counts as overwritten.
 
-use super::Work;
 use super::spread::{Committed, Missed};
+use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Call, Lane, PeerAnswer, Targets};
+use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
+use crate::cluster::replica::Replica;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -122,70 +122,44 @@ impl WriteWork {
     }
 }
 
-impl Coordinator {
-    /// Puts or deletes a key whose only owner is this node.
-    pub(in crate::cluster) fn write_alone(
+impl Quorum {
+    pub fn start_write<'a>(
         &mut self,
-        command: &Command<'_>,
-        now: UnixMs,
-    ) -> Outcome<ValueView<'static>> {
-        let Command { hash, key, .. } = *command;
-        match &command.action {
-            Action::Put {
-                value,
-                attributes,
-                expires_at,
-            } => {
-                let (value, attributes) = (value.clone(), attributes_of(attributes));
-                let expires_at = self.env.end_of(key, *expires_at, now);
-                self.env
-                    .local
-                    .put(hash, key, value, attributes, expires_at, now)
-                    .map_or_else(Outcome::TooLarge, Outcome::Stored)
-            }
-            Action::Get | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
-            Action::Delete => match self.env.local.delete(hash, key, now) {
-                Ok(version) => Outcome::Deleted(version),
-                Err(too_large) => Outcome::TooLarge(too_large),
-            },
-        }
-    }
-
-    pub(in crate::cluster) fn start_write(
-        &mut self,
+        env: &'a mut Env,
+        replica: &Replica,
         command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
-    ) -> Option<Outcome<ValueView<'_>>> {
+    ) -> Option<Outcome<ValueView<'a>>> {
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.env.view, partition);
-        let primary = self.env.view.owners(partition).first().copied();
-        self.env.counters.write_attempts += 1;
-        if targets.as_slice() == [self.env.view.me()] && self.replica.holds(partition) {
-            self.env.counters.write_acks += 1;
-            return Some(self.write_alone(command, now));
+        let targets = Targets::of(&env.view, partition);
+        let primary = env.view.owners(partition).first().copied();
+        env.counters.write_attempts += 1;
+        if targets.as_slice() == [env.view.me()] && replica.holds(partition) {
+            env.counters.write_acks += 1;
+            return Some(write_alone(env, command, now));
         }
-        let in_reach = self.env.in_reach(&targets);
+        let in_reach = env.in_reach(&targets);
         if !targets.suffice(command.consistency, in_reach, in_reach) {
             // The write cannot succeed, so fail without sending it.
-            self.env.counters.write_quorum_failures += 1;
+            env.counters.write_quorum_failures += 1;
             return Some(targets.shortage(command.consistency, 0, 0));
         }
         let deletes = matches!(command.action, Action::Delete);
-        if targets.bit(self.env.view.me()) == 0 {
+        if targets.bit(env.view.me()) == 0 {
             let counter = match deletes {
-                true => &mut self.env.counters.forward_remove,
-                false => &mut self.env.counters.forward_set,
+                true => &mut env.counters.forward_remove,
+                false => &mut env.counters.forward_set,
             };
             *counter += 1;
-            if !primary.is_some_and(|primary| self.env.view.reachable(primary)) {
-                self.env.counters.write_forward_promotion += 1;
+            if !primary.is_some_and(|primary| env.view.reachable(primary)) {
+                env.counters.write_forward_promotion += 1;
             }
         }
-        self.env.touch_before_write();
-        let version = self.env.local.stamp(now);
-        let call = self.env.operations.next_call();
-        let answers = match self.send_write(command, version, &targets, call, now) {
+        env.touch_before_write();
+        let version = env.local.stamp(now);
+        let call = env.operations.next_call();
+        let answers = match send_write(env, replica, command, version, &targets, call, now) {
             Ok(answers) => answers,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
         };
@@ -196,95 +170,28 @@ impl Coordinator {
             answers,
             missed: Missed::default(),
             restamps: 0,
-            patience: self.env.patience(),
-            configuration: self.env.view.configuration(partition),
+            patience: env.patience(),
+            configuration: env.view.configuration(partition),
             learned: Vec::new(),
         };
         if work.is_met() {
-            self.env.operations.abandon_call();
-            self.env.counters.write_acks += 1;
+            env.operations.abandon_call();
+            env.counters.write_acks += 1;
             return Some(written(deletes, version));
         }
         if !work.can_be_met(false) {
-            self.env.operations.abandon_call();
-            self.env.counters.write_quorum_failures += 1;
+            env.operations.abandon_call();
+            env.counters.write_quorum_failures += 1;
             return Some(targets.shortage(work.level, answers.stored, answers.held));
         }
-        self.wait(place, Work::Write(work));
+        self.wait(env, place, Work::Write(work));
         None
     }
 
-    /// Applies a write locally if this node is a target, and sends or hints it to the others.
-    fn send_write(
+    pub fn write_answered(
         &mut self,
-        command: &Command<'_>,
-        version: Version,
-        targets: &Targets,
-        call: Call,
-        now: UnixMs,
-    ) -> Result<Answers, TooLarge> {
-        let Command { hash, key, .. } = *command;
-        let content = match &command.action {
-            Action::Put {
-                value,
-                attributes,
-                expires_at,
-            } => {
-                let attributes = attributes_of(attributes);
-                let expires_at = self.env.end_of(key, *expires_at, now);
-                self.env
-                    .local
-                    .content(value.clone(), attributes, expires_at, now)
-            }
-            _ => self.env.local.tombstone(now),
-        };
-        let write = self.env.local.own_write(hash, key, version, content);
-        let mut answers = Answers::default();
-        let me = targets.bit(self.env.view.me());
-        if me != 0 {
-            self.env.local.apply(write.clone(), now)?;
-            answers.stored |= me;
-            if self.replica.holds(hash.partition()) {
-                answers.held |= me;
-            }
-        } else {
-            self.env.local.shard().accepts(&write)?;
-        }
-        let write = WriteOp::of(&write);
-        let op = PeerOp::Write(write);
-        for (bit, owner) in targets.among(!me) {
-            if self.env.push(owner, Lane::Data, call, &op) {
-                answers.open |= bit;
-            } else {
-                self.env.note_missed(owner, &write);
-            }
-        }
-        let fanout = match write.value {
-            Some(_) => &mut self.env.counters.replica_fanout_set,
-            None => &mut self.env.counters.replica_fanout_remove,
-        };
-        *fanout += u64::from(answers.open.count_ones());
-        Ok(answers)
-    }
-
-    /// Queues a hint if the owner rejected a write that it will eventually need.
-    pub(in crate::cluster) fn keep_hint_of_untaken(
-        &mut self,
-        node: NodeIx,
-        write: &WriteOp<'_>,
-        answer: &Answer<'_>,
-    ) {
-        match answer {
-            Answer::Refused(Refusal::Skewed | Refusal::NotJoined | Refusal::NotOwner) => {
-                self.env.keep_hint(node, write);
-            }
-            _ if answer.outbids(write) => self.env.keep_hint(node, write),
-            _ => {}
-        }
-    }
-
-    pub(in crate::cluster) fn write_answered(
-        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         slot: usize,
         write: &WriteOp<'_>,
         peer: &PeerAnswer<'_>,
@@ -292,7 +199,7 @@ impl Coordinator {
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let (version, own_origin) = (write.version, write.origin);
-        let Work::Write(work) = &mut self.quorum.work[slot] else {
+        let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         if work.version != version {
@@ -312,7 +219,7 @@ impl Coordinator {
         match *answer {
             Answer::Stale { version, .. } if !version.is_credible(now) => {
                 // No restamp can exceed that version, so this owner does not count.
-                self.env.counters.versions_refused += 1;
+                env.counters.versions_refused += 1;
             }
             Answer::Stored { .. } | Answer::Stale { .. } if !peer.agrees => {
                 answers.refused = true;
@@ -322,7 +229,7 @@ impl Coordinator {
                 origin,
                 holding,
             } => {
-                self.env.local.observe(known);
+                env.local.observe(known);
                 // A restamped write is newer than everything a quorum had after it began. A still
                 // newer write is concurrent, and ours is ordered first. That does not apply to a
                 // conditional write, which would have had to see ours.
@@ -350,27 +257,29 @@ impl Coordinator {
             Answer::Refused(Refusal::NotOwner | Refusal::NotJoined) => answers.refused = true,
             _ => {}
         }
-        self.check_write(slot, now);
+        self.check_write(env, replica, slot, now);
     }
 
-    pub(in crate::cluster) fn write_failed(
+    pub fn write_failed(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         slot: usize,
         node: NodeIx,
         version: Version,
         now: UnixMs,
     ) {
-        if let Work::Write(work) = &mut self.quorum.work[slot]
+        if let Work::Write(work) = &mut self.work[slot]
             && work.version == version
         {
             work.answers.open &= !work.targets.bit(node);
-            self.check_write(slot, now);
+            self.check_write(env, replica, slot, now);
         }
     }
 
-    fn check_write(&mut self, slot: usize, now: UnixMs) {
-        let (batch, index) = self.env.operations.place(slot);
-        let Work::Write(work) = &mut self.quorum.work[slot] else {
+    fn check_write(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        let (batch, index) = env.operations.place(slot);
+        let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         let Answers {
@@ -390,13 +299,13 @@ impl Coordinator {
         );
         let spent = work.restamps == RESTAMPS_MAX;
         if work.is_met() {
-            let batch = self.env.operations.batches[batch].as_ref();
+            let batch = env.operations.batches[batch].as_ref();
             let deletes = batch
                 .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
             let outcome = written(deletes, work.version);
-            self.env.counters.write_acks += 1;
+            env.counters.write_acks += 1;
             if work.level == Consistency::One {
-                return self.finish(slot, outcome);
+                return self.finish(env, replica, slot, outcome);
             }
             let committed = Committed {
                 targets: work.targets,
@@ -405,50 +314,147 @@ impl Coordinator {
                 missed: std::mem::take(&mut work.missed),
                 followers: Vec::new(),
             };
-            self.quorum.work[slot] = Work::Vacant;
-            self.spread(slot, committed, outcome, now);
+            self.work[slot] = Work::Vacant;
+            self.spread(env, replica, slot, committed, outcome, now);
         } else if work.is_answered() && !spent {
-            self.env.counters.write_restamps += 1;
+            env.counters.write_restamps += 1;
             work.restamps += 1;
-            self.send_write_again(slot, now);
+            self.send_write_again(env, replica, slot, now);
         } else if !work.can_be_met(!spent) {
-            if work.answers.refused && self.env.steady.now() < work.patience {
-                self.env.operations.wait_for_rosters(slot);
+            if work.answers.refused && env.steady.now() < work.patience {
+                env.operations.wait_for_rosters(slot);
                 return;
             }
             let outcome = work.targets.shortage(work.level, stored, held);
-            self.env.counters.write_quorum_failures += 1;
-            self.finish(slot, outcome);
+            env.counters.write_quorum_failures += 1;
+            self.finish(env, replica, slot, outcome);
         }
     }
 
     /// Restamps and resends a write because an owner has a newer version or the rosters changed.
     /// Earlier responses are discarded. (Under the old version, the write could appear stored where
     /// only its hint had won a tie.)
-    pub(super) fn send_write_again(&mut self, slot: usize, now: UnixMs) {
-        let version = self.env.local.stamp(now);
-        let Work::Write(work) = &mut self.quorum.work[slot] else {
+    pub(super) fn send_write_again(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        now: UnixMs,
+    ) {
+        let version = env.local.stamp(now);
+        let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         (work.version, work.missed) = (version, Missed::default());
-        let (batch_slot, index) = self.env.operations.place(slot);
+        let (batch_slot, index) = env.operations.place(slot);
         // Take the batch out so it can be read while the write is sent.
-        let Some(held) = self.env.operations.batches[batch_slot].take() else {
+        let Some(held) = env.operations.batches[batch_slot].take() else {
             return;
         };
         let command = held.batch.command(index);
         let partition = command.hash.partition();
-        let targets = Targets::of(&self.env.view, partition);
-        let call = self.env.operations.renew_call(slot);
-        let sent = self.send_write(&command, version, &targets, call, now);
-        self.env.operations.batches[batch_slot] = Some(held);
-        if let Work::Write(work) = &mut self.quorum.work[slot] {
+        let targets = Targets::of(&env.view, partition);
+        let call = env.operations.renew_call(slot);
+        let sent = send_write(env, replica, &command, version, &targets, call, now);
+        env.operations.batches[batch_slot] = Some(held);
+        if let Work::Write(work) = &mut self.work[slot] {
             work.targets = targets;
-            work.configuration = self.env.view.configuration(partition);
+            work.configuration = env.view.configuration(partition);
             // If the write no longer fits, no owner has this version.
             work.answers = sent.unwrap_or_default();
         }
-        self.check_write(slot, now);
+        self.check_write(env, replica, slot, now);
+    }
+}
+
+/// Puts or deletes a key whose only owner is this node.
+pub fn write_alone(
+    env: &mut Env,
+    command: &Command<'_>,
+    now: UnixMs,
+) -> Outcome<ValueView<'static>> {
+    let Command { hash, key, .. } = *command;
+    match &command.action {
+        Action::Put {
+            value,
+            attributes,
+            expires_at,
+        } => {
+            let (value, attributes) = (value.clone(), attributes_of(attributes));
+            let expires_at = env.end_of(key, *expires_at, now);
+            env.local
+                .put(hash, key, value, attributes, expires_at, now)
+                .map_or_else(Outcome::TooLarge, Outcome::Stored)
+        }
+        Action::Get | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
+        Action::Delete => match env.local.delete(hash, key, now) {
+            Ok(version) => Outcome::Deleted(version),
+            Err(too_large) => Outcome::TooLarge(too_large),
+        },
+    }
+}
+
+/// Applies a write locally if this node is a target, and sends or hints it to the others.
+fn send_write(
+    env: &mut Env,
+    replica: &Replica,
+    command: &Command<'_>,
+    version: Version,
+    targets: &Targets,
+    call: Call,
+    now: UnixMs,
+) -> Result<Answers, TooLarge> {
+    let Command { hash, key, .. } = *command;
+    let content = match &command.action {
+        Action::Put {
+            value,
+            attributes,
+            expires_at,
+        } => {
+            let attributes = attributes_of(attributes);
+            let expires_at = env.end_of(key, *expires_at, now);
+            env.local
+                .content(value.clone(), attributes, expires_at, now)
+        }
+        _ => env.local.tombstone(now),
+    };
+    let write = env.local.own_write(hash, key, version, content);
+    let mut answers = Answers::default();
+    let me = targets.bit(env.view.me());
+    if me != 0 {
+        env.local.apply(write.clone(), now)?;
+        answers.stored |= me;
+        if replica.holds(hash.partition()) {
+            answers.held |= me;
+        }
+    } else {
+        env.local.shard().accepts(&write)?;
+    }
+    let write = WriteOp::of(&write);
+    let op = PeerOp::Write(write);
+    for (bit, owner) in targets.among(!me) {
+        if env.push(owner, Lane::Data, call, &op) {
+            answers.open |= bit;
+        } else {
+            env.note_missed(owner, &write);
+        }
+    }
+    let fanout = match write.value {
+        Some(_) => &mut env.counters.replica_fanout_set,
+        None => &mut env.counters.replica_fanout_remove,
+    };
+    *fanout += u64::from(answers.open.count_ones());
+    Ok(answers)
+}
+
+/// Queues a hint if the owner rejected a write that it will eventually need.
+pub fn keep_hint_of_untaken(env: &mut Env, node: NodeIx, write: &WriteOp<'_>, answer: &Answer<'_>) {
+    match answer {
+        Answer::Refused(Refusal::Skewed | Refusal::NotJoined | Refusal::NotOwner) => {
+            env.keep_hint(node, write);
+        }
+        _ if answer.outbids(write) => env.keep_hint(node, write),
+        _ => {}
     }
 }
 
