@@ -101,11 +101,11 @@ const STEADY_STEP_MS_MAX: u64 = 1_000;
 /// See the module's comment.
 #[derive(Debug)]
 pub struct Coordinator {
-    pub(super) env: Env,
-    pub(super) replica: Replica,
+    env: Env,
+    replica: Replica,
     repair: Repair,
-    pub(super) quorum: Quorum,
-    pub(super) paxos: Paxos,
+    quorum: Quorum,
+    paxos: Paxos,
     snapshots: Snapshots,
     /// Copies of other cores' hot items.
     copies: Copies,
@@ -219,16 +219,17 @@ impl Coordinator {
     /// Counts the work this core still owes live peers: hints, pending client operations and, while
     /// this node drains, partitions not yet handed over.
     pub fn unsent(&self) -> usize {
-        let nodes = self.env.view.nodes();
+        let Self { env, replica, .. } = self;
+        let nodes = env.view.nodes();
         let hints = nodes
             .filter(|(_, node)| node.state == State::Alive)
-            .map(|(ix, _)| self.env.peers.hints.len_for(ix));
-        let me = self.env.view.node(self.env.view.me());
+            .map(|(ix, _)| env.peers.hints.len_for(ix));
+        let me = env.view.node(env.view.me());
         let offers = match me.is_some_and(|node| node.draining) {
             true => {
-                let shard = self.env.local.shard();
+                let shard = env.local.shard();
                 let is_empty = |partition| shard.stored_len(partition) == 0;
-                self.replica.retired().unoffered(&self.env.view, is_empty)
+                replica.retired().unoffered(&env.view, is_empty)
             }
             false => 0,
         };
@@ -362,7 +363,8 @@ impl Coordinator {
     /// Advances the changes that an event has made ready. Every event ends with it.
     #[inline]
     fn run_ready(&mut self, now: UnixMs) {
-        self.go_on_with_changes(now);
+        self.paxos
+            .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
     }
 
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
@@ -374,7 +376,7 @@ impl Coordinator {
         self.env.tick_touches();
         self.repair.sync_tick(&mut self.env, &mut self.replica, now);
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
-            self.settle(&key, disputed);
+            self.paxos.settle(&mut self.env, &key, disputed);
         }
         self.replica.forget_promises(&self.env, FORGET_STEPS, now);
         self.env.local.leases_mut().tick(now);
@@ -390,17 +392,22 @@ impl Coordinator {
     /// Milliseconds until [`Coordinator::tick`] has work, unless an operation, frame, response or
     /// view arrives first. `None` while anything is in progress.
     pub fn quiet_ms(&self, now: UnixMs) -> Option<u64> {
+        let Self {
+            env,
+            replica,
+            repair,
+            ..
+        } = self;
         let is_still = |outbox: &Outbox<Call>| outbox.is_up() && outbox.is_idle();
-        let links = self.env.peers.links.iter().enumerate();
-        let mut links =
-            links.filter(|(index, _)| self.env.view.node(NodeIx(*index as u16)).is_some());
-        let shard = self.env.local.shard();
-        let is_quiet = self.env.operations.is_empty()
-            && !self.replica.has_disputes()
+        let links = env.peers.links.iter().enumerate();
+        let mut links = links.filter(|(index, _)| env.view.node(NodeIx(*index as u16)).is_some());
+        let shard = env.local.shard();
+        let is_quiet = env.operations.is_empty()
+            && !replica.has_disputes()
             && !shard.has_hits()
-            && !self.env.local.leases().is_awaited()
-            && self.env.peers.hints.is_empty()
-            && self.env.activities.is_empty()
+            && !env.local.leases().is_awaited()
+            && env.peers.hints.is_empty()
+            && env.activities.is_empty()
             && !shard.is_clearing(now)
             && links.all(|(_, link)| {
                 is_still(&link.data)
@@ -409,7 +416,7 @@ impl Coordinator {
                     && link.touches.is_empty()
             });
         is_quiet
-            .then(|| self.repair.sync_quiet_ms(&self.env, &self.replica, now))
+            .then(|| repair.sync_quiet_ms(env, replica, now))
             .flatten()
     }
 }

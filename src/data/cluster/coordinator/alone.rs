@@ -3,6 +3,7 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::found;
+use crate::cluster::paxos::making::change_alone;
 use crate::cluster::quorum::writes::write_alone;
 use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome};
 use crate::hash::{KeyHash, RoughCores};
@@ -97,7 +98,7 @@ impl Coordinator {
             return None;
         }
         Some(match command.action {
-            Action::Change(..) => self.change_alone(command, now),
+            Action::Change(..) => change_alone(&mut self.env, command, now),
             _ => write_alone(&mut self.env, command, now),
         })
     }

@@ -35,62 +35,46 @@ impl Coordinator {
         let mut made_stale = None;
         let answer = &self.as_marked_here(op, *answer, &mut made_stale);
         let peer = &PeerAnswer { answer, ..*peer };
+        let Self {
+            env,
+            replica,
+            repair,
+            quorum,
+            paxos,
+            ..
+        } = self;
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
                 match op {
-                    PeerOp::Write(write) => {
-                        keep_hint_of_untaken(&mut self.env, node, write, answer)
-                    }
-                    _ => self
-                        .quorum
-                        .hint_if_committed(&mut self.env, node, op, Some(answer)),
+                    PeerOp::Write(write) => keep_hint_of_untaken(env, node, write, answer),
+                    _ => quorum.hint_if_committed(env, node, op, Some(answer)),
                 }
-                match (self.env.operations.runner_of_call(slot, generation), op) {
+                match (env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
-                    (Some(Runner::Quorum), _) if self.quorum.is_spreading(slot) => self
-                        .quorum
-                        .spread_answered(&mut self.env, slot, node, op, Some(answer)),
-                    (_, PeerOp::Write(write)) => self.quorum.write_answered(
-                        &mut self.env,
-                        &mut self.replica,
-                        slot,
-                        write,
-                        peer,
-                        now,
-                    ),
+                    (Some(Runner::Quorum), _) if quorum.is_spreading(slot) => {
+                        quorum.spread_answered(env, slot, node, op, Some(answer))
+                    }
+                    (_, PeerOp::Write(write)) => {
+                        quorum.write_answered(env, replica, slot, write, peer, now)
+                    }
                     _ if *answer == Answer::Refused(Refusal::Later)
-                        && self.env.push(node, Lane::Data, call, op) => {}
+                        && env.push(node, Lane::Data, call, op) => {}
                     (Some(Runner::Paxos), _) => {
-                        self.note_answer(slot, op, peer, now);
-                        self.advance_change(slot, now);
+                        paxos.note_answer(env, replica, slot, op, peer, now);
+                        paxos.advance_change(env, replica, quorum, slot, now);
                     }
-                    (_, PeerOp::Lease(_)) => {
-                        self.quorum
-                            .lease_answered(&mut self.env, &self.replica, slot, answer, now)
-                    }
+                    (_, PeerOp::Lease(_)) => quorum.lease_answered(env, replica, slot, answer, now),
                     _ => {
-                        self.quorum.read_answered(
-                            &mut self.env,
-                            &mut self.replica,
-                            slot,
-                            peer,
-                            now,
-                        );
+                        quorum.read_answered(env, replica, slot, peer, now);
                         self.vote_if_disputed(slot);
                     }
                 }
             }
-            Call::Repair if matches!(op, PeerOp::Behind) => self.env.notice_answered(node),
+            Call::Repair if matches!(op, PeerOp::Behind) => env.notice_answered(node),
             Call::Repair => {}
-            Call::Hint { number } => {
-                self.repair
-                    .hint_answered(&mut self.env, number, op, peer, now)
-            }
-            Call::Sync { session } => {
-                self.repair
-                    .sync_answered(&mut self.env, &mut self.replica, session, op, peer, now)
-            }
+            Call::Hint { number } => repair.hint_answered(env, number, op, peer, now),
+            Call::Sync { session } => repair.sync_answered(env, replica, session, op, peer, now),
         }
     }
 
@@ -98,7 +82,7 @@ impl Coordinator {
     #[inline]
     pub(super) fn vote_if_disputed(&mut self, slot: usize) {
         if self.quorum.take_disputed(slot) {
-            self.read_by_vote(slot);
+            self.paxos.read_by_vote(&mut self.env, slot);
         }
     }
 
@@ -142,52 +126,47 @@ impl Coordinator {
     }
 
     pub(super) fn call_failed(&mut self, node: NodeIx, call: Call, op: &PeerOp<'_>, now: UnixMs) {
+        let Self {
+            env,
+            replica,
+            repair,
+            quorum,
+            paxos,
+            ..
+        } = self;
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
                 match op {
-                    PeerOp::Write(write) => self.env.note_missed(node, write),
-                    _ => self.quorum.hint_if_committed(&mut self.env, node, op, None),
+                    PeerOp::Write(write) => env.note_missed(node, write),
+                    _ => quorum.hint_if_committed(env, node, op, None),
                 }
                 if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
                     // The peer may have missed a write that is never known to be committed.
-                    self.repair.hurry(node);
+                    repair.hurry(node);
                 }
-                match (self.env.operations.runner_of_call(slot, generation), op) {
+                match (env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
                     (Some(Runner::Paxos), _) => {
-                        self.paxos.note_failure(slot, node, op);
-                        self.advance_change(slot, now);
+                        paxos.note_failure(slot, node, op);
+                        paxos.advance_change(env, replica, quorum, slot, now);
                     }
-                    _ if self.quorum.is_spreading(slot) => {
-                        self.quorum
-                            .spread_answered(&mut self.env, slot, node, op, None)
+                    _ if quorum.is_spreading(slot) => {
+                        quorum.spread_answered(env, slot, node, op, None)
                     }
-                    (_, PeerOp::Write(write)) => self.quorum.write_failed(
-                        &mut self.env,
-                        &mut self.replica,
-                        slot,
-                        node,
-                        write.version,
-                        now,
-                    ),
-                    (_, PeerOp::Lease(_)) => {
-                        self.quorum
-                            .lease_failed(&mut self.env, &self.replica, slot, now)
+                    (_, PeerOp::Write(write)) => {
+                        quorum.write_failed(env, replica, slot, node, write.version, now)
                     }
+                    (_, PeerOp::Lease(_)) => quorum.lease_failed(env, replica, slot, now),
                     _ => {
-                        self.quorum
-                            .read_failed(&mut self.env, &mut self.replica, slot, now);
+                        quorum.read_failed(env, replica, slot, now);
                         self.vote_if_disputed(slot);
                     }
                 }
             }
             Call::Repair => {}
-            Call::Hint { .. } => self.repair.hint_done(&mut self.env, node, now),
-            Call::Sync { session } => {
-                self.repair
-                    .sync_failed(&mut self.env, &self.replica, node, session)
-            }
+            Call::Hint { .. } => repair.hint_done(env, node, now),
+            Call::Sync { session } => repair.sync_failed(env, replica, node, session),
         }
     }
 }

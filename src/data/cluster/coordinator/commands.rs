@@ -102,7 +102,10 @@ impl Coordinator {
                 self.quorum
                     .start_write(&mut self.env, &self.replica, &command, place, now)
             }
-            Action::Change(..) => self.start_change(&command, place, now),
+            Action::Change(..) => {
+                self.paxos
+                    .start_change(&mut self.env, &self.replica, &command, place, now)
+            }
         }
     }
 
@@ -112,19 +115,22 @@ impl Coordinator {
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
+        let Self {
+            env,
+            replica,
+            quorum,
+            paxos,
+            ..
+        } = self;
         let partition = command.hash.partition();
         match command.consistency {
-            level if self.replica.answers_alone(&self.env, partition, level) => {
-                Some(found(self.env.local.get(command.hash, command.key, now)))
+            level if replica.answers_alone(env, partition, level) => {
+                Some(found(env.local.get(command.hash, command.key, now)))
             }
-            Consistency::One => {
-                self.quorum
-                    .start_forward(&mut self.env, &self.replica, command, place, now)
-            }
-            Consistency::Linearizable => self.start_change(command, place, now),
+            Consistency::One => quorum.start_forward(env, replica, command, place, now),
+            Consistency::Linearizable => paxos.start_change(env, replica, command, place, now),
             Consistency::Quorum | Consistency::All => {
-                self.quorum
-                    .start_collect(&mut self.env, &self.replica, command, place, now)
+                quorum.start_collect(env, replica, command, place, now)
             }
         }
     }

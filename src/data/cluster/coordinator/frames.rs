@@ -112,11 +112,18 @@ impl Coordinator {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
+        let Self {
+            env,
+            replica,
+            repair,
+            paxos,
+            ..
+        } = self;
         let refusal = match op {
             // These name many partitions, which are checked one by one.
             PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
-            _ if op.key().is_some() => self.replica.refusal(&self.env, hash.partition()),
-            _ => self.replica.refusal(&self.env, op.partition()),
+            _ if op.key().is_some() => replica.refusal(env, hash.partition()),
+            _ => replica.refusal(env, op.partition()),
         };
         if let Some(refusal) = refusal {
             Answer::Refused(refusal).encode(reply);
@@ -124,38 +131,26 @@ impl Coordinator {
         }
         match *op {
             PeerOp::Write(write) => {
-                let configuration = self.env.view.configuration(hash.partition());
-                self.replica
-                    .handle_write(&mut self.env, hash, &write, now)
+                let configuration = env.view.configuration(hash.partition());
+                replica
+                    .handle_write(env, hash, &write, now)
                     .encode_with(configuration, reply);
             }
-            PeerOp::Apply(write) => self
-                .replica
-                .take_in(&mut self.env, hash, &write, now)
+            PeerOp::Apply(write) => replica.take_in(env, hash, &write, now).encode(reply),
+            PeerOp::Offer(write) => repair
+                .take_offered(env, replica, hash, &write, now)
                 .encode(reply),
-            PeerOp::Offer(write) => self
-                .repair
-                .take_offered(&mut self.env, &mut self.replica, hash, &write, now)
-                .encode(reply),
-            PeerOp::Read { key, value } => {
-                self.replica
-                    .handle_read(&mut self.env, hash, key, value, now, reply)
-            }
-            PeerOp::Get { key } => self
-                .replica
-                .handle_get(&mut self.env, hash, key, now, reply),
+            PeerOp::Read { key, value } => replica.handle_read(env, hash, key, value, now, reply),
+            PeerOp::Get { key } => replica.handle_get(env, hash, key, now, reply),
             PeerOp::Behind => {
-                self.replica.handle_notice(&mut self.env);
+                replica.handle_notice(env);
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::Propose(op) => self
-                .replica
-                .handle_proposal(&mut self.env, hash, &op, now)
-                .encode(reply),
+            PeerOp::Propose(op) => replica.handle_proposal(env, hash, &op, now).encode(reply),
             PeerOp::Delta(op) => {
                 match (
                     PeerOp::decode(op.body),
-                    restore_value(&self.env, hash, &op.write, now),
+                    restore_value(env, hash, &op.write, now),
                 ) {
                     (Ok(op), Some(value)) => {
                         self.handle_one(&op.with_value(&value), hash, budget, now, reply)
@@ -163,61 +158,34 @@ impl Coordinator {
                     _ => Answer::Refused(Refusal::NoBase).encode(reply),
                 }
             }
-            PeerOp::Prepare(op) => {
-                self.replica
-                    .handle_prepare(&mut self.env, hash, &op, now, reply)
-            }
-            PeerOp::Lease(op) => self.replica.handle_lease(&mut self.env, &op, now, reply),
+            PeerOp::Prepare(op) => replica.handle_prepare(env, hash, &op, now, reply),
+            PeerOp::Lease(op) => replica.handle_lease(env, &op, now, reply),
             PeerOp::Accept {
                 configuration,
                 made_from,
                 write,
             } => {
-                let answer =
-                    self.replica
-                        .accept(&mut self.env, hash, configuration, made_from, &write, now);
+                let answer = replica.accept(env, hash, configuration, made_from, &write, now);
                 answer.encode(reply);
-                self.paxos.wake(hash);
+                paxos.wake(hash);
             }
             PeerOp::Withdraw { ballot, .. } => {
-                self.replica.take_withdrawal(hash, ballot);
-                let holding = self.replica.holds(hash.partition());
+                replica.take_withdrawal(hash, ballot);
+                let holding = replica.holds(hash.partition());
                 Answer::Stored { holding }.encode(reply);
-                self.paxos.wake(hash);
+                paxos.wake(hash);
             }
             PeerOp::Touch { hashes } => {
-                self.env.handle_touch(hashes);
+                env.handle_touch(hashes);
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::CompareMany { digests } => {
-                handle_compare_many(&self.env, &self.replica, digests, reply)
+            PeerOp::CompareMany { digests } => handle_compare_many(env, replica, digests, reply),
+            PeerOp::Compare { span, digest } => {
+                repair.handle_compare(env, replica, (span, digest), budget, now, reply)
             }
-            PeerOp::Compare { span, digest } => self.repair.handle_compare(
-                &self.env,
-                &self.replica,
-                (span, digest),
-                budget,
-                now,
-                reply,
-            ),
-            PeerOp::Exchange(op) => self.repair.handle_exchange(
-                &mut self.env,
-                &mut self.replica,
-                &op,
-                budget,
-                now,
-                reply,
-            ),
+            PeerOp::Exchange(op) => repair.handle_exchange(env, replica, &op, budget, now, reply),
             PeerOp::Fetch { partition, hashes } => {
-                handle_fetch(
-                    &self.env,
-                    &self.replica,
-                    partition,
-                    hashes,
-                    budget,
-                    now,
-                    reply,
-                );
+                handle_fetch(env, replica, partition, hashes, budget, now, reply);
             }
         }
     }

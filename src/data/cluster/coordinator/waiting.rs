@@ -50,16 +50,18 @@ impl Coordinator {
 
     /// Finds late frames, and hedges the operations that wait for them.
     pub(super) fn hedge(&mut self) {
-        if !self.env.check_latencies() {
+        let Self {
+            env, quorum, paxos, ..
+        } = self;
+        if !env.check_latencies() {
             return;
         }
-        for slot in self.env.operations.slots() {
-            match self.env.operations.runner(slot) {
+        for slot in env.operations.slots() {
+            match env.operations.runner(slot) {
                 Some(Runner::Quorum) => {
-                    self.env.counters.hedges +=
-                        u64::from(self.quorum.hedge_read(&mut self.env, slot))
+                    env.counters.hedges += u64::from(quorum.hedge_read(env, slot))
                 }
-                Some(Runner::Paxos) => self.review_change(slot),
+                Some(Runner::Paxos) => paxos.review_change(env, slot),
                 None => {}
             }
         }
@@ -79,7 +81,10 @@ impl Coordinator {
                     self.quorum
                         .pass_over_laggards(&mut self.env, &self.replica, slot, now)
                 }
-                Some(Runner::Paxos) => self.pass_over_first_owner(slot),
+                Some(Runner::Paxos) => {
+                    self.paxos
+                        .pass_over_first_owner(&self.env, &self.replica, slot)
+                }
                 None => {}
             }
         }
@@ -87,27 +92,25 @@ impl Coordinator {
 
     /// The longest wait for each peer, if it exceeds `least_ms`. Empty if none does.
     fn long_waits(&self, least_ms: u64) -> Vec<u64> {
+        let Self {
+            env, quorum, paxos, ..
+        } = self;
         let mut waits = Vec::new();
-        if self.env.operations.is_empty() {
+        if env.operations.is_empty() {
             return waits;
         }
-        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !self.env.waits_for(node);
+        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !env.waits_for(node);
         // A write has seen other owners answer. A first request has not, and may be late because of
         // this node's own network. That must not leave behind one peer after another.
-        let blames_first = self.env.peers_behind().next().is_none();
-        let first_owners = self.paxos.awaited_first_owners();
+        let blames_first = env.peers_behind().next().is_none();
+        let first_owners = paxos.awaited_first_owners();
         let first_owners = first_owners.filter(|wait| blames_first || is_behind(wait));
         // A stampede makes a grantor late, and must not get a second lease for it.
-        let grantors = self.quorum.awaited_grantors().filter(is_behind);
-        for (node, since) in self
-            .quorum
-            .awaited_owners()
-            .chain(first_owners)
-            .chain(grantors)
-        {
-            let waited_ms = self.env.peers.wait_clock.now().since(since);
+        let grantors = quorum.awaited_grantors().filter(is_behind);
+        for (node, since) in quorum.awaited_owners().chain(first_owners).chain(grantors) {
+            let waited_ms = env.peers.wait_clock.now().since(since);
             if waited_ms > least_ms {
-                waits.resize(self.env.peers.links.len(), 0);
+                waits.resize(env.peers.links.len(), 0);
                 waits[node.index()] = waited_ms.max(waits[node.index()]);
             }
         }
@@ -147,7 +150,7 @@ impl Coordinator {
                 }
                 self.vote_if_disputed(slot);
             }
-            Some(Runner::Paxos) => self.restart_change(slot, waits),
+            Some(Runner::Paxos) => self.paxos.restart_change(slot, waits),
             None => return,
         }
         self.env.counters.roster_retries += 1;

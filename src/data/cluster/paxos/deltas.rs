@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use super::rounds::ChangeWork;
 use crate::clock::UnixMs;
-use crate::cluster::coordinator::Coordinator;
 use crate::cluster::delta;
-use crate::cluster::env::{Call, Lane};
+use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
@@ -26,25 +25,22 @@ pub(super) struct Delta {
     whole: Arc<Vec<u8>>,
 }
 
-impl Coordinator {
+impl ChangeWork {
     /// The short form of a proposal or an Accept, if it is worth having. Call it before this node
     /// stores the write.
     pub(super) fn delta_of(
         &self,
+        env: &Env,
         command: &Command<'_>,
-        work: &ChangeWork,
         op: &PeerOp<'_>,
         now: UnixMs,
     ) -> Option<Delta> {
         let value = op.write()?.value?;
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
-        if value.len() < self.env.config.delta_bytes_min
-            || !is_derived
-            || self.env.view.protocol() < DELTAS
-        {
+        if value.len() < env.config.delta_bytes_min || !is_derived || env.view.protocol() < DELTAS {
             return None;
         }
-        let (base, _) = self.env.value_of(command, work.newest.as_ref()?, now)?;
+        let (base, _) = env.value_of(command, self.newest.as_ref()?, now)?;
         let (mut short, mut whole) = (Vec::new(), Vec::new());
         op.with_value(&delta::between(base, value)?)
             .encode(&mut short);
@@ -52,25 +48,25 @@ impl Coordinator {
         let whole = Arc::new(whole);
         Some(Delta { short, whole })
     }
+}
 
-    /// Like `push`, in the short form if there is one.
-    pub(super) fn push_change(
-        &mut self,
-        node: NodeIx,
-        call: Call,
-        op: &PeerOp<'_>,
-        delta: Option<&Delta>,
-    ) -> bool {
-        let short = delta.and_then(|delta| DeltaOp::of(Frames::only(&delta.short)?).ok());
-        let (Some(delta), Some(short)) = (delta, short) else {
-            return self.env.push(node, Lane::Data, call, op);
-        };
-        let is_pushed = self.env.push(node, Lane::Data, call, &PeerOp::Delta(short));
-        if is_pushed {
-            let outbox = &mut self.env.peers.links[node.index()].data;
-            outbox.keep_whole(Arc::clone(&delta.whole));
-            self.env.counters.deltas += 1;
-        }
-        is_pushed
+/// Like `push`, in the short form if there is one.
+pub(super) fn push_change(
+    env: &mut Env,
+    node: NodeIx,
+    call: Call,
+    op: &PeerOp<'_>,
+    delta: Option<&Delta>,
+) -> bool {
+    let short = delta.and_then(|delta| DeltaOp::of(Frames::only(&delta.short)?).ok());
+    let (Some(delta), Some(short)) = (delta, short) else {
+        return env.push(node, Lane::Data, call, op);
+    };
+    let is_pushed = env.push(node, Lane::Data, call, &PeerOp::Delta(short));
+    if is_pushed {
+        let outbox = &mut env.peers.links[node.index()].data;
+        outbox.keep_whole(Arc::clone(&delta.whole));
+        env.counters.deltas += 1;
     }
+    is_pushed
 }

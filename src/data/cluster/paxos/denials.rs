@@ -11,8 +11,7 @@
 
 use super::rounds::ChangeWork;
 use crate::clock::{UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Best, Call, Lane};
+use crate::cluster::env::{Best, Call, Env, Lane};
 use crate::cluster::message::{Held, PeerOp, WriteOp};
 use crate::mutation::{Mutation, planted};
 use crate::store::{LOCK_MS_MAX, Resident};
@@ -31,45 +30,43 @@ impl ChangeWork {
         let denials = self.denials.iter().filter(|denial| is_meant(denial));
         denials.fold(0, |owners, denial| owners | denial.owner)
     }
-}
 
-impl Coordinator {
     /// Makes the highest denial the newest item, if it wins. A quorum must have answered. Returns
     /// false if that does not decide a dispute.
-    pub(super) fn weigh_denials(&mut self, work: &mut ChangeWork, now: UnixMs) -> bool {
-        let Some(highest) = work.denials.iter().map(|denial| denial.version).max() else {
+    pub(super) fn weigh_denials(&mut self, env: &mut Env, now: UnixMs) -> bool {
+        let Some(highest) = self.denials.iter().map(|denial| denial.version).max() else {
             return true;
         };
-        if let Some(newest) = &work.newest {
+        if let Some(newest) = &self.newest {
             if newest.version > highest {
                 return true;
             }
-            let deniers = work.deniers(|denial| denial.version >= newest.version);
+            let deniers = self.deniers(|denial| denial.version >= newest.version);
             let is_kept = newest.is_kept_value(now) && !planted(Mutation::DenialDropsKept);
-            if is_kept && !work.suffices(deniers) {
-                let stands = work.suffices(work.done & !deniers);
+            if is_kept && !self.suffices(deniers) {
+                let stands = self.suffices(self.done & !deniers);
                 let is_old = newest.version.later(LOCK_MS_MAX) < Version::at(now);
-                if stands || !is_old || work.done != work.targets.all() {
+                if stands || !is_old || self.done != self.targets.all() {
                     return stands;
                 }
             }
         }
-        self.env.operations.collected_bytes -= work.newest_bytes();
+        env.operations.collected_bytes -= self.newest_bytes();
         let denial = Held::of(Resident::denial(highest));
-        work.newest = Some(Best::local(&denial, self.env.view.me()));
-        work.same = work.deniers(|denial| denial.version == highest && denial.sure);
+        self.newest = Some(Best::local(&denial, env.view.me()));
+        self.same = self.deniers(|denial| denial.version == highest && denial.sure);
         true
     }
 
     /// Sends a proven denial to the owners outside the quorum, which may still serve a value.
-    pub(super) fn spread_denial(&mut self, key: &[u8], work: &ChangeWork) {
-        let Some(denial) = work.newest.as_ref().filter(|newest| newest.is_denial()) else {
+    pub(super) fn spread_denial(&self, env: &mut Env, key: &[u8]) {
+        let Some(denial) = self.newest.as_ref().filter(|newest| newest.is_denial()) else {
             return;
         };
         let op = PeerOp::Apply(WriteOp::tombstone(key, denial.resident()));
-        for (_, owner) in work.targets.among(work.targets.all() & !work.same) {
-            if owner != self.env.view.me() {
-                self.env.push(owner, Lane::Data, Call::Repair, &op);
+        for (_, owner) in self.targets.among(self.targets.all() & !self.same) {
+            if owner != env.view.me() {
+                env.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
     }

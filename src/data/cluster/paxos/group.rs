@@ -14,9 +14,12 @@
 
 use std::ops::Deref;
 
+use super::making::{content, make};
+use super::protection::protect;
+use super::queues::Queues;
 use super::rounds::ChangeWork;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
+use crate::cluster::env::Env;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Batch, Command, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -27,10 +30,11 @@ const FOLLOWERS_MAX: usize = 64;
 /// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
 const WORKED_BYTES_MAX: usize = 4 << 20;
 
-/// A change's command, with the batch that may also have those of its followers.
+/// A change's command, with what it takes to find those of its followers.
 pub(super) struct Request<'a> {
     pub(super) command: Command<'a>,
     pub(super) batch: &'a Batch,
+    pub(super) queues: &'a Queues,
 }
 
 impl<'a> Deref for Request<'a> {
@@ -78,57 +82,42 @@ impl Group {
     }
 }
 
-impl Coordinator {
+impl ChangeWork {
     /// Closes the group to changes that are queued from now on.
-    pub(super) fn gather_followers(&self, first: &Request<'_>, work: &mut ChangeWork) {
-        let followers = self.paxos.queues.followers(work.hash);
-        work.group.size = if work.queued { followers } else { 0 }.min(FOLLOWERS_MAX);
+    pub(super) fn gather_followers(&mut self, first: &Request<'_>) {
+        let followers = first.queues.followers(self.hash);
+        self.group.size = if self.queued { followers } else { 0 }.min(FOLLOWERS_MAX);
     }
 
     /// Stamps the versions of the group's changes, and then the ballot.
-    pub(super) fn stamp_ballot(&mut self, work: &mut ChangeWork, now: UnixMs) {
-        let group = &mut work.group;
+    pub(super) fn stamp_ballot(&mut self, env: &mut Env, now: UnixMs) {
+        let group = &mut self.group;
         group.versions.clear();
         if group.size > 0 {
             // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
-            let first = self.env.local.stamp_conditional(now);
+            let first = env.local.stamp_conditional(now);
             let versions = std::iter::successors(Some(first), |it| Some(it.next().conditional()));
             group.versions.extend(versions.take(group.size));
         }
         if let Some(&last) = group.versions.last() {
-            self.env.local.observe(last);
+            env.local.observe(last);
         }
         group.outcomes.clear();
-        work.ballot = self.env.local.stamp_conditional(now);
-    }
-
-    /// The command of a follower, if it can join the group.
-    fn follower<'a>(&'a self, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
-        let slot = self.paxos.queues.follower(first.hash, position)?;
-        let (batch, index) = self.env.operations.place(slot);
-        // The only batch that is taken out is the first change's.
-        let held = self.env.operations.batches[batch].as_ref();
-        let command = held.map_or(first.batch, |held| &held.batch).command(index);
-        let joins = match &command.action {
-            Action::Change(condition, change) => !change.needs_version(*condition),
-            _ => false,
-        };
-        // Keys with the same hash share a queue.
-        (joins && command.key == first.key).then_some(command)
+        self.ballot = env.local.stamp_conditional(now);
     }
 
     /// Runs the followers on the first change's result, and returns the item to write.
     pub(super) fn add_followers<'a>(
         &mut self,
+        env: &mut Env,
         first: &Request<'_>,
-        work: &mut ChangeWork,
         mut made: Made<'a>,
         now: UnixMs,
     ) -> Made<'a> {
-        let old = work.newest.as_ref().map(|newest| newest.version);
-        let Group { versions, size, .. } = &work.group;
+        let old = self.newest.as_ref().map(|newest| newest.version);
+        let Group { versions, size, .. } = &self.group;
         let versions = versions.iter().copied().filter(|&new| Some(new) > old);
-        let mut versions = versions.chain([work.ballot]).peekable();
+        let mut versions = versions.chain([self.ballot]).peekable();
         let (Action::Change(_, change), Some(mut version), 1..) =
             (&first.action, versions.next(), *size)
         else {
@@ -138,10 +127,10 @@ impl Coordinator {
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
         for position in 0..*size {
             let Some(&next) = versions.peek() else { break };
-            made.expires_at = self.env.end_of(first.key, made.expires_at, now);
+            made.expires_at = env.end_of(first.key, made.expires_at, now);
             let present = made.present(version, now);
             worked_bytes += present.map_or(0, |present| present.value.len());
-            let follower = self.follower(first, position);
+            let follower = follower(env, first, position);
             let Some(Action::Change(condition, change)) = follower
                 .filter(|_| worked_bytes <= WORKED_BYTES_MAX && !was_slow)
                 .map(|command| command.action)
@@ -162,15 +151,10 @@ impl Coordinator {
             };
             // A follower that cannot be stored fails alone, in its own turn.
             let kept = present.and_then(as_kept);
-            let content = self.content(first.key, &after, now);
-            let write = self
-                .env
-                .local
-                .own_write(first.hash, first.key, next, content);
-            if self.env.local.shard().accepts(&write).is_err()
-                || self
-                    .protect(first.key, &mut after, kept, work.full, now)
-                    .is_err()
+            let content = content(env, first.key, &after, now);
+            let write = env.local.own_write(first.hash, first.key, next, content);
+            if env.local.shard().accepts(&write).is_err()
+                || protect(env, first.key, &mut after, kept, self.full, now).is_err()
             {
                 break;
             }
@@ -179,39 +163,54 @@ impl Coordinator {
             versions.next();
         }
         for outcome in &mut outcomes {
-            replace_version(outcome, version, work.ballot);
+            replace_version(outcome, version, self.ballot);
         }
-        work.group.outcomes = outcomes;
+        self.group.outcomes = outcomes;
         made
     }
 
     /// Finds the followers that leave the proven item unchanged, as the first change does. Returns
     /// the first change's outcome.
     pub(super) fn add_unchanged_followers(
-        &self,
+        &mut self,
+        env: &Env,
         first: &Request<'_>,
-        work: &mut ChangeWork,
         unchanged: Unchanged,
         now: UnixMs,
     ) -> Outcome<ValueView<'static>> {
-        let newest = work.newest.as_ref();
+        let newest = self.newest.as_ref();
         let present = newest.filter(|newest| newest.is_visible(now));
         let present = present.map(|newest| newest.version);
         let size = match planted(Mutation::AnswerLateFollowers) {
-            true => self.paxos.queues.followers(work.hash) * usize::from(work.queued),
-            false => work.group.size,
+            true => first.queues.followers(self.hash) * usize::from(self.queued),
+            false => self.group.size,
         };
         let mut goes_on = !was_slow(first);
         let followers = (0..size).map_while(|position| {
-            let follower = self.follower(first, position).filter(|_| goes_on)?;
-            let unchanged = self.make(&follower, newest, now)?.err();
+            let follower = follower(env, first, position).filter(|_| goes_on)?;
+            let unchanged = make(env, &follower, newest, now)?.err();
             goes_on = !was_slow(&follower);
             unchanged
         });
         let all = std::iter::once(unchanged).chain(followers);
-        work.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
+        self.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
         unchanged.outcome(present)
     }
+}
+
+/// The command of a follower, if it can join the group.
+fn follower<'a>(env: &'a Env, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
+    let slot = first.queues.follower(first.hash, position)?;
+    let (batch, index) = env.operations.place(slot);
+    // The only batch that is taken out is the first change's.
+    let held = env.operations.batches[batch].as_ref();
+    let command = held.map_or(first.batch, |held| &held.batch).command(index);
+    let joins = match &command.action {
+        Action::Change(condition, change) => !change.needs_version(*condition),
+        _ => false,
+    };
+    // Keys with the same hash share a queue.
+    (joins && command.key == first.key).then_some(command)
 }
 
 fn was_slow(command: &Command<'_>) -> bool {

@@ -2,150 +2,148 @@
 
 use std::borrow::Cow;
 
+use super::protection::protect;
 use crate::clock::UnixMs;
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::Best;
+use crate::cluster::env::{Best, Env};
 use crate::cluster::quorum::writes::attributes_of;
 use crate::cluster::replica::disputes::is_claim;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Outcome};
 use crate::store::{Attributes, Content, Resident, StoredItem, ValueIn, ValueView};
 
-impl Coordinator {
-    /// Changes a key whose only owner is this node.
-    pub(in crate::cluster) fn change_alone(
-        &mut self,
-        command: &Command<'_>,
-        now: UnixMs,
-    ) -> Outcome<ValueView<'static>> {
-        let Command { hash, key, .. } = *command;
-        let Action::Change(condition, change) = &command.action else {
-            return Outcome::Missing;
-        };
-        let mut made = match self.make_here(command, *condition, change, now) {
-            Ok(made) => made,
-            Err(unchanged) => {
-                self.env.local.shard_mut().touch(hash);
-                return unchanged;
-            }
-        };
-        if !made.attributes.is_empty() {
-            let shard = self.env.local.shard();
-            let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
-            let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
-            if self.protect(key, &mut made, kept, full, now).is_err() {
-                return Outcome::NoRoomForLock;
-            }
+/// Changes a key whose only owner is this node.
+pub fn change_alone(
+    env: &mut Env,
+    command: &Command<'_>,
+    now: UnixMs,
+) -> Outcome<ValueView<'static>> {
+    let Command { hash, key, .. } = *command;
+    let Action::Change(condition, change) = &command.action else {
+        return Outcome::Missing;
+    };
+    let mut made = match make_here(env, command, *condition, change, now) {
+        Ok(made) => made,
+        Err(unchanged) => {
+            env.local.shard_mut().touch(hash);
+            return unchanged;
         }
-        let version = self.env.local.stamp_conditional(now);
-        let content = self.content(key, &made, now);
-        let write = self.env.local.own_write(hash, key, version, content);
-        match self.env.local.apply(write, now) {
-            Ok(_) => change.outcome(version, made.number),
-            Err(too_large) => Outcome::TooLarge(too_large),
+    };
+    if !made.attributes.is_empty() {
+        let shard = env.local.shard();
+        let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
+        let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
+        if protect(env, key, &mut made, kept, full, now).is_err() {
+            return Outcome::NoRoomForLock;
         }
     }
-
-    /// What a change would make of the local item, or the outcome if it would leave it unchanged.
-    pub(super) fn make_here<'a>(
-        &self,
-        command: &Command<'_>,
-        condition: Condition,
-        change: &'a Change<ValueIn<'_>>,
-        now: UnixMs,
-    ) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
-        let item = self.env.local.shard().peek(command.hash, command.key, now);
-        let present = item.map(|item| Present {
-            version: item.version,
-            value: item.value.bytes(),
-            attributes: item.attributes,
-            expires_at: item.expires_at,
-        });
-        let resident = || self.env.local.known(command.hash, command.key);
-        let made = match self.is_untouched(command, resident, now) {
-            true => change.make(condition, present, now),
-            false => Err(Unchanged::Unmet),
-        };
-        made.map_err(|unchanged| unchanged.outcome(present.map(|known| known.version)))
+    let version = env.local.stamp_conditional(now);
+    let content = content(env, key, &made, now);
+    let write = env.local.own_write(hash, key, version, content);
+    match env.local.apply(write, now) {
+        Ok(_) => change.outcome(version, made.number),
+        Err(too_large) => Outcome::TooLarge(too_large),
     }
+}
 
-    pub(super) fn content<'a>(&self, key: &[u8], made: &'a Made<'_>, now: UnixMs) -> Content<'a> {
-        match &made.value {
-            Some(value) => {
-                let attributes = Attributes::of(&made.attributes);
-                let value = ValueIn::Bytes(value);
-                let expires_at = self.env.end_of(key, made.expires_at, now);
-                self.env.local.content(value, attributes, expires_at, now)
-            }
-            None => self.env.local.tombstone(now),
+/// What a change would make of the local item, or the outcome if it would leave it unchanged.
+pub(super) fn make_here<'a>(
+    env: &Env,
+    command: &Command<'_>,
+    condition: Condition,
+    change: &'a Change<ValueIn<'_>>,
+    now: UnixMs,
+) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
+    let item = env.local.shard().peek(command.hash, command.key, now);
+    let present = item.map(|item| Present {
+        version: item.version,
+        value: item.value.bytes(),
+        attributes: item.attributes,
+        expires_at: item.expires_at,
+    });
+    let resident = || env.local.known(command.hash, command.key);
+    let made = match is_untouched(env, command, resident, now) {
+        true => change.make(condition, present, now),
+        false => Err(Unchanged::Unmet),
+    };
+    made.map_err(|unchanged| unchanged.outcome(present.map(|known| known.version)))
+}
+
+pub(super) fn content<'a>(env: &Env, key: &[u8], made: &'a Made<'_>, now: UnixMs) -> Content<'a> {
+    match &made.value {
+        Some(value) => {
+            let attributes = Attributes::of(&made.attributes);
+            let value = ValueIn::Bytes(value);
+            let expires_at = env.end_of(key, made.expires_at, now);
+            env.local.content(value, attributes, expires_at, now)
         }
+        None => env.local.tombstone(now),
     }
+}
 
-    /// For a write under a lease: whether the key and the new value's tags are untouched since the
-    /// lease was granted. True for any other command.
-    fn is_untouched(
-        &self,
-        command: &Command<'_>,
-        newest: impl FnOnce() -> Option<Resident>,
-        now: UnixMs,
-    ) -> bool {
-        match &command.action {
-            Action::Change(Condition::Lease(token), change) => {
-                let attributes = match change {
-                    Change::Put { attributes, .. } => attributes_of(attributes),
-                    _ => Attributes::NONE,
-                };
-                let store = &self.env.local;
-                store.is_untouched(*token, command.key, attributes, newest(), now)
-            }
-            _ => true,
+/// For a write under a lease: whether the key and the new value's tags are untouched since the
+/// lease was granted. True for any other command.
+fn is_untouched(
+    env: &Env,
+    command: &Command<'_>,
+    newest: impl FnOnce() -> Option<Resident>,
+    now: UnixMs,
+) -> bool {
+    match &command.action {
+        Action::Change(Condition::Lease(token), change) => {
+            let attributes = match change {
+                Change::Put { attributes, .. } => attributes_of(attributes),
+                _ => Attributes::NONE,
+            };
+            let store = &env.local;
+            store.is_untouched(*token, command.key, attributes, newest(), now)
         }
+        _ => true,
     }
+}
 
-    /// Applies the change to the newest item. `None` for a read, or if a needed value is remote.
-    pub(super) fn make<'a>(
-        &self,
-        command: &'a Command<'_>,
-        newest: Option<&Best>,
-        now: UnixMs,
-    ) -> Option<Result<Made<'a>, Unchanged>> {
-        let Action::Change(condition, change) = &command.action else {
-            return None;
-        };
-        if !self.is_untouched(command, || newest.map(Best::resident), now) {
-            return Some(Err(Unchanged::Unmet));
-        }
-        let newest = newest.filter(|newest| newest.is_visible(now));
-        let (value, attributes) = match newest {
-            Some(newest) if change.needs_value() => self.env.value_of(command, newest, now)?,
-            Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
-            None => (&[][..], Attributes::NONE),
-        };
-        let present = newest.map(|newest| Present {
-            version: newest.version,
-            value,
-            attributes,
-            expires_at: newest.expires_at,
-        });
-        Some(change.make(*condition, present, now))
+/// Applies the change to the newest item. `None` for a read, or if a needed value is remote.
+pub(super) fn make<'a>(
+    env: &Env,
+    command: &'a Command<'_>,
+    newest: Option<&Best>,
+    now: UnixMs,
+) -> Option<Result<Made<'a>, Unchanged>> {
+    let Action::Change(condition, change) = &command.action else {
+        return None;
+    };
+    if !is_untouched(env, command, || newest.map(Best::resident), now) {
+        return Some(Err(Unchanged::Unmet));
     }
+    let newest = newest.filter(|newest| newest.is_visible(now));
+    let (value, attributes) = match newest {
+        Some(newest) if change.needs_value() => env.value_of(command, newest, now)?,
+        Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
+        None => (&[][..], Attributes::NONE),
+    };
+    let present = newest.map(|newest| Present {
+        version: newest.version,
+        value,
+        attributes,
+        expires_at: newest.expires_at,
+    });
+    Some(change.make(*condition, present, now))
+}
 
-    /// A copy of the newest item, to rewrite. `None` if its value is remote.
-    pub(super) fn renewed(
-        &self,
-        command: &Command<'_>,
-        newest: Option<&Best>,
-        now: UnixMs,
-    ) -> Option<Made<'static>> {
-        let Some(newest) = newest.filter(|newest| newest.is_visible(now)) else {
-            return Some(Made::default());
-        };
-        let (value, attributes) = self.env.value_of(command, newest, now)?;
-        Some(Made {
-            value: Some(Cow::Owned(value.to_vec())),
-            attributes: Cow::Owned(attributes.bytes().to_vec()),
-            expires_at: newest.expires_at,
-            number: None,
-        })
-    }
+/// A copy of the newest item, to rewrite. `None` if its value is remote.
+pub(super) fn renewed(
+    env: &Env,
+    command: &Command<'_>,
+    newest: Option<&Best>,
+    now: UnixMs,
+) -> Option<Made<'static>> {
+    let Some(newest) = newest.filter(|newest| newest.is_visible(now)) else {
+        return Some(Made::default());
+    };
+    let (value, attributes) = env.value_of(command, newest, now)?;
+    Some(Made {
+        value: Some(Cow::Owned(value.to_vec())),
+        attributes: Cow::Owned(attributes.bytes().to_vec()),
+        expires_at: newest.expires_at,
+        number: None,
+    })
 }

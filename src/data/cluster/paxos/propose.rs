@@ -14,14 +14,15 @@
 //! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
 //! refuses a delayed copy of the proposal (`replica::proposals`).
 
-use super::deltas::Delta;
+use super::deltas::{Delta, push_change};
 use super::group::Request;
+use super::making::content;
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Lane, Stamp};
+use crate::cluster::env::{Env, Lane, Stamp};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
 use crate::cluster::quorum::spread::Missed;
+use crate::cluster::replica::Replica;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -37,85 +38,86 @@ pub(super) struct Withheld {
     has_value: bool,
 }
 
-impl Coordinator {
+impl ChangeWork {
     /// Whether a change that this node could make alone may try a single round trip.
-    pub(super) fn may_propose(&self, work: &ChangeWork, condition: Condition) -> bool {
-        let partition = work.hash.partition();
-        work.ballot == Version::ZERO
-            && self.env.view.protocol() >= PROPOSALS
-            && matches!(self.env.view.owners(partition).len(), 2 | 3)
-            && self.env.view.owners_also(partition).is_none()
+    pub(super) fn may_propose(&self, env: &Env, replica: &Replica, condition: Condition) -> bool {
+        let partition = self.hash.partition();
+        self.ballot == Version::ZERO
+            && env.view.protocol() >= PROPOSALS
+            && matches!(env.view.owners(partition).len(), 2 | 3)
+            && env.view.owners_also(partition).is_none()
             // A lease also depends on the floors of the other owners.
             && !matches!(condition, Condition::Lease(_))
             // A proposal would overtake the nodes in the first owner's line.
-            && !self.replica.lines().is_contended(work.hash)
+            && !replica.lines().is_contended(self.hash)
     }
 
     /// Proposes `made`, which was computed from the local item.
     pub(super) fn propose(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         request: &Request<'_>,
-        work: &mut ChangeWork,
         made: Made<'_>,
         now: UnixMs,
     ) -> Step {
         let (hash, key) = (request.hash, request.key);
-        self.begin_asking(request, work);
-        self.stamp_ballot(work, now);
-        work.round = Round::Prepare;
-        let me = work.targets.bit(self.env.view.me());
-        self.ask_to_promise(request, work, me, now);
-        if work.held != me {
+        self.begin_asking(env, request);
+        self.stamp_ballot(env, now);
+        self.round = Round::Prepare;
+        let me = self.targets.bit(env.view.me());
+        self.ask_to_promise(env, replica, request, me, now);
+        if self.held != me {
             return Step::Ask(Round::Prepare);
         }
-        let Ok(made) = self.complete(request, work, made, now) else {
+        let Ok(made) = self.complete(env, request, made, now) else {
             return Step::Done(Outcome::NoRoomForLock);
         };
-        let content = self.content(key, &made, now);
-        let write = self.env.local.own_write(hash, key, work.ballot, content);
-        if let Err(too_large) = self.env.local.shard().accepts(&write) {
+        let content = content(env, key, &made, now);
+        let write = env.local.own_write(hash, key, self.ballot, content);
+        if let Err(too_large) = env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
-        let newest = work.newest.as_ref();
+        let newest = self.newest.as_ref();
         // Absence is not proven up to any particular floor, so claim it for all older versions.
-        let absent = work.group.first_version(work.ballot).previous();
+        let absent = self.group.first_version(self.ballot).previous();
         let op = ProposeOp {
-            configuration: work.configuration,
+            configuration: self.configuration,
             base: newest.map_or((absent, Origin::DENIAL), |newest| newest.stamp()),
             has_value: newest.is_some_and(|newest| newest.is_visible(now)),
             write: WriteOp::of(&write),
         };
-        (work.number, work.expires_at) = (made.number, op.write.expires_at);
-        self.ask(request, work, Round::Accept, now);
-        (work.unasked, work.missed) = (me, Missed::default());
-        let delta = self.delta_of(request, work, &PeerOp::Propose(op), now);
+        (self.number, self.expires_at) = (made.number, op.write.expires_at);
+        self.ask(env, replica, request, Round::Accept, now);
+        (self.unasked, self.missed) = (me, Missed::default());
+        let delta = self.delta_of(env, request, &PeerOp::Propose(op), now);
         if planted(Mutation::AcceptOwnProposal) {
-            self.accept_own_proposal(work, &op, now);
+            self.accept_own_proposal(env, replica, &op, now);
         }
-        self.send_proposal(work, &op, delta.as_ref());
-        self.step_of_change(request, work, now)
+        self.send_proposal(env, &op, delta.as_ref());
+        self.step_of_change(env, replica, request, now)
     }
 
-    fn send_proposal(&mut self, work: &mut ChangeWork, op: &ProposeOp<'_>, delta: Option<&Delta>) {
-        let targets = work.targets;
-        let peers = targets.all() & !targets.bit(self.env.view.me());
+    fn send_proposal(&mut self, env: &mut Env, op: &ProposeOp<'_>, delta: Option<&Delta>) {
+        let targets = self.targets;
+        let peers = targets.all() & !targets.bit(env.view.me());
         // If the others refused, nothing could be done until a slow owner had answered too.
-        let in_reach = peers & self.env.in_reach(&targets);
+        let in_reach = peers & env.in_reach(&targets);
         let any = |owners: u32| (owners != 0).then_some(owners);
-        let whom = any(targets.filter(in_reach, |owner| !self.env.is_slow(owner)))
-            .or_else(|| any(targets.filter(in_reach, |owner| !self.env.is_stalled(owner))))
-            .or_else(|| any(targets.filter(in_reach, |owner| self.env.waits_for(owner))))
+        let whom = any(targets.filter(in_reach, |owner| !env.is_slow(owner)))
+            .or_else(|| any(targets.filter(in_reach, |owner| !env.is_stalled(owner))))
+            .or_else(|| any(targets.filter(in_reach, |owner| env.waits_for(owner))))
             .unwrap_or(peers);
         let proposal = PeerOp::Propose(*op);
-        let call = self.env.operations.call(work.slot);
+        let call = env.operations.call(self.slot);
         for (bit, owner) in targets.among(whom) {
-            if self.push_change(owner, call, &proposal, delta) {
-                work.open |= bit;
+            if push_change(env, owner, call, &proposal, delta) {
+                self.open |= bit;
             }
         }
-        if work.open != peers {
-            work.missed.note(peers & !work.open, &op.write);
-            work.withheld = Some(Withheld {
+        if self.open != peers {
+            self.missed.note(peers & !self.open, &op.write);
+            self.withheld = Some(Withheld {
                 owners: peers & !whom,
                 base: op.base,
                 has_value: op.has_value,
@@ -124,54 +126,55 @@ impl Coordinator {
     }
 
     /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
-    pub(super) fn hedge_proposal(&mut self, work: &mut ChangeWork) {
-        let Some(withheld) = work.withheld.filter(|_| !work.refused && work.done == 0) else {
+    pub(super) fn hedge_proposal(&mut self, env: &mut Env) {
+        let Some(withheld) = self.withheld.filter(|_| !self.refused && self.done == 0) else {
             return;
         };
-        let targets = work.targets;
-        let running = |whom| targets.filter(whom, |owner| !self.env.is_stalled(owner));
+        let targets = self.targets;
+        let running = |whom| targets.filter(whom, |owner| !env.is_stalled(owner));
         let whom = running(withheld.owners);
-        let Some(write) = work.missed.write().filter(|_| running(work.open) == 0) else {
+        let Some(write) = self.missed.write().filter(|_| running(self.open) == 0) else {
             return;
         };
         let op = PeerOp::Propose(ProposeOp {
-            configuration: work.configuration,
+            configuration: self.configuration,
             base: withheld.base,
             has_value: withheld.has_value,
             write,
         });
-        let call = self.env.operations.call(work.slot);
+        let call = env.operations.call(self.slot);
         let mut sent = 0;
         for (bit, owner) in targets.among(whom) {
-            if self.env.push(owner, Lane::Data, call, &op) {
+            if env.push(owner, Lane::Data, call, &op) {
                 sent |= bit;
             }
         }
         if sent != 0 {
-            self.env.counters.hedges += 1;
-            (work.open, work.withheld) = (work.open | sent, None);
-            work.missed.owners &= !sent;
+            env.counters.hedges += 1;
+            (self.open, self.withheld) = (self.open | sent, None);
+            self.missed.owners &= !sent;
         }
     }
 
     /// Stores a proposal here once another owner has it.
     pub(super) fn accept_own_proposal(
         &mut self,
-        work: &mut ChangeWork,
+        env: &mut Env,
+        replica: &mut Replica,
         op: &ProposeOp<'_>,
         now: UnixMs,
     ) {
-        let me = std::mem::take(&mut work.unasked);
+        let me = std::mem::take(&mut self.unasked);
         if me != 0 {
-            let answer = self.replica.accept(
-                &mut self.env,
-                work.hash,
+            let answer = replica.accept(
+                env,
+                self.hash,
                 op.configuration,
                 Some(op.base),
                 &op.write,
                 now,
             );
-            self.note_accepted(work, me, &op.write, &answer, now);
+            self.note_accepted(env, me, &op.write, &answer, now);
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use super::denials::Denial;
 use super::group::{Group, Request};
+use super::making::make_here;
 use super::propose::Withheld;
 use super::unconfirmed::Unconfirmed;
 use crate::clock::{SteadyMs, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::{Best, Call, Lane, PeerAnswer, Targets};
+use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::quorum::spread::Missed;
+use crate::cluster::replica::Replica;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
@@ -172,277 +173,293 @@ impl ChangeWork {
         self.values = true;
         self.again()
     }
-}
 
-impl Coordinator {
     /// Runs rounds until the change has to wait, pause or end. Never returns [`Step::Ask`].
     pub(super) fn run_rounds(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         command: &Request<'_>,
-        work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
         loop {
-            let step = self.step_of_change(command, work, now);
+            let step = self.step_of_change(env, replica, command, now);
             if matches!(step, Step::Wait) {
                 return step;
             }
             // The round is over. An unused promise would make other nodes wait for its timeout.
-            self.withdraw(command, work);
+            self.withdraw(env, replica, command);
             // A change that will ask for a promise again keeps its place in the line.
             if !matches!(step, Step::Pause | Step::Ask(Round::Start | Round::Prepare)) {
-                self.leave_line(command, work);
+                self.leave_line(env, replica, command);
             }
             let Step::Ask(round) = step else {
                 return step;
             };
             let begins = matches!(round, Round::Look | Round::Prepare);
             // A possibly applied change gets twice the time, to learn its fate.
-            let more_ms = u64::from(work.unconfirmed.is_some()) * self.env.config.patience_ms;
-            if begins && self.env.steady.now() >= work.patience.later(more_ms) {
-                return Step::Done(work.targets.shortage(Consistency::Quorum, 0, 0));
+            let more_ms = u64::from(self.unconfirmed.is_some()) * env.config.patience_ms;
+            if begins && env.steady.now() >= self.patience.later(more_ms) {
+                return Step::Done(self.targets.shortage(Consistency::Quorum, 0, 0));
             }
-            self.ask(command, work, round, now);
+            self.ask(env, replica, command, round, now);
         }
     }
 
     pub(super) fn step_of_change(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         command: &Request<'_>,
-        work: &mut ChangeWork,
         now: UnixMs,
     ) -> Step {
-        debug_assert!(work.open & work.done == 0, "an owner answers a round once");
-        match work.round {
+        debug_assert!(self.open & self.done == 0, "an owner answers a round once");
+        match self.round {
             // The wakeup may have been meant for the slot's previous change.
-            Round::Start if work.queued && !self.paxos.queues.is_first(work.hash, work.slot) => {
+            Round::Start if self.queued && !command.queues.is_first(self.hash, self.slot) => {
                 Step::Wait
             }
             Round::Start => {
                 // A restart may have interrupted a Prepare round.
-                self.withdraw(command, work);
-                self.first_step(command, work, now)
+                self.withdraw(env, replica, command);
+                self.first_step(env, replica, command, now)
             }
             Round::Look => {
-                let is_told = work.suffices(work.done);
-                if is_told && !self.weigh_denials(work, now) {
-                    return work.await_verdict();
+                let is_told = self.suffices(self.done);
+                if is_told && !self.weigh_denials(env, now) {
+                    return self.await_verdict();
                 }
-                let proofs = self.proofs(work, now);
-                if work.suffices(proofs) || is_told && planted(Mutation::AnswerUnproven) {
-                    self.spread_denial(command.key, work);
-                    return self.answer_by_newest(command, work, now);
+                let proofs = self.proofs(env, now);
+                if self.suffices(proofs) || is_told && planted(Mutation::AnswerUnproven) {
+                    self.spread_denial(env, command.key);
+                    return self.answer_by_newest(env, command, now);
                 }
                 // This node's own promise may be what keeps the item from being proven.
-                if is_told && work.unconfirmed.is_some() && self.may_write(command, work, now) {
+                if is_told && self.unconfirmed.is_some() && self.may_write(env, command, now) {
                     return Step::Ask(Round::Prepare);
                 }
                 // Floors often differ, so waiting for an owner with the same one seldom helps.
-                let is_denied = work.newest.as_ref().is_some_and(Best::is_denial);
-                let slow = self.env.slow_among(&work.targets, work.open);
-                match work.open {
-                    _ if work.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
+                let is_denied = self.newest.as_ref().is_some_and(Best::is_denial);
+                let slow = env.slow_among(&self.targets, self.open);
+                match self.open {
+                    _ if self.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
                     _ if is_told => Step::Ask(Round::Confirm),
-                    0 => work.again(),
+                    0 => self.again(),
                     _ => Step::Wait,
                 }
             }
             Round::Confirm => {
-                let proofs = self.proofs(work, now);
-                match self.is_worth_waiting(work, proofs) {
-                    _ if work.suffices(proofs) => self.answer_by_newest(command, work, now),
+                let proofs = self.proofs(env, now);
+                match self.is_worth_waiting(env, proofs) {
+                    _ if self.suffices(proofs) => self.answer_by_newest(env, command, now),
                     true => Step::Wait,
-                    false if self.is_abandoned(work) => {
-                        work.renews = true;
+                    false if self.is_abandoned(env) => {
+                        self.renews = true;
                         Step::Ask(Round::Prepare)
                     }
-                    false => work.again(),
+                    false => self.again(),
                 }
             }
-            Round::Prepare => self.after_promises(command, work, now),
+            Round::Prepare => self.after_promises(env, replica, command, now),
             Round::Accept => {
-                if work.suffices(work.done) {
+                if self.suffices(self.done) {
                     // A quorum has it. That also supersedes any earlier write of this change.
-                    (work.promised, work.unconfirmed) = (0, None);
-                    if !work.renews {
-                        return committed(command, work);
+                    (self.promised, self.unconfirmed) = (0, None);
+                    if !self.renews {
+                        return committed(command, self);
                     }
-                    if work.settles.is_some() {
-                        return Step::Done(Outcome::Stored(work.ballot));
+                    if self.settles.is_some() {
+                        return Step::Done(Outcome::Stored(self.ballot));
                     }
-                    if let Some(newest) = &mut work.newest {
-                        (newest.version, newest.origin) = (work.ballot, self.env.local.origin());
+                    if let Some(newest) = &mut self.newest {
+                        (newest.version, newest.origin) = (self.ballot, env.local.origin());
                     }
-                    return self.answer_by_newest(command, work, now);
+                    return self.answer_by_newest(env, command, now);
                 }
-                self.hedge_proposal(work);
-                let nobody_has_it = work.done | work.lost == 0;
+                self.hedge_proposal(env);
+                let nobody_has_it = self.done | self.lost == 0;
                 // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
-                if work.open != 0 && nobody_has_it || work.may_suffice(work.done) {
+                if self.open != 0 && nobody_has_it || self.may_suffice(self.done) {
                     return Step::Wait;
                 }
                 // An owner may have the write, so its ballot must go on binding the others.
                 if !nobody_has_it && !planted(Mutation::WithdrawLostProposal) {
-                    work.promised = 0;
+                    self.promised = 0;
                 }
                 // It may yet take effect. Made again blindly, it could take effect twice.
-                if !nobody_has_it && !work.renews && !planted(Mutation::RepeatUnknown) {
-                    work.note_unconfirmed();
+                if !nobody_has_it && !self.renews && !planted(Mutation::RepeatUnknown) {
+                    self.note_unconfirmed();
                 }
-                work.again()
+                self.again()
             }
         }
     }
 
-    fn first_step(&mut self, command: &Request<'_>, work: &mut ChangeWork, now: UnixMs) -> Step {
+    fn first_step(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        command: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
         let hash = command.hash;
         let Action::Change(condition, change) = &command.action else {
-            return Step::Ask(if work.settles.is_some() {
+            return Step::Ask(if self.settles.is_some() {
                 Round::Prepare
             } else {
                 Round::Look
             });
         };
-        let is_owner = self.env.view.owns(hash.partition()) && self.replica.holds(hash.partition());
-        if work.unconfirmed.is_some() {
+        let is_owner = env.view.owns(hash.partition()) && replica.holds(hash.partition());
+        if self.unconfirmed.is_some() {
             // Its fate must be known before anything else is written.
             return Step::Ask(Round::Look);
         }
-        match is_owner.then(|| self.make_here(command, *condition, change, now)) {
+        match is_owner.then(|| make_here(env, command, *condition, change, now)) {
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Round::Look),
-            Some(Ok(made)) if self.may_propose(work, *condition) => {
-                self.propose(command, work, made, now)
+            Some(Ok(made)) if self.may_propose(env, replica, *condition) => {
+                self.propose(env, replica, command, made, now)
             }
             _ => Step::Ask(Round::Prepare),
         }
     }
 
     /// Whether the change that blocks proving the newest item was likely abandoned between rounds.
-    fn is_abandoned(&self, work: &ChangeWork) -> bool {
-        let left_ms = work.patience.since(self.env.steady.now());
-        work.unconfirmed.is_none() && left_ms < self.env.config.patience_ms * 3 / 4
+    fn is_abandoned(&self, env: &Env) -> bool {
+        let left_ms = self.patience.since(env.steady.now());
+        self.unconfirmed.is_none() && left_ms < env.config.patience_ms * 3 / 4
     }
 
     /// Whether to wait for `owners` to become a quorum. After a refusal, another try is quicker than
     /// a slow owner.
-    pub(super) fn is_worth_waiting(&self, work: &ChangeWork, owners: u32) -> bool {
-        let slow = match work.refused {
-            true => self.env.slow_among(&work.targets, work.open),
+    pub(super) fn is_worth_waiting(&self, env: &Env, owners: u32) -> bool {
+        let slow = match self.refused {
+            true => env.slow_among(&self.targets, self.open),
             false => 0,
         };
-        work.may_suffice_without(owners, slow)
+        self.may_suffice_without(owners, slow)
     }
 
     /// Begins a round.
     pub(super) fn ask(
         &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
         command: &Request<'_>,
-        work: &mut ChangeWork,
         round: Round,
         now: UnixMs,
     ) {
         // Ignore late responses to the previous round.
-        self.env.operations.renew_call(work.slot);
-        work.round = round;
-        (work.open, work.done, work.lost) = (0, 0, 0);
-        (work.heard, work.refused, work.withheld) = (false, false, None);
+        env.operations.renew_call(self.slot);
+        self.round = round;
+        (self.open, self.done, self.lost) = (0, 0, 0);
+        (self.heard, self.refused, self.withheld) = (false, false, None);
         if matches!(round, Round::Start | Round::Accept) {
             return;
         }
         if round == Round::Confirm {
-            return self.confirm(command, work, now);
+            return self.confirm(env, replica, command, now);
         }
-        self.begin_asking(command, work);
-        let mut first = work.unasked;
+        self.begin_asking(env, command);
+        let mut first = self.unasked;
         if round == Round::Prepare {
-            self.stamp_ballot(work, now);
+            self.stamp_ballot(env, now);
             // Ask only the first owner for now: it admits competing nodes in order.
-            first = self.first_owner(&work.targets);
-            work.line = work.targets.among(first).next().map(|(_, owner)| owner);
+            first = first_owner(env, replica, &self.targets);
+            self.line = self.targets.among(first).next().map(|(_, owner)| owner);
         }
-        self.ask_to_promise(command, work, first, now);
+        self.ask_to_promise(env, replica, command, first, now);
     }
 
     /// Forgets what the owners have reported.
-    pub(super) fn begin_asking(&mut self, command: &Request<'_>, work: &mut ChangeWork) {
-        let partition = work.hash.partition();
-        work.targets = Targets::of(&self.env.view, partition);
-        work.configuration = self.env.view.configuration(partition);
-        (work.held, work.same, work.absent) = (0, 0, 0);
-        self.env.operations.collected_bytes -= work.newest_bytes();
-        (work.newest, work.full) = (None, Tiers::NONE);
-        work.denials.clear();
-        work.unasked = work.targets.all();
-        work.since = self.env.peers.wait_clock.now();
-        self.gather_followers(command, work);
+    pub(super) fn begin_asking(&mut self, env: &mut Env, command: &Request<'_>) {
+        let partition = self.hash.partition();
+        self.targets = Targets::of(&env.view, partition);
+        self.configuration = env.view.configuration(partition);
+        (self.held, self.same, self.absent) = (0, 0, 0);
+        env.operations.collected_bytes -= self.newest_bytes();
+        (self.newest, self.full) = (None, Tiers::NONE);
+        self.denials.clear();
+        self.unasked = self.targets.all();
+        self.since = env.peers.wait_clock.now();
+        self.gather_followers(command);
     }
 
     /// Tells the owners that may have promised the ballot that nothing will be written under it.
-    fn withdraw(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
-        let promised = std::mem::take(&mut work.promised);
-        for (_, owner) in work.targets.among(promised) {
-            self.send_withdrawal(command, owner, work.ballot);
+    fn withdraw(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
+        let promised = std::mem::take(&mut self.promised);
+        for (_, owner) in self.targets.among(promised) {
+            send_withdrawal(env, replica, command, owner, self.ballot);
         }
     }
 
     /// Gives up this node's place in the first owner's line, so that nobody waits for it.
-    fn leave_line(&mut self, command: &Command<'_>, work: &mut ChangeWork) {
-        if let Some(owner) = work.line.take() {
-            self.send_withdrawal(command, owner, Version::ZERO);
+    fn leave_line(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
+        if let Some(owner) = self.line.take() {
+            send_withdrawal(env, replica, command, owner, Version::ZERO);
         }
-    }
-
-    fn send_withdrawal(&mut self, command: &Command<'_>, owner: NodeIx, ballot: Version) {
-        let (key, ballot) = (command.key, (ballot, self.env.local.origin()));
-        if owner == self.env.view.me() {
-            self.replica.take_withdrawal(command.hash, ballot);
-        } else {
-            self.env.push(
-                owner,
-                Lane::Data,
-                Call::Repair,
-                &PeerOp::Withdraw { key, ballot },
-            );
-        }
-    }
-
-    /// The bit of the owner that admits one conditional write at a time.
-    pub(super) fn first_owner(&self, targets: &Targets) -> u32 {
-        let in_reach = self.env.in_reach(targets);
-        let mut owners = targets.among(in_reach);
-        let first = owners.find(|&(_, owner)| self.replica.may_lead(&self.env, owner));
-        first.map_or(in_reach & in_reach.wrapping_neg(), |(bit, _)| bit)
     }
 
     /// Records an owner's response.
     pub(super) fn note_response(
         &mut self,
-        work: &mut ChangeWork,
+        env: &mut Env,
+        replica: &mut Replica,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
-        let bit = work.targets.bit(node);
-        work.open &= !bit;
-        work.heard = true;
+        let bit = self.targets.bit(node);
+        self.open &= !bit;
+        self.heard = true;
         match (op.write(), answer) {
             // Under other rosters its quorums may not overlap with ours, so it counts for nothing.
             (write, Answer::Stored { .. } | Answer::Promised { .. }) if !peer.agrees => {
-                work.lose(bit, write)
+                self.lose(bit, write)
             }
-            (Some(write), _) => self.note_accepted(work, bit, write, answer, now),
-            (None, _) => self.note_promised(work, node, answer, now),
+            (Some(write), _) => self.note_accepted(env, bit, write, answer, now),
+            (None, _) => self.note_promised(env, replica, node, answer, now),
         }
         match op {
             // Stored here first, a proposal that all others refuse could still take effect.
-            PeerOp::Propose(op) if work.done != 0 => self.accept_own_proposal(work, op, now),
+            PeerOp::Propose(op) if self.done != 0 => {
+                self.accept_own_proposal(env, replica, op, now)
+            }
             // Another node wants the key too, so the next changes go through the line.
-            PeerOp::Propose(_) => self.replica.lines_mut().note_refusal(work.hash, None, now),
+            PeerOp::Propose(_) => replica.lines_mut().note_refusal(self.hash, None, now),
             _ => {}
         }
     }
+}
+
+fn send_withdrawal(
+    env: &mut Env,
+    replica: &mut Replica,
+    command: &Command<'_>,
+    owner: NodeIx,
+    ballot: Version,
+) {
+    let (key, ballot) = (command.key, (ballot, env.local.origin()));
+    if owner == env.view.me() {
+        replica.take_withdrawal(command.hash, ballot);
+    } else {
+        env.push(
+            owner,
+            Lane::Data,
+            Call::Repair,
+            &PeerOp::Withdraw { key, ballot },
+        );
+    }
+}
+
+/// The bit of the owner that admits one conditional write at a time.
+pub(super) fn first_owner(env: &Env, replica: &Replica, targets: &Targets) -> u32 {
+    let in_reach = env.in_reach(targets);
+    let mut owners = targets.among(in_reach);
+    let first = owners.find(|&(_, owner)| replica.may_lead(env, owner));
+    first.map_or(in_reach & in_reach.wrapping_neg(), |(bit, _)| bit)
 }
 
 pub(super) fn committed(command: &Command<'_>, work: &ChangeWork) -> Step {

@@ -15,8 +15,7 @@
 
 use super::rounds::{ChangeWork, Round, Step, committed};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::coordinator::Coordinator;
-use crate::cluster::env::Best;
+use crate::cluster::env::{Best, Env};
 use crate::commands::{Command, Outcome};
 use crate::mutation::{Mutation, planted};
 
@@ -51,55 +50,50 @@ impl ChangeWork {
             members: self.group.members().max(before.map_or(0, |it| it.members)),
         });
     }
-}
 
-impl Coordinator {
     /// Decides the next step once the newest item is proven.
     pub(super) fn learn_fate(
-        &self,
+        &mut self,
+        env: &Env,
         command: &Command<'_>,
-        work: &mut ChangeWork,
         unconfirmed: Unconfirmed,
         now: UnixMs,
     ) -> Step {
-        let own = |ballot| (ballot, self.env.local.origin());
-        let newest = work.newest.as_ref();
+        let own = |ballot| (ballot, env.local.origin());
+        let newest = self.newest.as_ref();
         let stamp = newest.map(Best::stamp);
         let made_from = newest.and_then(|newest| newest.made_from);
-        let has_outcome = work.ballot == unconfirmed.last || planted(Mutation::RenewalIsChange);
-        if has_outcome && [stamp, made_from].contains(&Some(own(work.ballot))) {
+        let has_outcome = self.ballot == unconfirmed.last || planted(Mutation::RenewalIsChange);
+        if has_outcome && [stamp, made_from].contains(&Some(own(self.ballot))) {
             // The answers that are still to come are about another round.
-            (work.missed.owners, work.open) = (work.targets.all() & !work.same, 0);
-            return committed(command, work);
+            (self.missed.owners, self.open) = (self.targets.all() & !self.same, 0);
+            return committed(command, self);
         }
         // The owners that promised the newest item had not seen ours, and now refuse it.
         let is_superseded = made_from.is_some_and(|it| it < own(unconfirmed.first))
             && stamp > Some(own(unconfirmed.last));
         if is_superseded && !unconfirmed.has_expired(now) {
-            work.unconfirmed = None;
+            self.unconfirmed = None;
             return Step::Ask(Round::Start);
         }
-        match self.may_write(command, work, now) {
+        match self.may_write(env, command, now) {
             true => Step::Ask(Round::Prepare),
             false => Step::Done(Outcome::Unknown),
         }
     }
 
     /// Whether the newest item that a quorum reports shows that no unconfirmed write has had an effect.
-    pub(super) fn may_write(&self, command: &Command<'_>, work: &ChangeWork, now: UnixMs) -> bool {
-        let Some(unconfirmed) = work.unconfirmed else {
+    pub(super) fn may_write(&self, env: &Env, command: &Command<'_>, now: UnixMs) -> bool {
+        let Some(unconfirmed) = self.unconfirmed else {
             return true;
         };
-        let first = (unconfirmed.first, self.env.local.origin());
-        let is_older = work.newest.as_ref().is_none_or(|it| it.stamp() < first)
-            || work.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
-        let cleared = (
-            self.env.local.shard().kept_from(command.key),
-            Origin(u32::MAX),
-        );
+        let first = (unconfirmed.first, env.local.origin());
+        let is_older = self.newest.as_ref().is_none_or(|it| it.stamp() < first)
+            || self.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
+        let cleared = (env.local.shard().kept_from(command.key), Origin(u32::MAX));
         // Without floors, an evicted item leaves no trace either.
         is_older
-            && self.env.view.has_floors()
+            && env.view.has_floors()
             && !unconfirmed.has_expired(now)
             && (cleared < first || planted(Mutation::RepeatCleared))
     }
