@@ -94,8 +94,8 @@ impl Paxos {
     pub fn note_failure(&mut self, slot: usize, node: NodeIx, op: &PeerOp<'_>) {
         if let Some(work) = &mut self.changes[slot] {
             let bit = work.targets.bit(node);
-            work.open &= !bit;
-            work.heard = true;
+            work.votes.open &= !bit;
+            work.votes.heard = true;
             work.lose(bit, op.write());
         }
     }
@@ -275,7 +275,7 @@ impl Paxos {
             }
             Step::Found => {
                 env.operations.collected_bytes -= work.newest_bytes();
-                let newest = work.newest.take();
+                let newest = work.seen.newest.take();
                 self.drop_change(env, slot);
                 match newest {
                     Some(newest) => quorum.finish_with_best(env, replica, slot, &newest, now),
@@ -306,7 +306,7 @@ impl Paxos {
             let committed = Committed {
                 targets: work.targets,
                 version: work.ballot,
-                open: work.open,
+                open: work.votes.open,
                 missed: std::mem::take(&mut work.missed),
                 followers,
             };
@@ -374,7 +374,7 @@ impl Paxos {
     /// Takes another look at a change that waits for an owner which has turned slow.
     pub fn review_change(&mut self, env: &Env, slot: usize) {
         if let Some(work) = &self.changes[slot]
-            && env.slow_among(&work.targets, work.open) != 0
+            && env.slow_among(&work.targets, work.votes.open) != 0
             && work.round != Round::Start
         {
             self.queues.ready.push(slot);
@@ -385,7 +385,7 @@ impl Paxos {
     pub fn pass_over_first_owner(&mut self, env: &Env, replica: &Replica, slot: usize) {
         if let Some(work) = &self.changes[slot]
             && work.awaited_first_owner().is_some()
-            && first_owner(env, replica, &work.targets) != work.open
+            && first_owner(env, replica, &work.targets) != work.votes.open
         {
             self.restart_change(slot, false);
         }

@@ -7,7 +7,6 @@ use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::env::{Best, Env, Stamp};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
-use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
 use crate::commands::change::Made;
 use crate::commands::{Command, Outcome};
@@ -23,7 +22,7 @@ impl ChangeWork {
         made: &Made<'_>,
         now: UnixMs,
     ) -> Step {
-        debug_assert!(self.suffices(self.done), "a quorum has promised");
+        debug_assert!(self.suffices(self.votes.done), "a quorum has promised");
         debug_assert!(self.ballot.is_conditional());
         let (hash, key) = (command.hash, command.key);
         let content = content(env, key, made, now);
@@ -32,14 +31,12 @@ impl ChangeWork {
             return Step::Done(Outcome::TooLarge(too_large));
         }
         let write = WriteOp::of(&write);
-        (self.number, self.expires_at) = (made.number, write.expires_at);
-        self.ask(env, replica, command, Round::Accept, now);
-        self.missed = Missed::default();
+        self.begin_accepting(env, made, &write);
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (env.local.shard().kept_from(key), Origin(u32::MAX));
-        let made_from = self.newest.as_ref().map_or(cleared, Best::stamp);
+        let made_from = self.seen.newest.as_ref().map_or(cleared, Best::stamp);
         self.send_accept(env, replica, command, Some(made_from), &write, now);
-        match self.open {
+        match self.votes.open {
             // No response is coming, for example because this node promised a newer ballot.
             0 => self.step_of_change(env, replica, command, now),
             _ => Step::Wait,
@@ -54,12 +51,12 @@ impl ChangeWork {
         command: &Command<'_>,
         now: UnixMs,
     ) {
-        let Some(newest) = &self.newest else {
+        let Some(newest) = &self.seen.newest else {
             return;
         };
         let Some(copy) = renewed(env, command, Some(newest), now) else {
             // Look again, this time requesting the value.
-            (self.values, self.heard) = (true, true);
+            (self.values, self.votes.heard) = (true, true);
             return;
         };
         let write = WriteOp {
@@ -98,13 +95,13 @@ impl ChangeWork {
         let targets = self.targets;
         let (whom, delta) = match made_from {
             Some(_) => (targets.all(), self.delta_of(env, command, &op, now)),
-            None => (targets.all() & !self.same, None),
+            None => (targets.all() & !self.seen.same, None),
         };
         let me = targets.bit(env.view.me()) & whom;
         if me != 0 {
             let answer = replica.accept(env, self.hash, configuration, made_from, write, now);
             self.note_accepted(env, me, write, &answer, now);
-            if made_from.is_some() && self.done == 0 {
+            if made_from.is_some() && self.votes.done == 0 {
                 // This node has since promised a newer ballot, so skip the other owners.
                 return;
             }
@@ -112,7 +109,7 @@ impl ChangeWork {
         self.promised = 0;
         for (bit, owner) in targets.among(whom & !me) {
             if push_change(env, owner, call, &op, delta.as_ref()) {
-                self.open |= bit;
+                self.votes.open |= bit;
             } else if made_from.is_some() {
                 self.missed.note(bit, write);
             }
@@ -128,16 +125,16 @@ impl ChangeWork {
         now: UnixMs,
     ) {
         if !matches!(answer, Answer::Stored { .. }) {
-            self.refused = true;
-            if self.round == Round::Accept {
+            self.votes.refused = true;
+            if self.is_accepting() {
                 self.missed.note(bit, write);
             }
         }
         match *answer {
             Answer::Stored { holding } => {
-                self.done |= bit;
-                self.held |= if holding { bit } else { 0 };
-                self.same |= if self.round == Round::Confirm { bit } else { 0 };
+                self.votes.done |= bit;
+                self.seen.held |= if holding { bit } else { 0 };
+                self.seen.same |= if self.round == Round::Confirm { bit } else { 0 };
             }
             // A newer item confirms nothing. We may be writing back the first stamp of a plain
             // write that began after that item was acknowledged and has not taken effect yet.

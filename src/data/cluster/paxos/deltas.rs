@@ -40,7 +40,7 @@ impl ChangeWork {
         if value.len() < env.config.delta_bytes_min || !is_derived || env.view.protocol() < DELTAS {
             return None;
         }
-        let (base, _) = env.value_of(command, self.newest.as_ref()?, now)?;
+        let (base, _) = env.value_of(command, self.seen.newest.as_ref()?, now)?;
         let (mut short, mut whole) = (Vec::new(), Vec::new());
         op.with_value(&delta::between(base, value)?)
             .encode(&mut short);

@@ -27,44 +27,49 @@ pub(super) struct Denial {
 
 impl ChangeWork {
     fn deniers(&self, is_meant: impl Fn(&Denial) -> bool) -> u32 {
-        let denials = self.denials.iter().filter(|denial| is_meant(denial));
+        let denials = self.seen.denials.iter().filter(|denial| is_meant(denial));
         denials.fold(0, |owners, denial| owners | denial.owner)
     }
 
     /// Makes the highest denial the newest item, if it wins. A quorum must have answered. Returns
     /// false if that does not decide a dispute.
     pub(super) fn weigh_denials(&mut self, env: &mut Env, now: UnixMs) -> bool {
-        let Some(highest) = self.denials.iter().map(|denial| denial.version).max() else {
+        let Some(highest) = self.seen.denials.iter().map(|denial| denial.version).max() else {
             return true;
         };
-        if let Some(newest) = &self.newest {
+        if let Some(newest) = &self.seen.newest {
             if newest.version > highest {
                 return true;
             }
             let deniers = self.deniers(|denial| denial.version >= newest.version);
             let is_kept = newest.is_kept_value(now) && !planted(Mutation::DenialDropsKept);
             if is_kept && !self.suffices(deniers) {
-                let stands = self.suffices(self.done & !deniers);
+                let stands = self.suffices(self.votes.done & !deniers);
                 let is_old = newest.version.later(LOCK_MS_MAX) < Version::at(now);
-                if stands || !is_old || self.done != self.targets.all() {
+                if stands || !is_old || self.votes.done != self.targets.all() {
                     return stands;
                 }
             }
         }
         env.operations.collected_bytes -= self.newest_bytes();
         let denial = Held::of(Resident::denial(highest));
-        self.newest = Some(Best::local(&denial, env.view.me()));
-        self.same = self.deniers(|denial| denial.version == highest && denial.sure);
+        self.seen.newest = Some(Best::local(&denial, env.view.me()));
+        self.seen.same = self.deniers(|denial| denial.version == highest && denial.sure);
         true
     }
 
     /// Sends a proven denial to the owners outside the quorum, which may still serve a value.
     pub(super) fn spread_denial(&self, env: &mut Env, key: &[u8]) {
-        let Some(denial) = self.newest.as_ref().filter(|newest| newest.is_denial()) else {
+        let Some(denial) = self
+            .seen
+            .newest
+            .as_ref()
+            .filter(|newest| newest.is_denial())
+        else {
             return;
         };
         let op = PeerOp::Apply(WriteOp::tombstone(key, denial.resident()));
-        for (_, owner) in self.targets.among(self.targets.all() & !self.same) {
+        for (_, owner) in self.targets.among(self.targets.all() & !self.seen.same) {
             if owner != env.view.me() {
                 env.push(owner, Lane::Data, Call::Repair, &op);
             }

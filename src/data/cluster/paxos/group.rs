@@ -114,7 +114,7 @@ impl ChangeWork {
         mut made: Made<'a>,
         now: UnixMs,
     ) -> Made<'a> {
-        let old = self.newest.as_ref().map(|newest| newest.version);
+        let old = self.seen.newest.as_ref().map(|newest| newest.version);
         let Group { versions, size, .. } = &self.group;
         let versions = versions.iter().copied().filter(|&new| Some(new) > old);
         let mut versions = versions.chain([self.ballot]).peekable();
@@ -154,7 +154,7 @@ impl ChangeWork {
             let content = content(env, first.key, &after, now);
             let write = env.local.own_write(first.hash, first.key, next, content);
             if env.local.shard().accepts(&write).is_err()
-                || protect(env, first.key, &mut after, kept, self.full, now).is_err()
+                || protect(env, first.key, &mut after, kept, self.seen.full, now).is_err()
             {
                 break;
             }
@@ -178,7 +178,7 @@ impl ChangeWork {
         unchanged: Unchanged,
         now: UnixMs,
     ) -> Outcome<ValueView<'static>> {
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         let present = newest.filter(|newest| newest.is_visible(now));
         let present = present.map(|newest| newest.version);
         let size = match planted(Mutation::AnswerLateFollowers) {

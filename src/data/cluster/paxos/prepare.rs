@@ -43,7 +43,9 @@ impl ChangeWork {
             key,
             value: false,
             ballot,
-            queues: self.line.is_some() && ballot.is_some() && self.done | self.lost == 0,
+            queues: self.line.is_some()
+                && ballot.is_some()
+                && self.votes.done | self.votes.lost == 0,
         };
         self.unasked &= !whom;
         if ballot.is_some() {
@@ -57,10 +59,10 @@ impl ChangeWork {
             }
             op.value = value || self.values;
             if env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
-                self.open |= bit;
+                self.votes.open |= bit;
                 value &= env.is_slow(owner);
             } else {
-                self.lost |= bit;
+                self.votes.lost |= bit;
             }
         }
     }
@@ -86,21 +88,21 @@ impl ChangeWork {
             }
             // The owner knows of a clear that we do not. The others may still form a quorum.
             Answer::Refused(Refusal::Skewed) if node != env.view.me() => {
-                self.lost |= bit;
-                self.heard = false;
+                self.votes.lost |= bit;
+                self.votes.heard = false;
             }
             // It will not be the first owner, but may be needed for a quorum.
             Answer::Refused(Refusal::Behind) => {
-                self.lost |= bit;
+                self.votes.lost |= bit;
                 self.unasked |= bit;
             }
             Answer::Refused(Refusal::Busy) => {
                 self.promised &= !bit;
-                self.refused = true;
+                self.votes.refused = true;
                 replica.lines_mut().note_refusal(self.hash, None, now);
             }
             Answer::Stale { version, .. } if version.is_credible(now) => {
-                self.refused = true;
+                self.votes.refused = true;
                 env.local.observe(version);
             }
             _ => {}
@@ -119,27 +121,32 @@ impl ChangeWork {
             return;
         };
         let bit = self.targets.bit(node);
-        self.done |= bit;
-        self.full = self.full.with(full);
+        self.votes.done |= bit;
+        self.seen.full = self.seen.full.with(full);
         if holding || planted(Mutation::TrustEmptyReplicas) {
-            self.held |= bit;
+            self.seen.held |= bit;
         }
         let surely = if sure { bit } else { 0 };
         let Some(held) = held else {
-            self.absent |= surely;
+            self.seen.absent |= surely;
             return;
         };
         if held.is_denial() {
             let (owner, version) = (bit, held.version);
-            return self.denials.push(Denial {
+            return self.seen.denials.push(Denial {
                 owner,
                 version,
                 sure,
             });
         }
         let stamp = held.stamp();
-        let known = self.newest.as_ref().map(Best::stamp);
-        if self.newest.as_ref().is_none_or(|old| old.yields_to(&held)) {
+        let known = self.seen.newest.as_ref().map(Best::stamp);
+        if self
+            .seen
+            .newest
+            .as_ref()
+            .is_none_or(|old| old.yields_to(&held))
+        {
             env.operations.collected_bytes -= self.newest_bytes();
             let room = COLLECTED_BYTES_MAX.saturating_sub(env.operations.collected_bytes);
             let newest = match node == env.view.me() {
@@ -147,9 +154,9 @@ impl ChangeWork {
                 false => Best::from_held(&held, node, room),
             };
             env.operations.collected_bytes += newest.bytes();
-            self.newest = Some(newest);
+            self.seen.newest = Some(newest);
         } else if known == Some(stamp)
-            && let Some(newest) = &mut self.newest
+            && let Some(newest) = &mut self.seen.newest
         {
             newest.made_from = newest.made_from.or(held.made_from);
             if held.body == HeldBody::Tombstone {
@@ -160,21 +167,21 @@ impl ChangeWork {
         }
         match known {
             Some(known) if known > stamp => {}
-            Some(known) if known == stamp => self.same |= surely,
-            _ => self.same = surely,
+            Some(known) if known == stamp => self.seen.same |= surely,
+            _ => self.seen.same = surely,
         }
     }
 
     /// The owners that count towards proving the newest item.
     pub(super) fn proofs(&self, env: &Env, now: UnixMs) -> u32 {
-        let Some(newest) = &self.newest else {
-            return self.absent;
+        let Some(newest) = &self.seen.newest else {
+            return self.seen.absent;
         };
         match newest.expires_at {
-            _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => self.done,
+            _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => self.votes.done,
             // Without floors, an expired item leaves no trace, and owners remove it at different times.
-            Some(at) if at <= now && !env.view.has_floors() => self.same | self.absent,
-            _ => self.same,
+            Some(at) if at <= now && !env.view.has_floors() => self.seen.same | self.seen.absent,
+            _ => self.seen.same,
         }
     }
 
@@ -188,7 +195,7 @@ impl ChangeWork {
         if let Some(unconfirmed) = self.unconfirmed {
             return self.learn_fate(env, command, unconfirmed, now);
         }
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         if command.action.reads() {
             let is_here = newest.is_none_or(|newest| {
                 !newest.is_visible(now) || env.value_of(command, newest, now).is_some()
@@ -216,14 +223,14 @@ impl ChangeWork {
         mut made: Made<'a>,
         now: UnixMs,
     ) -> Result<Made<'a>, NoRoom> {
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         let kept = newest.filter(|newest| newest.is_kept_value(now));
         protect(
             env,
             request.key,
             &mut made,
             kept.map(Best::resident),
-            self.full,
+            self.seen.full,
             now,
         )?;
         Ok(self.add_followers(env, request, made, now))
@@ -236,13 +243,13 @@ impl ChangeWork {
         command: &Request<'_>,
         now: UnixMs,
     ) -> Step {
-        if self.unasked != 0 && self.open == 0 && self.done | self.lost != 0 {
+        if self.unasked != 0 && self.votes.open == 0 && self.votes.done | self.votes.lost != 0 {
             // The first owner has promised or is unreachable: ask the rest.
             self.ask_to_promise(env, replica, command, self.unasked, now);
         }
-        if !self.suffices(self.done) {
-            let is_refused = self.unasked != 0 && self.open == 0;
-            return match self.is_worth_waiting(env, self.done) && !is_refused {
+        if !self.suffices(self.votes.done) {
+            let is_refused = self.unasked != 0 && self.votes.open == 0;
+            return match self.is_worth_waiting(env, self.votes.done) && !is_refused {
                 true => Step::Wait,
                 false => self.again(),
             };
@@ -253,7 +260,7 @@ impl ChangeWork {
         if !self.may_write(env, command, now) {
             return Step::Ask(Round::Look);
         }
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         let made = match make(env, command, newest, now) {
             Some(Ok(made)) => {
                 self.renews = false;

@@ -21,7 +21,6 @@ use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Lane, Stamp};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
-use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
@@ -31,7 +30,7 @@ use crate::mutation::{Mutation, planted};
 const PROPOSALS: u8 = 8;
 
 /// A proposal that some owners were not sent. Its write is in [`ChangeWork::missed`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Withheld {
     owners: u32,
     base: Stamp,
@@ -67,7 +66,7 @@ impl ChangeWork {
         self.round = Round::Prepare;
         let me = self.targets.bit(env.view.me());
         self.ask_to_promise(env, replica, request, me, now);
-        if self.held != me {
+        if self.seen.held != me {
             return Step::Ask(Round::Prepare);
         }
         let Ok(made) = self.complete(env, request, made, now) else {
@@ -78,7 +77,7 @@ impl ChangeWork {
         if let Err(too_large) = env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         // Absence is not proven up to any particular floor, so claim it for all older versions.
         let absent = self.group.first_version(self.ballot).previous();
         let op = ProposeOp {
@@ -87,9 +86,8 @@ impl ChangeWork {
             has_value: newest.is_some_and(|newest| newest.is_visible(now)),
             write: WriteOp::of(&write),
         };
-        (self.number, self.expires_at) = (made.number, op.write.expires_at);
-        self.ask(env, replica, request, Round::Accept, now);
-        (self.unasked, self.missed) = (me, Missed::default());
+        self.begin_accepting(env, &made, &op.write);
+        self.unasked = me;
         let delta = self.delta_of(env, request, &PeerOp::Propose(op), now);
         if planted(Mutation::AcceptOwnProposal) {
             self.accept_own_proposal(env, replica, &op, now);
@@ -112,28 +110,45 @@ impl ChangeWork {
         let call = env.operations.call(self.slot);
         for (bit, owner) in targets.among(whom) {
             if push_change(env, owner, call, &proposal, delta) {
-                self.open |= bit;
+                self.votes.open |= bit;
             }
         }
-        if self.open != peers {
-            self.missed.note(peers & !self.open, &op.write);
-            self.withheld = Some(Withheld {
+        if self.votes.open != peers {
+            self.missed.note(peers & !self.votes.open, &op.write);
+            self.set_withheld(Some(Withheld {
                 owners: peers & !whom,
                 base: op.base,
                 has_value: op.has_value,
-            });
+            }));
+        }
+    }
+
+    fn set_withheld(&mut self, proposal: Option<Withheld>) {
+        if let Round::Accept { withheld, .. } = &mut self.round {
+            *withheld = proposal;
         }
     }
 
     /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
     pub(super) fn hedge_proposal(&mut self, env: &mut Env) {
-        let Some(withheld) = self.withheld.filter(|_| !self.refused && self.done == 0) else {
+        let Round::Accept {
+            withheld: Some(withheld),
+            ..
+        } = self.round
+        else {
             return;
         };
+        if self.votes.refused || self.votes.done != 0 {
+            return;
+        }
         let targets = self.targets;
         let running = |whom| targets.filter(whom, |owner| !env.is_stalled(owner));
         let whom = running(withheld.owners);
-        let Some(write) = self.missed.write().filter(|_| running(self.open) == 0) else {
+        let Some(write) = self
+            .missed
+            .write()
+            .filter(|_| running(self.votes.open) == 0)
+        else {
             return;
         };
         let op = PeerOp::Propose(ProposeOp {
@@ -151,7 +166,8 @@ impl ChangeWork {
         }
         if sent != 0 {
             env.counters.hedges += 1;
-            (self.open, self.withheld) = (self.open | sent, None);
+            self.votes.open |= sent;
+            self.set_withheld(None);
             self.missed.owners &= !sent;
         }
     }

@@ -11,6 +11,7 @@ use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
 use crate::cluster::view::{Configuration, NodeIx};
+use crate::commands::change::Made;
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -27,7 +28,12 @@ pub(super) enum Round {
     /// Owners report their items and promise a ballot.
     Prepare,
     /// Owners store the new item.
-    Accept,
+    Accept {
+        /// When it expires.
+        expires_at: Option<UnixMs>,
+        /// Set if it is a proposal that a slow owner has not been sent.
+        withheld: Option<Withheld>,
+    },
     /// Owners store the newest existing item (write-back).
     Confirm,
 }
@@ -35,60 +41,84 @@ pub(super) enum Round {
 /// A conditional write or a linearizable read. Sets of owners are bitmasks over `targets`.
 #[derive(Debug, Default)]
 pub(super) struct ChangeWork {
+    // These last as long as the operation.
     pub(super) slot: usize,
     pub(super) hash: KeyHash,
+    pub(super) patience: SteadyMs,
     /// Whether the operation is in its key's queue.
     pub(super) queued: bool,
+    /// The disputed version, if the operation exists to end a dispute by rewriting what it finds.
+    pub(super) settles: Option<Version>,
+    /// Whether every owner is asked for the value.
+    pub(super) values: bool,
+    /// Whether the newest item cannot be proven and must be rewritten.
+    pub(super) renews: bool,
+    /// Set while an owner may have the new item.
+    pub(super) unconfirmed: Option<Unconfirmed>,
+    /// The first owner, if this node may be in its line.
+    pub(super) line: Option<NodeIx>,
+
+    // These last for one round.
     pub(super) round: Round,
+    pub(super) votes: Votes,
+
+    // These last from a Look or Prepare until the next: Accept and Confirm build on them.
     pub(super) configuration: Configuration,
     pub(super) targets: Targets,
+    /// Owners not asked yet. After a proposal that is this node, until another owner has stored it.
+    pub(super) unasked: u32,
+    /// When the owners were asked, by the `WaitClock`.
+    pub(super) since: SteadyMs,
+    pub(super) seen: Seen,
+    pub(super) group: Group,
+
+    // These last until the next ballot: a later Look may find that its write has succeeded.
     pub(super) ballot: Version,
+    /// Owners that may have promised the ballot. Cleared when it is used or withdrawn.
+    pub(super) promised: u32,
+    /// The result of a counter.
+    pub(super) number: Option<i128>,
+    /// The owners that lack the new item.
+    pub(super) missed: Missed,
+}
+
+/// How the owners have responded in one round.
+#[derive(Debug, Default)]
+pub(super) struct Votes {
     /// Owners that have yet to respond.
     pub(super) open: u32,
-    /// Owners that completed this round.
+    /// Owners that completed the round.
     pub(super) done: u32,
+    /// Owners whose result is unknown.
+    pub(super) lost: u32,
+    /// Whether a call to a peer has completed, so a retry need not pause.
+    pub(super) heard: bool,
+    /// Whether an owner has refused.
+    pub(super) refused: bool,
+}
+
+/// What the owners have reported of the key.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) newest: Option<Best>,
     /// Owners that hold the partition.
     pub(super) held: u32,
     /// Owners that have the newest item and are sure of it.
     pub(super) same: u32,
     /// Owners that have no item and are sure of it.
     pub(super) absent: u32,
-    /// Owners whose result is unknown.
-    pub(super) lost: u32,
-    /// Owners that may have promised the ballot. Cleared when it is used or withdrawn.
-    pub(super) promised: u32,
-    /// Owners not asked yet. After a proposal that is this node, until another owner has stored it.
-    pub(super) unasked: u32,
-    /// Whether a call to a peer completed in this round, so a retry need not pause.
-    pub(super) heard: bool,
-    pub(super) newest: Option<Best>,
     /// The floors that owners reported in place of an item.
     pub(super) denials: Vec<Denial>,
     /// The tiers in which an owner has no room to keep an item.
     pub(super) full: Tiers,
-    /// The disputed version, if the operation exists to end a dispute by rewriting what it finds.
-    pub(super) settles: Option<Version>,
-    /// Whether every owner is asked for the value.
-    pub(super) values: bool,
-    /// Set while an owner may have the new item.
-    pub(super) unconfirmed: Option<Unconfirmed>,
-    /// The proposal in progress, if a slow owner has not been sent it.
-    pub(super) withheld: Option<Withheld>,
-    /// When the new item expires.
-    pub(super) expires_at: Option<UnixMs>,
-    /// Whether the newest item cannot be proven and must be rewritten.
-    pub(super) renews: bool,
-    pub(super) number: Option<i128>,
-    pub(super) group: Group,
-    /// The owners that lack the new item.
-    pub(super) missed: Missed,
-    /// Whether an owner has refused in this round.
-    pub(super) refused: bool,
-    /// The first owner, if this node may be in its line.
-    pub(super) line: Option<NodeIx>,
-    /// When the round began, by the `WaitClock`.
-    pub(super) since: SteadyMs,
-    pub(super) patience: SteadyMs,
+}
+
+impl Seen {
+    fn clear(&mut self) {
+        (self.held, self.same, self.absent) = (0, 0, 0);
+        (self.newest, self.full) = (None, Tiers::NONE);
+        self.denials.clear();
+    }
 }
 
 /// What to do next.
@@ -113,12 +143,16 @@ pub(super) enum Step {
 impl ChangeWork {
     /// Size of the buffered value.
     pub(super) fn newest_bytes(&self) -> usize {
-        self.newest.as_ref().map_or(0, Best::bytes)
+        self.seen.newest.as_ref().map_or(0, Best::bytes)
+    }
+
+    pub(super) fn is_accepting(&self) -> bool {
+        matches!(self.round, Round::Accept { .. })
     }
 
     pub(super) fn suffices(&self, owners: u32) -> bool {
         let level = Consistency::Quorum;
-        self.targets.suffice(level, owners, owners & self.held)
+        self.targets.suffice(level, owners, owners & self.seen.held)
     }
 
     /// Whether `owners` reach a quorum if all remaining owners respond and hold the partition.
@@ -127,8 +161,8 @@ impl ChangeWork {
     }
 
     fn may_suffice_without(&self, owners: u32, excluded: u32) -> bool {
-        let more = (self.open | self.unasked) & !excluded;
-        let held = (owners & self.held) | more;
+        let more = (self.votes.open | self.unasked) & !excluded;
+        let held = (owners & self.seen.held) | more;
         self.targets
             .suffice(Consistency::Quorum, owners | more, held)
     }
@@ -138,7 +172,7 @@ impl ChangeWork {
         let is_waiting = self.round == Round::Prepare && self.unasked != 0;
         let (_, owner) = self
             .targets
-            .among(self.open)
+            .among(self.votes.open)
             .next()
             .filter(|_| is_waiting)?;
         Some((owner, self.since))
@@ -146,15 +180,15 @@ impl ChangeWork {
 
     /// Records that an owner's result is unknown.
     pub(super) fn lose(&mut self, owner: u32, write: Option<&WriteOp<'_>>) {
-        self.lost |= owner;
-        if let Some(write) = write.filter(|_| self.round == Round::Accept) {
+        self.votes.lost |= owner;
+        if let Some(write) = write.filter(|_| self.is_accepting()) {
             self.missed.note(owner, write);
         }
     }
 
     /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
     pub(super) fn again(&self) -> Step {
-        match self.heard {
+        match self.votes.heard {
             true => Step::Ask(Round::Start),
             false => Step::Pause,
         }
@@ -162,7 +196,7 @@ impl ChangeWork {
 
     /// Waits for an owner that can decide a dispute. If none is left, tries again later.
     pub(super) fn await_verdict(&self) -> Step {
-        match self.open {
+        match self.votes.open {
             0 => Step::Pause,
             _ => Step::Wait,
         }
@@ -213,7 +247,10 @@ impl ChangeWork {
         command: &Request<'_>,
         now: UnixMs,
     ) -> Step {
-        debug_assert!(self.open & self.done == 0, "an owner answers a round once");
+        debug_assert!(
+            self.votes.open & self.votes.done == 0,
+            "an owner answers a round once"
+        );
         match self.round {
             // The wakeup may have been meant for the slot's previous change.
             Round::Start if self.queued && !command.queues.is_first(self.hash, self.slot) => {
@@ -225,7 +262,7 @@ impl ChangeWork {
                 self.first_step(env, replica, command, now)
             }
             Round::Look => {
-                let is_told = self.suffices(self.done);
+                let is_told = self.suffices(self.votes.done);
                 if is_told && !self.weigh_denials(env, now) {
                     return self.await_verdict();
                 }
@@ -239,9 +276,9 @@ impl ChangeWork {
                     return Step::Ask(Round::Prepare);
                 }
                 // Floors often differ, so waiting for an owner with the same one seldom helps.
-                let is_denied = self.newest.as_ref().is_some_and(Best::is_denial);
-                let slow = env.slow_among(&self.targets, self.open);
-                match self.open {
+                let is_denied = self.seen.newest.as_ref().is_some_and(Best::is_denial);
+                let slow = env.slow_among(&self.targets, self.votes.open);
+                match self.votes.open {
                     _ if self.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
                     _ if is_told => Step::Ask(Round::Confirm),
                     0 => self.again(),
@@ -261,8 +298,8 @@ impl ChangeWork {
                 }
             }
             Round::Prepare => self.after_promises(env, replica, command, now),
-            Round::Accept => {
-                if self.suffices(self.done) {
+            Round::Accept { expires_at, .. } => {
+                if self.suffices(self.votes.done) {
                     // A quorum has it. That also supersedes any earlier write of this change.
                     (self.promised, self.unconfirmed) = (0, None);
                     if !self.renews {
@@ -271,15 +308,15 @@ impl ChangeWork {
                     if self.settles.is_some() {
                         return Step::Done(Outcome::Stored(self.ballot));
                     }
-                    if let Some(newest) = &mut self.newest {
+                    if let Some(newest) = &mut self.seen.newest {
                         (newest.version, newest.origin) = (self.ballot, env.local.origin());
                     }
                     return self.answer_by_newest(env, command, now);
                 }
                 self.hedge_proposal(env);
-                let nobody_has_it = self.done | self.lost == 0;
+                let nobody_has_it = self.votes.done | self.votes.lost == 0;
                 // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
-                if self.open != 0 && nobody_has_it || self.may_suffice(self.done) {
+                if self.votes.open != 0 && nobody_has_it || self.may_suffice(self.votes.done) {
                     return Step::Wait;
                 }
                 // An owner may have the write, so its ballot must go on binding the others.
@@ -288,7 +325,7 @@ impl ChangeWork {
                 }
                 // It may yet take effect. Made again blindly, it could take effect twice.
                 if !nobody_has_it && !self.renews && !planted(Mutation::RepeatUnknown) {
-                    self.note_unconfirmed();
+                    self.note_unconfirmed(expires_at);
                 }
                 self.again()
             }
@@ -334,15 +371,34 @@ impl ChangeWork {
     /// Whether to wait for `owners` to become a quorum. After a refusal, another try is quicker than
     /// a slow owner.
     pub(super) fn is_worth_waiting(&self, env: &Env, owners: u32) -> bool {
-        let slow = match self.refused {
-            true => env.slow_among(&self.targets, self.open),
+        let slow = match self.votes.refused {
+            true => env.slow_among(&self.targets, self.votes.open),
             false => 0,
         };
         self.may_suffice_without(owners, slow)
     }
 
-    /// Begins a round.
-    pub(super) fn ask(
+    fn begin_round(&mut self, env: &mut Env, round: Round) {
+        // Ignore late responses to the previous round.
+        env.operations.renew_call(self.slot);
+        (self.round, self.votes) = (round, Votes::default());
+    }
+
+    /// Begins the Accept round. The caller sends the write.
+    pub(super) fn begin_accepting(&mut self, env: &mut Env, made: &Made<'_>, write: &WriteOp<'_>) {
+        let (expires_at, withheld) = (write.expires_at, None);
+        self.begin_round(
+            env,
+            Round::Accept {
+                expires_at,
+                withheld,
+            },
+        );
+        (self.number, self.missed) = (made.number, Missed::default());
+    }
+
+    /// Begins any other round.
+    fn ask(
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
@@ -350,12 +406,8 @@ impl ChangeWork {
         round: Round,
         now: UnixMs,
     ) {
-        // Ignore late responses to the previous round.
-        env.operations.renew_call(self.slot);
-        self.round = round;
-        (self.open, self.done, self.lost) = (0, 0, 0);
-        (self.heard, self.refused, self.withheld) = (false, false, None);
-        if matches!(round, Round::Start | Round::Accept) {
+        self.begin_round(env, round);
+        if round == Round::Start {
             return;
         }
         if round == Round::Confirm {
@@ -377,10 +429,8 @@ impl ChangeWork {
         let partition = self.hash.partition();
         self.targets = Targets::of(&env.view, partition);
         self.configuration = env.view.configuration(partition);
-        (self.held, self.same, self.absent) = (0, 0, 0);
         env.operations.collected_bytes -= self.newest_bytes();
-        (self.newest, self.full) = (None, Tiers::NONE);
-        self.denials.clear();
+        self.seen.clear();
         self.unasked = self.targets.all();
         self.since = env.peers.wait_clock.now();
         self.gather_followers(command);
@@ -412,8 +462,8 @@ impl ChangeWork {
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let bit = self.targets.bit(node);
-        self.open &= !bit;
-        self.heard = true;
+        self.votes.open &= !bit;
+        self.votes.heard = true;
         match (op.write(), answer) {
             // Under other rosters its quorums may not overlap with ours, so it counts for nothing.
             (write, Answer::Stored { .. } | Answer::Promised { .. }) if !peer.agrees => {
@@ -424,7 +474,7 @@ impl ChangeWork {
         }
         match op {
             // Stored here first, a proposal that all others refuse could still take effect.
-            PeerOp::Propose(op) if self.done != 0 => {
+            PeerOp::Propose(op) if self.votes.done != 0 => {
                 self.accept_own_proposal(env, replica, op, now)
             }
             // Another node wants the key too, so the next changes go through the line.

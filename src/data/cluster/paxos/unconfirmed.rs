@@ -39,10 +39,10 @@ impl Unconfirmed {
 }
 
 impl ChangeWork {
-    /// Records that the Accept round has ended without a quorum.
-    pub(super) fn note_unconfirmed(&mut self) {
+    /// Records that the Accept round has ended without a quorum. `expires_at` is its item's.
+    pub(super) fn note_unconfirmed(&mut self, expires_at: Option<UnixMs>) {
         let before = self.unconfirmed;
-        let expiries = [self.expires_at, before.and_then(|it| it.expires_at)];
+        let expiries = [expires_at, before.and_then(|it| it.expires_at)];
         self.unconfirmed = Some(Unconfirmed {
             first: before.map_or(self.ballot, |it| it.first),
             last: self.ballot,
@@ -60,13 +60,13 @@ impl ChangeWork {
         now: UnixMs,
     ) -> Step {
         let own = |ballot| (ballot, env.local.origin());
-        let newest = self.newest.as_ref();
+        let newest = self.seen.newest.as_ref();
         let stamp = newest.map(Best::stamp);
         let made_from = newest.and_then(|newest| newest.made_from);
         let has_outcome = self.ballot == unconfirmed.last || planted(Mutation::RenewalIsChange);
         if has_outcome && [stamp, made_from].contains(&Some(own(self.ballot))) {
             // The answers that are still to come are about another round.
-            (self.missed.owners, self.open) = (self.targets.all() & !self.same, 0);
+            (self.missed.owners, self.votes.open) = (self.targets.all() & !self.seen.same, 0);
             return committed(command, self);
         }
         // The owners that promised the newest item had not seen ours, and now refuse it.
@@ -88,7 +88,11 @@ impl ChangeWork {
             return true;
         };
         let first = (unconfirmed.first, env.local.origin());
-        let is_older = self.newest.as_ref().is_none_or(|it| it.stamp() < first)
+        let is_older = self
+            .seen
+            .newest
+            .as_ref()
+            .is_none_or(|it| it.stamp() < first)
             || self.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
         let cleared = (env.local.shard().kept_from(command.key), Origin(u32::MAX));
         // Without floors, an evicted item leaves no trace either.
