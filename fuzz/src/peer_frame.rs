@@ -203,13 +203,11 @@ fn echo(frame: &[u8]) -> Vec<u8> {
 }
 
 fn listing(bytes: &[u8]) {
-    for format in [keys::Format::Keys, keys::Format::Versions] {
-        let Ok((truncated, listed)) = keys::decode(format, bytes) else {
-            continue;
-        };
-        let mut again = Vec::new();
-        keys::encode(format, truncated, &listed, usize::MAX, &mut again);
-        assert_eq!(again.len(), bytes.len());
-        assert_eq!(keys::decode(format, &again), Ok((truncated, listed)));
-    }
+    let Ok((truncated, listed)) = keys::decode(bytes) else {
+        return;
+    };
+    let mut again = Vec::new();
+    keys::encode(truncated, &listed, usize::MAX, &mut again);
+    assert_eq!(again.len(), bytes.len());
+    assert_eq!(keys::decode(&again), Ok((truncated, listed)));
 }

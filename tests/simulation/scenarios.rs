@@ -354,7 +354,7 @@ fn what_both_sides_wrote_for_a_minute_is_the_same_within_two_intervals_of_compar
 
 /// Writes all keys at QUORUM, one after the other, through nodes that take writes; returns
 /// how many were not acknowledged.
-pub fn fill(world: &mut World, value: &str) -> usize {
+fn fill(world: &mut World, value: &str) -> usize {
     let failed = (0..world.keys.len()).filter(|&key| {
         let takes_writes = |node: &usize| {
             // Clients are not sent to a node that is starting.
@@ -370,7 +370,7 @@ pub fn fill(world: &mut World, value: &str) -> usize {
     failed.count()
 }
 
-pub fn all_read(world: &mut World, value: &str) {
+fn all_read(world: &mut World, value: &str) {
     for node in world.up().collect::<Vec<_>>() {
         for key in 0..world.keys.len() {
             let number = world.request(node, key, Kind::Get, Consistency::Quorum);

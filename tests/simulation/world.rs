@@ -322,7 +322,7 @@ pub struct World {
     pub logs_tags: bool,
     /// How many nodes had been away for so long that they started empty.
     pub started_over: usize,
-    /// Nodes of a release that knows no zones.
+    /// Nodes that claim protocol 7, which has no tag log.
     pub older: std::collections::BTreeSet<usize>,
     /// Whether nodes that are started again have the items with which they ended.
     pub keeps_items: bool,
@@ -447,21 +447,6 @@ pub fn came(outcome: Outcome<ValueView<'_>>) -> Came {
         Outcome::Unmet { present } => Came::Unmet(present),
         Outcome::Unknown => Came::Unknown,
         _ => Came::Refused,
-    }
-}
-
-/// Leaves of a message what a release reads that knows no zones: no rosters, where these have zones.
-fn hide_zones(message: &mut membership::Message) {
-    let updates = message.updates.iter_mut();
-    let others = updates.map(|update| (&mut update.standing, &mut update.places));
-    let sender = (&mut message.standing, &mut message.places);
-    let mut told: Vec<_> = std::iter::once(sender).chain(others).collect();
-    let are_hidden = told.iter().any(|(_, places)| places.have_zones());
-    for (standing, places) in &mut told {
-        standing.zone = Zone::NONE;
-        if are_hidden {
-            **places = Default::default();
-        }
     }
 }
 
@@ -658,21 +643,11 @@ impl World {
     /// What a node says to another, as it is sent.
     fn encoded(&self, from: usize, mut message: membership::Message) -> Vec<u8> {
         if self.older.contains(&from) {
-            message.standing.protocol = 4;
-            hide_zones(&mut message);
+            message.standing.protocol = 7;
         }
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         bytes
-    }
-
-    /// What a node makes of it.
-    fn decoded(&self, to: usize, bytes: &[u8]) -> membership::Message {
-        let mut message = membership::Message::decode(bytes).unwrap();
-        if self.older.contains(&to) {
-            hide_zones(&mut message);
-        }
-        message
     }
 
     pub fn schedule(&mut self, delay_ms: u64, event: Event) {
@@ -787,7 +762,7 @@ impl World {
                 );
             }
             Event::Gossip { from, bytes, .. } => {
-                let message = self.decoded(target, &bytes);
+                let message = membership::Message::decode(&bytes).unwrap();
                 let mut rng = Rng::new(self.rng.next_u64());
                 let boot_ms = self.boot_ms(target);
                 let reply = self.nodes[target]
@@ -810,7 +785,7 @@ impl World {
                 }
             }
             Event::GossipReply { bytes, .. } => {
-                let message = self.decoded(target, &bytes);
+                let message = membership::Message::decode(&bytes).unwrap();
                 let mut rng = Rng::new(self.rng.next_u64());
                 let boot_ms = self.boot_ms(target);
                 self.nodes[target]

@@ -1,13 +1,11 @@
-//! Three zones: one is lost with all its nodes, and nodes of a release that knows no zones come and go.
-
-use std::collections::BTreeSet;
+//! Three zones: one is lost with all its nodes.
 
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
 use crate::history::{Broken, Done, Kind};
 use crate::names::{check, every_seed, serve};
-use crate::scenarios::{all_read, fill, isolate, put, run};
+use crate::scenarios::{isolate, put, run};
 use crate::settle;
 use crate::world::{NEVER_MS, World, WorldSettings};
 
@@ -92,49 +90,4 @@ fn ignoring_zones_is_found() {
     let found = (0..10).any(|seed| a_zone_is_lost(seed).is_err());
     plant(None);
     assert!(found);
-}
-
-/// In how many zones the nodes have the copies of all keys, at least.
-fn zones_of_keys(world: &World) -> usize {
-    let zones = |key| -> BTreeSet<usize> {
-        let owners = world.owners(key).into_iter();
-        owners.map(|owner| owner % ZONES).collect()
-    };
-    let zones = (0..world.keys.len()).map(|key| zones(key).len());
-    zones.min().unwrap()
-}
-
-/// One node after the other is updated from a release that knows no zones, and then goes back to it, while clients write.
-#[test]
-#[ignore = "slow"]
-fn an_update_from_a_release_without_zones_and_the_way_back_refuse_and_lose_nothing() {
-    let mut world = World::new(
-        WorldSettings {
-            dead_grace_ms: NEVER_MS,
-            keys: 40,
-            ..settings(6)
-        },
-        Rng::new(1),
-    );
-    world.older.extend(0..6);
-    settle(&mut world, 20_000).unwrap();
-    assert!(zones_of_keys(&world) < ZONES);
-    for goes_back in [false, true] {
-        for node in 0..6 {
-            let value = format!("{node}, back {goes_back}");
-            world.drain(node);
-            assert_eq!(fill(&mut world, &value), 0, "{value}");
-            assert!(!world.nodes[node].up, "{node} has left");
-            match goes_back {
-                true => world.older.insert(node),
-                false => world.older.remove(&node),
-            };
-            world.restart_empty(node);
-            assert_eq!(fill(&mut world, &value), 0, "{value}");
-            settle(&mut world, 20_000).unwrap();
-            all_read(&mut world, &value);
-            let are_used = !goes_back && node == 5;
-            assert_eq!(zones_of_keys(&world) == ZONES, are_used, "{value}");
-        }
-    }
 }

@@ -108,7 +108,7 @@ mod twins;
 mod watching;
 
 use clearing::Cleared;
-pub use clearing::{CoresKnow, knows_mark};
+pub use clearing::CoresKnow;
 pub use confirmation::Confirmation;
 pub use logged_tags::{KNOWS_TAG_LOG, TAG_LOG_BYTES_MAX};
 pub use message::{Kind, Malformed, Message, Update};

@@ -12,9 +12,6 @@ pub enum NotCleared {
     /// This node cannot do it at the moment.
     #[error("the node is busy; try again")]
     Busy,
-    /// A node runs a release that does not know this kind of invalidation.
-    #[error("this can be invalidated once all nodes run a release that knows how")]
-    OldRelease,
     /// The marks of all namespaces together are at their limit.
     #[error(
         "nothing was invalidated: too many namespaces have recent invalidations; try again later"

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::time::Clocks;
 use super::{
     DEAD_HEARTBEATS, Identity, Kind, LEFT_MEMORY_MS, MEMBERS_MAX, Member, Membership, Message,
-    Peer, Rumor, SUSPECT_HEARTBEATS, Said, Standing, State, Update, later,
+    Peer, Rumor, SUSPECT_HEARTBEATS, Said, State, Update, later,
 };
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
@@ -105,24 +105,8 @@ impl Membership {
         if update.identity.process != peer.member.identity.process {
             return;
         }
-        let known = peer.member.standing;
-        let newest = match update.standing.is_newer_than(&known) {
-            true => update.standing,
-            false => known,
-        };
-        // Updates relayed by an older release lack the protocol and zone.
-        let protocol = known.protocol.max(update.standing.protocol);
-        let zone = match known.zone.is_none() {
-            true => update.standing.zone,
-            false => known.zone,
-        };
-        let standing = Standing {
-            protocol,
-            zone,
-            ..newest
-        };
-        if standing != known {
-            peer.member.standing = standing;
+        if update.standing.is_newer_than(&peer.member.standing) {
+            peer.member.standing = update.standing;
             self.spread(Arc::clone(&update.identity.id));
         }
     }

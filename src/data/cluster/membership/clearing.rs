@@ -45,20 +45,6 @@ use crate::clock::{UnixMs, Version};
 use crate::mutation::{Mutation, planted};
 use crate::store::{MARKS_MAX, Mark, Marks, Name};
 
-/// The first [`PROTOCOL`] with marks.
-const KNOWS_MARKS: u8 = 3;
-/// The first protocol with soft marks.
-const KNOWS_SOFT_MARKS: u8 = 5;
-
-/// Whether this [`PROTOCOL`] supports this kind of mark.
-pub fn knows_mark(protocol: u8, name: &Name) -> bool {
-    let needed = match name.is_soft() {
-        true => KNOWS_SOFT_MARKS,
-        false => KNOWS_MARKS,
-    };
-    protocol >= needed
-}
-
 /// Maximum marks accepted from peers. Independent of the limit set for clients, because refusing a
 /// peer's mark loses an invalidation.
 const HEARD_MAX: usize = 2 * MARKS_MAX;
@@ -294,9 +280,7 @@ impl Membership {
             }
         }
         self.add_stand_ins(message.standing.protocol);
-        message.standing.protocol >= KNOWS_MARKS
-            && message.marks_digest != self.cleared.marks.digest()
-            && !planted(Mutation::TellClearsOnce)
+        message.marks_digest != self.cleared.marks.digest() && !planted(Mutation::TellClearsOnce)
     }
 
     /// Records the expiry of the last retired mark. If this node may have missed that mark, starts

@@ -1,4 +1,4 @@
-//! Peers whose release or placement has another membership format.
+//! Peers whose release or placement has another membership format, or whose protocol is too old.
 //!
 //! Such a peer may belong to a running cluster that holds the data. A node that founded its own
 //! beside it would serve misses, and a rolling upgrade would go on until the data is gone. So no

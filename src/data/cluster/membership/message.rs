@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 #[cfg(doc)]
 use super::placing::PROTOCOL;
-use super::placing::{MARKS, Places, RosterId, Stage, Standing};
+use super::placing::{MARKS, OLDEST_PROTOCOL, Places, RosterId, Stage, Standing};
 use super::tag_log::{Position, TagBatch};
 use super::tag_log_fields::{self, BATCH, POSITIONS};
 use super::{
@@ -177,8 +177,7 @@ pub enum Kind {
 /// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
 /// | 15 | one member's [`ClusterPort`]: 0 for the sender or 1 + its update's index u16, seed u16, cores u16, host text; the field may repeat |
 ///
-/// If the rosters have zones, places are sent only in field 6, because a release without zones
-/// would compute different owners from them.
+/// If the rosters have zones, places are sent only in field 6.
 impl Message {
     /// Appends the message, omitting updates beyond [`UPDATES_MAX`]. Overlong strings, which the
     /// settings reject, produce a message that every receiver refuses.
@@ -277,6 +276,11 @@ impl Message {
         reader.id().ok()?;
         let address = reader.text(ADDRESS_BYTES_MAX).ok()?;
         (theirs != format()).then_some(address)
+    }
+
+    /// Whether the sender is an incompatible peer although its message can be read.
+    pub fn is_too_old(&self) -> bool {
+        self.standing.protocol < OLDEST_PROTOCOL
     }
 
     /// Decodes a message that fills all of `bytes`.

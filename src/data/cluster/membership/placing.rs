@@ -46,9 +46,7 @@
 //! larger wins.
 //!
 //! **Zones.** A roster records zones ([`Placed`]) only when every member has one, so rolling them
-//! out node by node causes a single rebalance. A release without zone support cannot see a roster
-//! with zones. Such a member counts as having no zone, and serves nothing until the others have
-//! moved to a roster without zones. They do not wait for it meanwhile.
+//! out node by node causes a single rebalance.
 //!
 //! **Places.** A dead member keeps its place for the grace period. A draining member keeps it too,
 //! since it is most likely restarting. But if the dead and draining members together would cost a
@@ -174,19 +172,12 @@ impl Stage {
 ///
 /// | | adds |
 /// |---|---|
-/// | 0 | the first release's protocol |
-/// | 1 | conditional operations |
-/// | 2 | attributes of items |
-/// | 3 | marks: invalidation by name |
-/// | 4 | leases |
-/// | 5 | soft marks: staleness by name |
-/// | 6 | zones |
-/// | 7 | versions in key listings |
+/// | 7 | conditional operations, attributes, marks, leases, zones, versions in key listings |
 /// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
 pub const PROTOCOL: u8 = 8;
 
-/// The first [`PROTOCOL`] with zones.
-const KNOWS_ZONES: u8 = 6;
+/// The [`PROTOCOL`] of release 0.2.0, the oldest that can be a member.
+pub(super) const OLDEST_PROTOCOL: u8 = 7;
 
 /// The status a node gossips about itself, so that others know when to advance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -673,18 +664,8 @@ impl Membership {
             let serves =
                 member.standing.serves() || self.placing.base.contains(&member.identity.id);
             let is_there = member.state != State::Left && !member.said_goodbye();
-            serves && is_there && !self.cannot_know_rosters(member)
+            serves && is_there
         })
-    }
-
-    /// Whether a member cannot see the rosters because its release lacks zones. If it serves an old
-    /// roster without zones it is still awaited, since its writes may bypass the new owners. The
-    /// others then abort.
-    fn cannot_know_rosters(&self, member: &Member) -> bool {
-        let Placing { base, target, .. } = &self.placing;
-        member.standing.protocol < KNOWS_ZONES
-            && member.state.is_probed()
-            && (base.has_zones() || target.has_zones() && !member.standing.serves())
     }
 
     /// See [`Membership::copying`].

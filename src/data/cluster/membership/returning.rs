@@ -113,7 +113,7 @@ impl Membership {
 
     pub(super) fn hear_remembered(&mut self, message: &Message) {
         let heard = match message.remembered_from {
-            // The sender's release predates this field.
+            // The sender has not ticked since it founded its cluster.
             UnixMs(0) if message.joined => self.remembered_at(message.time),
             from => from.min(message.time),
         };

@@ -101,8 +101,6 @@ struct Net {
     sent: (usize, usize),
     /// Addresses of processes that ended because another one has their id.
     gave_way: Vec<Arc<str>>,
-    /// Addresses of nodes that run a release that knows no zones.
-    older: Vec<Arc<str>>,
 }
 
 impl Net {
@@ -120,7 +118,6 @@ impl Net {
             capacity: usize::MAX,
             sent: (0, 0),
             gave_way: Vec::new(),
-            older: Vec::new(),
         }
     }
 
@@ -209,10 +206,7 @@ impl Net {
         if node.stopped {
             return;
         }
-        let bytes = match self.older.contains(&to) {
-            true => to_an_older_release(&message),
-            false => encoded(&message),
-        };
+        let bytes = encoded(&message);
         self.sent = (self.sent.0 + 1, self.sent.1 + bytes.len());
         let message = Message::decode(&bytes).unwrap();
         self.trace
@@ -1557,16 +1551,6 @@ fn zones_bytes(message: &Message) -> usize {
         without(&mut update.standing, &mut update.places);
     }
     encoded(message).len() - encoded(&zoneless).len()
-}
-
-/// The same as a release reads it that knows no zones.
-fn to_an_older_release(message: &Message) -> Vec<u8> {
-    let mut bytes = encoded(message);
-    let zones_at = bytes.len() - zones_bytes(message);
-    if let Some(tag) = bytes.get_mut(zones_at) {
-        *tag = 99;
-    }
-    bytes
 }
 
 proptest! {

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use super::{Control, encoded, tag_log};
 use crate::clock::Version;
-use crate::cluster::membership::{Confirmation, Message as Gossip, Tags, knows_mark};
+use crate::cluster::membership::{Confirmation, Message as Gossip, Tags};
 use crate::commands::{NotCleared, Room};
 use crate::namespace::Namespace;
 use crate::node::messages::CoreMessage;
@@ -354,9 +354,6 @@ impl Control {
         let Some(names) = &clear.names else {
             return Ok(false);
         };
-        if !names.iter().all(|name| knows_mark(view.protocol(), name)) {
-            return Err(NotCleared::OldRelease);
-        }
         let may_log = self.may_log(clear);
         let is_busy = self.clearing.busy.borrow().contains(&clear.namespace);
         if may_log && (is_busy || room.is_tight_for(names)) {

@@ -217,7 +217,9 @@ impl Control {
                         // If it is malformed, `reply` is dropped, and the other node gets an error.
                         if let Ok(message) = Gossip::decode(&bytes) {
                             let message = Gossip { ip, ..message };
-                            if message.wants_confirmation || !message.marks.is_empty() {
+                            if message.is_too_old() {
+                                self.meet_incompatible(message.from.peer_address);
+                            } else if message.wants_confirmation || !message.marks.is_empty() {
                                 self.receive_with_cores(message, reply);
                             } else {
                                 let _ = reply.send(encoded(self.receive(message)));

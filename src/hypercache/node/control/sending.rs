@@ -60,6 +60,10 @@ impl Control {
                 ip: call.client.connected_to(),
                 ..message
             });
+            if reply.as_ref().is_some_and(Gossip::is_too_old) {
+                control.contacts.borrow_mut().end(&to, None);
+                return control.meet_incompatible(to);
+            }
             // Another member has answered; or this node itself, which gives no reply.
             let is_another = match &reply {
                 Some(reply) => reply.from.peer_address != to,

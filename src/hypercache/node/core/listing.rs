@@ -122,10 +122,8 @@ impl Core {
             return;
         };
         gathered.open.borrow_mut().push(ix);
-        let (id, gathered, mut request) =
-            (node.id.to_string(), Rc::clone(gathered), request.clone());
+        let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
         let call = self.listing_calls.begin(&address_of(node));
-        request.format = keys::Format::of_protocol(view.protocol());
         let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
         runtime::spawn(async move {
             match keys_of(call, receiver, &request).await {

@@ -27,7 +27,7 @@ use crate::cluster::View;
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
-use crate::peers::keys::{self as wire, Entry, Format};
+use crate::peers::keys::{self as wire, Entry};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::{Position, Resident, Shard, ValueView};
@@ -110,8 +110,6 @@ pub struct Request {
     /// The only partitions to scan; `None` for all.
     pub scope: Option<Arc<PartitionSet>>,
     pub goal: Goal,
-    /// The format in which a peer returns its keys.
-    pub format: Format,
     /// The only type to list. Peers before protocol 8 reject it.
     pub type_name: Option<&'static str>,
 }
@@ -304,7 +302,6 @@ impl Request {
             positions: Position::START..Position::END,
             scope: None,
             goal: Goal::All,
-            format: Format::Keys,
             type_name: None,
         };
         for (name, value) in Query::new(query.unwrap_or_default()).flatten() {
@@ -330,7 +327,6 @@ impl Request {
                 }
                 b"to" => request.positions.end = Position::of_partition(number("to", &value, 0)?),
                 b"type" => request.type_name = known_type(&value),
-                b"versions" => request.format = Format::Versions,
                 _ => {}
             }
         }
@@ -373,7 +369,6 @@ impl Request {
             positions: start..Position::of_partition(end),
             scope: None,
             goal: Goal::All,
-            format: Format::Keys,
             type_name: None,
         }
     }
@@ -450,9 +445,8 @@ impl Request {
         if let Some(scope) = &self.scope {
             query.push_str(&format!("&scope={}", scope.encode()));
         }
-        if self.format == Format::Versions {
-            query.push_str("&versions=1");
-        }
+        // Without it, releases 0.2.0 and 0.3.0 list bare keys.
+        query.push_str("&versions=1");
         if let Some(name) = self.type_name {
             query.push_str(&format!("&type={name}"));
         }
@@ -487,7 +481,7 @@ impl Request {
             }
         }
         let (entries, truncated) = self.last_writes(scans);
-        wire::encode(self.format, truncated, &entries, bytes_max, &mut body);
+        wire::encode(truncated, &entries, bytes_max, &mut body);
         body
     }
 
@@ -516,7 +510,7 @@ impl Request {
                 return Ok(scan);
             }
         }
-        let (truncated, entries) = wire::decode(self.format, reader.0)?;
+        let (truncated, entries) = wire::decode(reader.0)?;
         (scan.found, scan.truncated) = (entries.into(), truncated);
         Ok(scan)
     }

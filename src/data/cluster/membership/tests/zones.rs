@@ -1,4 +1,4 @@
-//! Rosters with zones, beside members that have none or do not know what that is.
+//! Rosters with zones, beside members that have none.
 
 use super::*;
 
@@ -7,17 +7,7 @@ fn start(net: &mut Net, index: usize, zone: &str) {
     let zone = Zone::parse(zone).unwrap();
     let mut me = identity(&format!("n{index}"));
     me.process = ProcessId(net.now_ms + index as u64);
-    net.older.retain(|address| *address != me.peer_address);
     net.start(Config { zone, ..CONFIG }, me, &["n0:7000", "n1:7000"]);
-}
-
-/// The same with a release that knows no zones.
-fn start_older(net: &mut Net, index: usize) {
-    start(net, index, "");
-    let node = net.node(index);
-    node.machine.me.standing.protocol = 4;
-    let address = Arc::clone(&node.machine.me.identity.peer_address);
-    net.older.push(address);
 }
 
 fn in_zones(zones: &[&str]) -> Net {
@@ -43,18 +33,6 @@ fn have_zones(net: &Net, zones: &[&str]) -> bool {
     })
 }
 
-/// Whether rosters of one name are the same with all four nodes: else they would place partitions on different members.
-fn agree_on_rosters(net: &Net) -> bool {
-    let rosters = (0..4).flat_map(|index| {
-        let machine = net.machine(index);
-        std::iter::once(machine.reading()).chain(machine.also())
-    });
-    let rosters: Vec<&Roster> = rosters.collect();
-    let agree = |one: &Roster, other: &Roster| one.id() != other.id() || one == other;
-    let mut all = rosters.iter();
-    all.all(|one| rosters.iter().all(|other| agree(one, other)))
-}
-
 const LIMIT_MS: u64 = 20 * HEARTBEAT_MS;
 
 #[test]
@@ -74,28 +52,4 @@ fn a_member_that_comes_back_in_another_zone_changes_the_roster_once() {
     start(&mut net, 2, "a");
     net.run_until(LIMIT_MS, |net| have_zones(net, &["a", "b", "a"]));
     assert_eq!(net.machine(0).epoch(), epoch + 1);
-}
-
-/// One node after the other goes to this release, and one after the other goes back.
-#[test]
-fn a_release_that_knows_no_zones_is_never_told_of_a_roster_that_has_them() {
-    let zones = ["a", "b", "c", "a"];
-    let mut net = Net::new(1);
-    (0..4).for_each(|index| start_older(&mut net, index));
-    net.run_until(LIMIT_MS, |net| have_zones(net, &[""; 4]));
-    for (index, zone) in zones.into_iter().enumerate() {
-        assert!(have_zones(&net, &[""; 4]), "{index} are updated");
-        start(&mut net, index, zone);
-        net.run(LIMIT_MS);
-    }
-    assert!(have_zones(&net, &zones));
-    for index in 0..4 {
-        start_older(&mut net, index);
-        let from_ms = net.now_ms;
-        while !have_zones(&net, &[""; 4]) {
-            assert!(net.now_ms - from_ms < LIMIT_MS, "{index} is back");
-            net.step();
-            assert!(agree_on_rosters(&net), "{index} is back");
-        }
-    }
 }

@@ -32,7 +32,7 @@ fn refused(why: NotCleared) -> Error {
         NotCleared::Joining => "LOADING",
         NotCleared::Draining => "READONLY",
         NotCleared::Busy => "TRYAGAIN",
-        NotCleared::OldRelease | NotCleared::TooMany | NotCleared::TableFull => "ERR",
+        NotCleared::TooMany | NotCleared::TableFull => "ERR",
     };
     Error::coded(code, why.to_string())
 }
