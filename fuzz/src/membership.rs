@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use hypercache::cluster::invalidation::{self, Invalidation, Ledger};
 use hypercache::cluster::membership::{
     ACTIONS_MAX, Action, Config, Identity, MEMBERS_MAX, Membership, Message, ProcessId, Seed,
 };
@@ -20,6 +21,7 @@ pub fn law(bytes: &[u8]) {
     one(bytes);
     for seeds in [vec![], vec![seed()]] {
         let mut node = Membership::new(CONFIG, identity(), 1_000, seeds, 1_000);
+        let mut invalidation = Invalidation::<(), ()>::new(Ledger::default());
         let mut rng = Rng::new(1);
         let mut now_ms = 1_000;
         let mut rest = bytes;
@@ -31,14 +33,17 @@ pub fn law(bytes: &[u8]) {
             let (message, after) = after.split_at(length);
             rest = after;
             if let Some(message) = one(message)
-                && let Some(reply) = node.receive(now_ms, &mut rng, message)
+                && let Some(reply) = invalidation.receive(&mut node, now_ms, &mut rng, &message)
             {
                 says(&reply);
             }
             now_ms += 100;
             node.tick(now_ms, &mut rng);
             let mut actions = 0;
-            while let Some(action) = node.poll_action() {
+            while let Some(action) = invalidation.poll_action(&mut node) {
+                let invalidation::Action::Member(action) = action else {
+                    continue;
+                };
                 actions += 1;
                 if let Action::Send { message, .. } = action {
                     says(&message);

@@ -10,6 +10,7 @@ use std::io;
 
 use hypercache::clock::{UnixMs, Version};
 use hypercache::cluster::Coordinator;
+use hypercache::cluster::invalidation::Ledger;
 use hypercache::cluster::membership::{Checkpoint, Membership};
 use hypercache::cluster::rng::Rng;
 use hypercache::cluster::snapshot::{Saved, Unusable};
@@ -71,7 +72,7 @@ fn resume(checkpoint: Checkpoint) {
     let me = checkpoint.message.from.clone();
     let mut node = Membership::new(MEMBERSHIP, me, 1, Vec::new(), 1_000);
     node.set_wall(1_000, NOW);
-    node.return_from(1, 1_000, checkpoint);
+    Ledger::default().return_from(&mut node, 1, 1_000, checkpoint);
     for now_ms in [1_000, 2_000, 1_000_000] {
         node.tick(now_ms, &mut Rng::new(1));
     }

@@ -68,6 +68,18 @@ pub enum Mutation {
     TellClearsOnce,
     /// A clear or mark is not repeated when a peer confirms it with a newer version.
     SkipRepeat,
+    /// The version of a repeat ignores what the peers have confirmed with.
+    RepeatBlindly,
+    /// A repeat counts as confirmed everywhere although its first round was not.
+    ForgetFirstRound,
+    /// Suspected nodes are not asked to confirm a clear or mark.
+    SkipSuspects,
+    /// A node that has not answered by the deadline counts as having confirmed.
+    CountSilentPeers,
+    /// A late confirmation counts for the next round.
+    CountLateConfirmations,
+    /// A node confirms a clear or mark that it has ignored.
+    ConfirmIgnored,
     /// A node keeps its items after an absence longer than the lifetime of marks.
     KeepForgotten,
     /// A node advances past a batch of the tag log that it lacks.

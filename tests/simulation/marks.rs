@@ -1,11 +1,15 @@
-//! Marks that end while nodes are away, for less and for longer than they are remembered.
+//! Who hears of marks and when, and marks that end while nodes are away, for less and for longer
+//! than they are remembered.
 
+use hypercache_data::clock::Version;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
+use hypercache_data::namespace::Namespace;
 
 use crate::history::{Broken, Done, Kind};
+use crate::invalidation::answer;
 use crate::scenarios::{at_quorum, isolate, put, run};
-use crate::world::{NEVER_MS, What, World, WorldSettings, is_tagged};
+use crate::world::{HEARTBEAT_MS, NEVER_MS, What, World, WorldSettings, is_tagged};
 use crate::{seeds, settle};
 
 const SEEDS: u64 = 20;
@@ -57,7 +61,7 @@ fn marks_end_while_nodes_are_away(seed: u64, what: What) -> Result<usize, Broken
     is_as_marked(&world, what)?;
     let left: Vec<_> = world
         .up()
-        .map(|node| &world.nodes[node].membership)
+        .map(|node| world.nodes[node].invalidation.ledger())
         .map(|known| known.marks().len() + known.tag_log().marks().len())
         .collect();
     match left == [0; 5] {
@@ -150,4 +154,131 @@ fn what_a_forgotten_value_had_replaced_does_not_show_again() {
         assert_eq!(at_quorum(&mut world, node, Kind::Get), Done::Missing);
         assert_eq!(world.value(node, 0), None);
     }
+}
+
+fn start(nodes: usize) -> World {
+    let mut world = World::new(WorldSettings { nodes, ..SETTINGS }, Rng::new(1));
+    settle(&mut world, 20_000).unwrap();
+    world
+}
+
+fn database(number: u32) -> What {
+    What::Namespace(Namespace::of_database(number))
+}
+
+fn mark(world: &mut World, node: usize, number: u32) -> Option<Version> {
+    Some(answer(world, node, database(number)).version)
+}
+
+/// Up to which version each node knows a database to be marked.
+fn marked(world: &World, number: u32) -> Vec<Option<Version>> {
+    let name = database(number).name().unwrap();
+    let marks = world.nodes.iter().map(|node| node.view.marks().get(&name));
+    marks.map(|mark| Some(mark?.version)).collect()
+}
+
+fn lists_within(world: &mut World, ms: u64) -> usize {
+    let before = world.lists_sent;
+    run(world, ms);
+    world.lists_sent - before
+}
+
+#[test]
+fn a_mark_reaches_all_in_one_round_and_is_not_listed_again() {
+    let mut world = start(5);
+    let version = mark(&mut world, 3, 1);
+    assert_eq!(marked(&world, 1), [version; 5]);
+    assert_eq!(marked(&world, 2), [None; 5]);
+    run(&mut world, HEARTBEAT_MS);
+    assert_eq!(lists_within(&mut world, 10 * HEARTBEAT_MS), 0);
+    assert_ne!(world.nodes[1].view.marks().digest(), 0);
+}
+
+#[test]
+fn halves_that_marked_different_names_know_of_both_when_they_meet() {
+    let mut world = start(5);
+    isolate(&mut world, &[0, 1]);
+    let versions = [mark(&mut world, 0, 1), mark(&mut world, 4, 2)];
+    assert_eq!(marked(&world, 1)[4], None);
+    world.cut.clear();
+    run(&mut world, 3 * HEARTBEAT_MS);
+    assert_eq!(
+        [1, 2].map(|it| marked(&world, it)),
+        versions.map(|it| [it; 5])
+    );
+}
+
+#[test]
+fn a_node_that_starts_knows_all_marks_before_it_is_a_member() {
+    let mut world = start(3);
+    let version = mark(&mut world, 0, 1);
+    world.restart_empty(2);
+    let deadline = world.now + 5 * HEARTBEAT_MS;
+    while !world.nodes[2].membership.joined() {
+        assert!(world.now < deadline);
+        run(&mut world, 1);
+    }
+    assert_eq!(marked(&world, 1)[2], version);
+}
+
+#[test]
+fn marks_are_forgotten_once_everything_is_cleared() {
+    let mut world = start(2);
+    mark(&mut world, 0, 1);
+    let version = answer(&mut world, 1, What::Everything).version;
+    assert_eq!(marked(&world, 1), [None; 2]);
+    assert!(world.nodes.iter().all(|it| it.view.cleared() == version));
+}
+
+#[test]
+fn a_mark_ends_on_all_nodes_when_its_time_is_over_and_stays_away() {
+    let mut world = start(3);
+    let version = mark(&mut world, 0, 1);
+    run(&mut world, REMEMBER_MS - HEARTBEAT_MS);
+    assert_eq!(marked(&world, 1), [version; 3]);
+    run(&mut world, REMEMBER_MS / 8);
+    assert_eq!(marked(&world, 1), [None; 3]);
+    assert_eq!(lists_within(&mut world, 5 * HEARTBEAT_MS), 0);
+}
+
+#[test]
+fn only_a_node_that_was_away_for_longer_than_a_mark_starts_over() {
+    for (away_ms, is_missed) in [(REMEMBER_MS / 2, false), (3 * REMEMBER_MS / 2, true)] {
+        let mut world = start(5);
+        isolate(&mut world, &[0]);
+        run(&mut world, HEARTBEAT_MS);
+        let version = mark(&mut world, 4, 1);
+        run(&mut world, away_ms);
+        world.cut.clear();
+        run(&mut world, 12 * HEARTBEAT_MS);
+        assert_eq!(marked(&world, 1)[0], version.filter(|_| !is_missed));
+        assert_eq!(world.started_over, usize::from(is_missed));
+        assert_eq!(world.nodes[0].life, u32::from(is_missed));
+    }
+}
+
+#[test]
+fn nobody_starts_over_and_nothing_is_forgotten_when_all_were_cut_off() {
+    let mut world = start(4);
+    isolate(&mut world, &[0, 1]);
+    run(&mut world, 10 * HEARTBEAT_MS);
+    let versions = [mark(&mut world, 0, 1), mark(&mut world, 3, 2)];
+    run(&mut world, 2 * REMEMBER_MS);
+    world.cut.clear();
+    run(&mut world, 10 * HEARTBEAT_MS);
+    assert_eq!(
+        [1, 2].map(|it| marked(&world, it)),
+        versions.map(|it| [it; 4])
+    );
+    assert_eq!(world.started_over, 0);
+}
+
+#[test]
+fn the_first_round_covers_what_others_have_stamped_far_ahead_of_the_time() {
+    let mut world = start(3);
+    let ahead = Version::at(world.time_of(2)).later(3_600_000);
+    world.nodes[2].cores[0].local_mut().observe(ahead);
+    run(&mut world, 2 * HEARTBEAT_MS);
+    world.clear(0, What::Tagged);
+    assert!(world.clears[0].version >= ahead);
 }

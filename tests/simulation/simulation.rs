@@ -7,10 +7,10 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-mod confirmations;
 mod deltas;
 mod floors;
 mod full;
+mod invalidation;
 mod leases;
 mod marks;
 mod names;
@@ -18,6 +18,7 @@ mod overtaken;
 mod pubsub;
 mod races;
 mod register;
+mod rounds;
 mod scenarios;
 mod slow;
 mod stops;
@@ -253,6 +254,7 @@ fn cleared_for_good(world: &mut World) -> Result<(), Broken> {
     }
     let end = world.now + 1_000;
     while world.run_until(end).is_some() {}
+    bounds(world)?;
     world.follow_clears();
     for clear in &world.clears {
         if world.ended_untold(clear) {
@@ -617,7 +619,7 @@ fn settle(world: &mut World, ms: u64) -> Result<(), Broken> {
 }
 
 fn bounds(world: &World) -> Result<(), Broken> {
-    if let Some(wrong) = &world.stale_copy {
+    if let Some(wrong) = world.stale_copy.as_ref().or(world.false_answer.as_ref()) {
         return Err(wrong.clone());
     }
     for node in &world.nodes {

@@ -1,14 +1,14 @@
 //! The tag log under loss, partitions and restarts, and beside a release without it.
 
-use std::sync::Arc;
-
-use hypercache_data::cluster::membership::{Action, BATCH_TAGS_MAX, Message, Tags};
+use hypercache_data::cluster::invalidation::Request;
+use hypercache_data::cluster::membership::{BATCH_TAGS_MAX, Message};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::{Name, Tag};
 
 use crate::history::Broken;
+use crate::invalidation::answer;
 use crate::scenarios::{isolate, put, run};
 use crate::world::{MANY_TOMBSTONES, NEVER_MS, What, World, WorldSettings};
 use crate::{seeds, settle};
@@ -41,24 +41,22 @@ fn tag(number: usize) -> Tag {
     Tag::of(&Namespace::DEFAULT, &number.to_le_bytes())
 }
 
-/// Logs these tags on a node, and leaves its announcements unsent.
+/// Has a node invalidate these tags.
 fn log(world: &mut World, node: usize, numbers: std::ops::Range<usize>) {
-    let tags = Tags {
+    let request = Request {
         namespace: Namespace::DEFAULT,
-        is_soft: false,
-        tags: numbers.map(tag).collect(),
+        names: Some(numbers.map(tag).map(Name::tag).collect()),
     };
-    let boot_ms = world.boot_ms(node);
-    let membership = &mut world.nodes[node].membership;
-    let version = membership
-        .to_forget(boot_ms, false, Vec::new())
-        .mark
-        .version;
-    membership.mark_and_log(boot_ms, Vec::new(), vec![tags], version);
+    world.invalidate(node, request, None);
 }
 
 fn logged(world: &World, node: usize) -> usize {
-    world.nodes[node].membership.tag_log().marks().len()
+    world.nodes[node]
+        .invalidation
+        .ledger()
+        .tag_log()
+        .marks()
+        .len()
 }
 
 /// All nodes log tags while messages are lost and reordered, and one node after another is away.
@@ -73,7 +71,6 @@ fn all_learn_every_tag(seed: u64) -> Result<(), Broken> {
         for _ in 0..50 {
             let node = rng.below(NODES);
             log(&mut world, node, count..count + 1);
-            world.follow_up(node);
             count += 1;
             run(&mut world, rng.below(20) as u64);
         }
@@ -101,10 +98,7 @@ fn every_node_learns_every_tag() {
 fn a_node_joins_only_with_the_whole_log_however_many_pages_it_has() {
     let mut world = start(1);
     let count = 60 * BATCH_TAGS_MAX;
-    for from in (0..count).step_by(BATCH_TAGS_MAX) {
-        log(&mut world, 0, from..from + BATCH_TAGS_MAX);
-    }
-    world.follow_up(0);
+    log(&mut world, 0, 0..count);
     run(&mut world, 1_000);
     world.restart_empty(1);
     let deadline = world.now + 5_000;
@@ -123,32 +117,23 @@ fn an_expired_log_leaves_nothing() {
     assert!((0..NODES).all(|node| logged(&world, node) == 100));
     run(&mut world, SETTINGS.remember_ms * 3 / 2);
     for node in &world.nodes {
-        let checkpoint = node.membership.checkpoint(0).unwrap();
-        assert_eq!(node.membership.tag_log().bytes(), 0);
+        let checkpoint = node
+            .invalidation
+            .ledger()
+            .checkpoint(&node.membership, 0)
+            .unwrap();
+        assert_eq!(node.invalidation.ledger().tag_log().bytes(), 0);
         assert_eq!(checkpoint.message.positions, []);
     }
 }
 
-/// Whether a node that missed one announcement confirms the next, by not replying to it.
+/// Whether a node that missed one announcement confirms the next.
 fn confirms_after_a_gap() -> bool {
     let mut world = start(1);
-    let to: Arc<str> = Arc::clone(&world.nodes[1].membership.me().peer_address);
-    let mut announce = |number| {
-        log(&mut world, 0, number..number + 1);
-        let actions = std::iter::from_fn(|| world.nodes[0].membership.poll_action());
-        let sent = actions.filter_map(|action| match action {
-            Action::Send { to, message, .. } => Some((to, message)),
-            _ => None,
-        });
-        let sent = sent.filter(|(address, message)| *address == to && message.wants_confirmation);
-        sent.last().unwrap().1
-    };
-    let (_lost, second) = (announce(0), announce(1));
-    let boot_ms = world.boot_ms(1);
-    let receiver = &mut world.nodes[1].membership;
-    receiver
-        .receive(boot_ms, &mut Rng::new(1), *second)
-        .is_none()
+    isolate(&mut world, &[1]);
+    answer(&mut world, 0, What::Tagged);
+    world.cut.clear();
+    answer(&mut world, 0, What::TaggedSoftly).everywhere
 }
 
 #[test]
@@ -162,10 +147,11 @@ fn stands_in_for_an_older_release() -> bool {
     let mut world = start(1);
     world.clear(0, What::Tagged);
     run(&mut world, 1_000);
-    assert!(world.nodes[0].membership.marks().is_empty());
+    assert!(world.nodes[0].invalidation.ledger().marks().is_empty());
     world.older.insert(1);
     run(&mut world, 1_000);
-    let mark = (world.nodes[0].membership.marks()).get(&Name::namespace(&Namespace::DEFAULT));
+    let mark =
+        (world.nodes[0].invalidation.ledger().marks()).get(&Name::namespace(&Namespace::DEFAULT));
     mark.is_some_and(|mark| mark.version >= world.clears[0].version)
 }
 
@@ -182,15 +168,16 @@ fn a_snapshot_has_stand_ins_only_for_older_readers() {
     world.clear(0, What::Tagged);
     run(&mut world, 500);
     let owner = world.owners(0)[0];
-    let (mut bytes, membership) = (Vec::new(), &world.nodes[owner].membership);
-    membership.checkpoint(0).unwrap().message.encode(&mut bytes);
+    let (mut bytes, node) = (Vec::new(), &world.nodes[owner]);
+    let checkpoint = node.invalidation.ledger().checkpoint(&node.membership, 0);
+    checkpoint.unwrap().message.encode(&mut bytes);
     let (name, mark) = &Message::decode(&bytes).unwrap().marks[0];
     assert_eq!(*name, Name::namespace(&Namespace::DEFAULT));
     assert_eq!(mark.version, world.clears[0].version);
 
     let files = world.files_of(owner);
     world.restart_with(owner, files);
-    assert!(world.nodes[owner].membership.marks().is_empty());
+    assert!(world.nodes[owner].invalidation.ledger().marks().is_empty());
     assert_eq!(logged(&world, owner), 1);
     assert_eq!(world.value(owner, 0).as_deref(), Some(&b"untagged"[..]));
 }

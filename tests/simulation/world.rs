@@ -14,11 +14,13 @@ use std::sync::Arc;
 use crate::history::{Done, Expiry, Kind, Request};
 use crate::leases::Told;
 use crate::register::{Ask, Attempt, Came};
+use crate::rounds::{Asked, Invalidation, Sender};
 use hypercache_data::clock::{Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
 use hypercache_data::cluster::hints::HintLimits;
+use hypercache_data::cluster::invalidation::{self, CoresKnow, Ledger, RoundId};
 use hypercache_data::cluster::membership::{
-    self, Action as MemberAction, CoresKnow, Identity, Member, Membership, ProcessId, State,
+    self, Action as MemberAction, Identity, Member, Membership, ProcessId, State,
 };
 use hypercache_data::cluster::message;
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
@@ -93,15 +95,21 @@ pub enum Event {
     },
     /// A membership message arrives.
     Gossip {
-        from: usize,
+        from: Sender,
         to: String,
         bytes: Vec<u8>,
     },
     GossipReply {
-        from: usize,
         to: usize,
         life: u32,
+        round: Option<RoundId>,
         bytes: Vec<u8>,
+    },
+    /// The cores have done a task of invalidation.
+    CoresDone {
+        node: usize,
+        life: u32,
+        version: Version,
     },
     /// A process that has said goodbye ends.
     End {
@@ -218,6 +226,7 @@ pub struct Process {
     /// How much later everything it sends arrives.
     pub slow_ms: u64,
     pub membership: Membership,
+    pub invalidation: Invalidation,
     views: Views,
     pub cores: Vec<Coordinator>,
     pub view: Arc<View>,
@@ -238,6 +247,8 @@ pub struct Network {
 pub enum What {
     Everything,
     Namespace(Namespace),
+    /// The keys of the default namespace that begin with `key`.
+    Prefix,
     /// The values that are [`tagged`](is_tagged).
     Tagged,
     /// They are made stale.
@@ -247,18 +258,34 @@ pub enum What {
 }
 
 impl What {
-    fn name(self) -> Option<Name> {
+    pub fn name(self) -> Option<Name> {
         match self {
             Self::Everything => None,
             Self::Namespace(namespace) => Some(Name::namespace(&namespace)),
+            Self::Prefix => Name::prefix(&Namespace::DEFAULT, b"key"),
             Self::Tagged => Some(Name::tag(the_tag())),
             Self::TaggedSoftly => Name::tag(the_tag()).soft(),
             Self::NamespaceSoftly(namespace) => Name::namespace(&namespace).soft(),
         }
     }
+
+    /// Whether a node has this up to `version`, and so do all its cores.
+    pub fn is_known_to(self, node: &Process, version: Version) -> bool {
+        let marked = self.name().and_then(|name| node.view.marks().get(&name));
+        let tag = self.name().and_then(|name| name.as_tag());
+        let log = node.invalidation.ledger().tag_log().marks();
+        let logged = tag.and_then(|(tag, is_soft)| log.get(tag, is_soft));
+        let tagged = attributes_for(b"tagged");
+        let has_log = |core: &Coordinator| {
+            let shard = core.local().shard();
+            shard.unmarked_from(b"key", Attributes::of(&tagged)) > version
+        };
+        node.view.cleared().max(marked.unwrap_or_default().version) >= version
+            || logged >= Some(version) && node.cores.iter().all(has_log)
+    }
 }
 
-fn the_tag() -> Tag {
+pub fn the_tag() -> Tag {
     Tag::of(&Namespace::DEFAULT, b"tag")
 }
 
@@ -267,7 +294,7 @@ pub fn is_tagged(value: &[u8]) -> bool {
     value.starts_with(b"tagged")
 }
 
-/// What clients had the cluster forget.
+/// What a round had the cluster forget.
 #[derive(Clone, Copy, Debug)]
 pub struct Clear {
     pub what: What,
@@ -286,20 +313,13 @@ impl Clear {
         match self.what {
             What::Everything => true,
             What::Namespace(namespace) => namespace.key(key).is_some(),
+            What::Prefix => key.starts_with(b"key"),
             What::Tagged | What::TaggedSoftly | What::NamespaceSoftly(_) => false,
         }
     }
 
     fn is_known_to(&self, node: &Process) -> bool {
-        let known = self
-            .what
-            .name()
-            .and_then(|name| node.view.marks().get(&name));
-        let known = known.unwrap_or_default().version;
-        let tag = self.what.name().and_then(|name| name.as_tag());
-        let log = node.membership.tag_log().marks();
-        let logged = tag.and_then(|(tag, is_soft)| log.get(tag, is_soft));
-        node.view.cleared().max(known) >= self.version || logged >= Some(self.version)
+        self.what.is_known_to(node, self.version)
     }
 }
 
@@ -317,8 +337,13 @@ pub struct World {
     pub attempts: Vec<Attempt>,
     /// What became of commands that belong to neither.
     pub told: Vec<Option<Told>>,
+    pub asked: Vec<Asked>,
     pub clears: Vec<Clear>,
-    /// Whether tags go to the tag log, and not among the marks.
+    /// The first answer to an invalidation that promised too much.
+    pub false_answer: Option<String>,
+    /// How many membership messages have carried marks.
+    pub lists_sent: usize,
+    /// Whether tags have no room among the marks, and so go to the tag log.
     pub logs_tags: bool,
     /// How many nodes had been away for so long that they started empty.
     pub started_over: usize,
@@ -517,7 +542,10 @@ impl World {
             requests: Vec::new(),
             attempts: Vec::new(),
             told: Vec::new(),
+            asked: Vec::new(),
             clears: Vec::new(),
+            false_answer: None,
+            lists_sent: 0,
             logs_tags: false,
             started_over: 0,
             older: Default::default(),
@@ -594,13 +622,15 @@ impl World {
         let files = files.iter();
         let files = files.map(|file| Saved::open(reader(file), file.len() as u64).unwrap());
         let (files, checkpoints): (Vec<_>, Vec<_>) = files.unzip();
+        let mut ledger = Ledger::default();
         if let Some(checkpoint) = checkpoints.into_iter().next() {
-            membership.return_from(boot_id(index), boot_ms, checkpoint);
+            ledger.return_from(&mut membership, boot_id(index), boot_ms, checkpoint);
         }
         let now = membership.time_at(boot_ms);
         let count = CoreCount::new(cores).unwrap();
         let mut views = Views::new(self.settings.replication, 64);
-        let view = Arc::new(PLACEMENTS.with_borrow_mut(|known| views.of(&membership, known)));
+        let view =
+            Arc::new(PLACEMENTS.with_borrow_mut(|known| views.of(&membership, &ledger, known)));
         let cores = count
             .cores()
             .map(|core| {
@@ -609,6 +639,8 @@ impl World {
                 let local = LocalStore::new(shard, Origin::of(&id, life as u8));
                 let seed = self.rng.next_u64();
                 let mut core = Coordinator::new(config, local, Arc::clone(&view), seed, now);
+                let logged = ledger.tag_log().marks().clone();
+                core.local_mut().follow_tag_marks(logged, now);
                 for file in &files {
                     core.restore(file, now, &mut Default::default()).unwrap();
                 }
@@ -625,6 +657,7 @@ impl World {
             clocks,
             slow_ms: 0,
             membership,
+            invalidation: Invalidation::new(ledger),
             views,
             cores,
             view,
@@ -641,7 +674,8 @@ impl World {
     }
 
     /// What a node says to another, as it is sent.
-    fn encoded(&self, from: usize, mut message: membership::Message) -> Vec<u8> {
+    fn encoded(&mut self, from: usize, mut message: membership::Message) -> Vec<u8> {
+        self.lists_sent += usize::from(!message.marks.is_empty());
         if self.older.contains(&from) {
             message.standing.protocol = 7;
         }
@@ -705,7 +739,9 @@ impl World {
 
     fn carry_out(&mut self, event: Event) {
         let target = match &event {
-            Event::Tick { node, life } | Event::End { node, life }
+            Event::Tick { node, life }
+            | Event::End { node, life }
+            | Event::CoresDone { node, life, .. }
                 if self.nodes[*node].life == *life =>
             {
                 Some(*node)
@@ -732,9 +768,14 @@ impl World {
             Event::Tick { node, life } => {
                 let mut rng = Rng::new(self.rng.next_u64());
                 let (boot_ms, wall) = (self.boot_ms(node), self.nodes[node].clocks.wall(self.now));
-                let membership = &mut self.nodes[node].membership;
+                let Process {
+                    membership,
+                    invalidation,
+                    ..
+                } = &mut self.nodes[node];
                 membership.set_wall(boot_ms, wall);
                 membership.tick(boot_ms, &mut rng);
+                invalidation.tick(membership, boot_ms, &mut rng);
                 for core in &mut self.nodes[node].cores {
                     core.tick(now);
                     core.tick_copies(now);
@@ -763,40 +804,81 @@ impl World {
             }
             Event::Gossip { from, bytes, .. } => {
                 let message = membership::Message::decode(&bytes).unwrap();
-                let mut rng = Rng::new(self.rng.next_u64());
-                let boot_ms = self.boot_ms(target);
-                let reply = self.nodes[target]
-                    .membership
-                    .receive(boot_ms, &mut rng, message);
+                let reply = self.drive(target, |invalidation, members, now, rng| {
+                    if !Invalidation::needs_cores(&message) {
+                        return invalidation.receive(members, now, rng, &message);
+                    }
+                    invalidation.queue(message, from);
+                    invalidation.tick(members, now, rng);
+                    None
+                });
                 if let Some(reply) = reply {
                     let bytes = self.encoded(target, reply);
-                    let life = self.nodes[from].life;
-                    if let Some(delay) = self.passes(target, from) {
-                        self.schedule(
-                            delay,
-                            Event::GossipReply {
-                                from: target,
-                                to: from,
-                                life,
-                                bytes,
-                            },
-                        );
-                    }
+                    self.reply(target, from, bytes);
                 }
             }
-            Event::GossipReply { bytes, .. } => {
-                let message = membership::Message::decode(&bytes).unwrap();
-                let mut rng = Rng::new(self.rng.next_u64());
-                let boot_ms = self.boot_ms(target);
-                self.nodes[target]
-                    .membership
-                    .receive(boot_ms, &mut rng, message);
+            Event::GossipReply { round, bytes, .. } => {
+                self.drive(target, |invalidation, members, now, rng| {
+                    if let Some(round) = round {
+                        invalidation.answered(members, now, rng, round, Some(&bytes));
+                    }
+                    if let Ok(message) = membership::Message::decode(&bytes) {
+                        invalidation.receive(members, now, rng, &message);
+                    }
+                });
+            }
+            Event::CoresDone { version, .. } => {
+                self.drive(target, |invalidation, members, now, rng| {
+                    invalidation.cores_done(members, now, rng, version);
+                });
             }
             Event::End { node, .. } => self.nodes[node].up = false,
             Event::Driver(_) => {}
         }
         if self.nodes[target].up {
             self.follow_up(target);
+        }
+    }
+
+    /// Calls `act` with a node's two machines, its boot clock and randomness.
+    pub fn drive<R>(
+        &mut self,
+        index: usize,
+        act: impl FnOnce(&mut Invalidation, &mut Membership, u64, &mut Rng) -> R,
+    ) -> R {
+        let (boot_ms, mut rng) = (self.boot_ms(index), Rng::new(self.rng.next_u64()));
+        let node = &mut self.nodes[index];
+        act(
+            &mut node.invalidation,
+            &mut node.membership,
+            boot_ms,
+            &mut rng,
+        )
+    }
+
+    fn gossip(&mut self, from: Sender, to: &str, message: membership::Message) {
+        let bytes = self.encoded(from.node, message);
+        if let Some(receiver) = self.by_address(to)
+            && let Some(delay) = self.passes(from.node, receiver)
+        {
+            let to = to.to_string();
+            self.schedule(delay, Event::Gossip { from, to, bytes });
+        }
+    }
+
+    fn reply(&mut self, from: usize, Sender { node: to, round }: Sender, bytes: Vec<u8>) {
+        let life = round.map_or(self.nodes[to].life, |(life, _)| life);
+        let round = round.map(|(_, round)| round);
+        if let Some(delay) = self.passes(from, to) {
+            self.schedule(
+                delay,
+                Event::GossipReply {
+                    to,
+                    life,
+                    round,
+                    bytes,
+                },
+            );
         }
     }
 
@@ -826,36 +908,34 @@ impl World {
 
     /// Does what a node has left to do: frames, gossip, views, answers to clients.
     pub fn follow_up(&mut self, index: usize) {
+        use invalidation::Action::{Announce, Cores, Done, Member, Reply};
         loop {
-            let action = self.nodes[index].membership.poll_action();
+            let node = &mut self.nodes[index];
+            let Some(action) = node.invalidation.poll_action(&mut node.membership) else {
+                break;
+            };
+            let life = node.life;
+            let sender = |round| Sender { node: index, round };
             match action {
-                None => break,
-                Some(MemberAction::Send { to, message, .. }) => {
-                    let bytes = self.encoded(index, *message);
-                    let receiver = self.by_address(&to);
-                    if let Some(receiver) = receiver
-                        && let Some(delay) = self.passes(index, receiver)
-                    {
-                        let to = to.to_string();
-                        self.schedule(
-                            delay,
-                            Event::Gossip {
-                                from: index,
-                                to,
-                                bytes,
-                            },
-                        );
-                    }
+                Member(MemberAction::Send { to, message, .. }) => {
+                    self.gossip(sender(None), &to, *message)
                 }
-                Some(MemberAction::Changed | MemberAction::Twin { .. }) => {}
-                Some(MemberAction::GiveWay { .. }) => self.nodes[index].up = false,
-                Some(MemberAction::StartOver) => {
+                Member(MemberAction::Changed | MemberAction::Twin { .. }) => {}
+                Member(MemberAction::GiveWay { .. }) => self.nodes[index].up = false,
+                Member(MemberAction::StartOver) => {
                     self.started_over += 1;
                     return self.restart_empty(index);
                 }
+                Announce {
+                    to, message, round, ..
+                } => self.gossip(sender(Some((life, round))), &to, *message),
+                Cores(task) => self.run_on_cores(index, &task),
+                Reply(to, bytes) => self.reply(index, to, bytes),
+                Done(number, result) => self.answer(number, result),
             }
         }
         self.renew_view(index);
+        self.follow_asked(index);
         self.follow(index);
         self.end_if_drained(index);
         for core in 0..self.nodes[index].cores.len() {
@@ -941,40 +1021,6 @@ impl World {
         self.follow_up(index);
     }
 
-    /// Tells a node to have the cluster forget something.
-    pub fn clear(&mut self, index: usize, what: What) {
-        let (now, boot_ms) = (self.time_of(index), self.boot_ms(index));
-        let node = &mut self.nodes[index];
-        let names: Vec<Name> = what.name().into_iter().collect();
-        let everything = what == What::Everything;
-        let forget = node
-            .membership
-            .to_forget(boot_ms, everything, names.clone());
-        let cores = node.cores.iter_mut();
-        let versions = cores.map(|core| core.local_mut().forget(&forget, now));
-        let version = versions.max().unwrap();
-        match names.first().and_then(Name::as_tag) {
-            _ if everything => node.membership.clear(boot_ms, version),
-            Some((tag, is_soft)) if self.logs_tags => {
-                let logged = vec![membership::Tags {
-                    namespace: Namespace::DEFAULT,
-                    is_soft,
-                    tags: [tag].into(),
-                }];
-                (node.membership).mark_and_log(boot_ms, Vec::new(), logged, version)
-            }
-            _ => node.membership.mark(boot_ms, names, version),
-        };
-        self.clears.push(Clear {
-            what,
-            version,
-            asked: self.now,
-            asked_of: (index, self.nodes[index].life),
-            known: None,
-        });
-        self.follow_up(index);
-    }
-
     /// Notes which clears every node knows by now.
     pub fn follow_clears(&mut self) {
         for clear in self.clears.iter_mut().filter(|clear| clear.known.is_none()) {
@@ -1019,27 +1065,36 @@ impl World {
             newest: store.newest(),
         });
         let cores = cores.reduce(CoresKnow::with).unwrap_or_default();
-        node.membership.mind_marks(boot_ms, cores);
+        node.invalidation
+            .expire(&mut node.membership, boot_ms, cores);
     }
 
-    fn renew_view(&mut self, index: usize) {
+    pub fn give_tag_marks(&mut self, index: usize) {
         let now = self.time_of(index);
         let node = &mut self.nodes[index];
         for core in &mut node.cores {
-            let marks = node.membership.tag_log().marks().clone();
+            let marks = node.invalidation.ledger().tag_log().marks().clone();
             core.local_mut().follow_tag_marks(marks, now);
         }
+    }
+
+    pub fn renew_view(&mut self, index: usize) {
+        let now = self.time_of(index);
+        let node = &mut self.nodes[index];
         if node.view.version() == node.membership.version()
             && node.view.joined() == node.membership.joined()
         {
             return;
         }
-        let view =
-            Arc::new(PLACEMENTS.with_borrow_mut(|known| node.views.of(&node.membership, known)));
+        let ledger = node.invalidation.ledger();
+        let view = Arc::new(
+            PLACEMENTS.with_borrow_mut(|known| node.views.of(&node.membership, ledger, known)),
+        );
         node.view = Arc::clone(&view);
         for core in &mut node.cores {
             core.set_view(Arc::clone(&view), now);
         }
+        self.give_tag_marks(index);
     }
 
     /// Takes the outcomes of operations that are finished.
@@ -1285,7 +1340,11 @@ impl World {
     pub fn files_of(&mut self, index: usize) -> Vec<Vec<u8>> {
         let now = self.time_of(index);
         let node = &mut self.nodes[index];
-        let Some(checkpoint) = node.membership.checkpoint(boot_id(index)) else {
+        let Some(checkpoint) = node
+            .invalidation
+            .ledger()
+            .checkpoint(&node.membership, boot_id(index))
+        else {
             return Vec::new();
         };
         let cores = node.cores.iter_mut().map(|core| {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::invalidation::Forget;
 use super::leases::{LeaseAnswer, Leases};
 use super::message::WriteOp;
 use super::scripts::StoredScripts;
@@ -10,20 +11,9 @@ use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{
-    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Name, Resident, Shard, TagMarks,
+    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, TagMarks,
     TooLarge, ValueIn, Write,
 };
-
-/// A clear or invalidation that a node's cores apply before its peers learn of it.
-#[derive(Clone, Debug)]
-pub struct Forget {
-    /// Whether to clear everything.
-    pub everything: bool,
-    /// The tags, prefixes or namespaces to mark.
-    pub names: Vec<Name>,
-    /// The mark's minimum version and its expiry.
-    pub mark: Mark,
-}
 
 /// One core's items and clock. Invariant: the clock is never behind a version applied here.
 #[derive(Debug)]

@@ -19,7 +19,8 @@
 //!
 //! A member that says goodbye but may return declares itself Dead at once.
 //!
-//! [`placing`] handles partition ownership and rebalancing.
+//! [`placing`] handles partition ownership and rebalancing. The messages also carry clears and marks.
+//! Those fields belong to `cluster::invalidation`, through which the shell sends and receives.
 //!
 //! **Invariants.**
 //! - A member's record only advances in (incarnation, state) order, with Alive < Suspect < Dead <
@@ -90,27 +91,19 @@ use super::zone::Zone;
 use crate::clock::{SteadyClock, UnixMs};
 
 mod beliefs;
-mod clearing;
-mod confirmation;
 mod founding;
 mod incompatible;
-mod logged_tags;
 mod message;
 mod news;
 mod placing;
 mod probing;
 mod recovery;
 mod returning;
-mod tag_log;
 mod tag_log_fields;
 mod time;
 mod twins;
 mod watching;
 
-use clearing::Cleared;
-pub use clearing::CoresKnow;
-pub use confirmation::Confirmation;
-pub use logged_tags::{KNOWS_TAG_LOG, TAG_LOG_BYTES_MAX};
 pub use message::{Kind, Malformed, Message, Update};
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Roster, RosterId, Stage, Standing, Terms};
@@ -118,7 +111,7 @@ use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
 pub use returning::Checkpoint;
 use returning::Remembered;
-pub use tag_log::{BATCH_TAGS_MAX, Position, TagBatch, TagLog, Tags};
+pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 use time::Clocks;
 use twins::Rival;
 pub use watching::ClusterPort;
@@ -236,7 +229,7 @@ impl State {
         }
     }
 
-    fn is_probed(self) -> bool {
+    pub(super) fn is_probed(self) -> bool {
         matches!(self, Self::Alive | Self::Suspect)
     }
 
@@ -248,7 +241,7 @@ impl State {
 /// An action for the shell to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Send a message, and pass any reply to [`Membership::receive`]. Either may be lost.
+    /// Send a message, and receive any reply as a message. Either may be lost.
     Send {
         /// The peer address of the receiver.
         to: Arc<str>,
@@ -372,10 +365,6 @@ pub struct Counters {
     pub relayed_pings_refused: u64,
     /// Messages dropped because [`ACTIONS_MAX`] were waiting.
     pub messages_dropped: u64,
-    /// Clears and marks refused for an implausible version, or at the mark limit.
-    pub clears_refused: u64,
-    /// Clients' invalidations refused for lack of [room](crate::commands::Room).
-    pub marks_refused: u64,
 }
 
 /// One node's membership state machine.
@@ -417,7 +406,6 @@ pub struct Membership {
     /// Set after [`Action::GiveWay`] or [`Action::StartOver`].
     gave_way: bool,
     placing: Placing,
-    cleared: Cleared,
     remembered: Remembered,
     rounds: u64,
     round_started_ms: u64,
@@ -533,7 +521,6 @@ impl Membership {
             twin: None,
             gave_way: false,
             placing: Placing::default(),
-            cleared: Cleared::default(),
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
@@ -618,7 +605,16 @@ impl Membership {
     }
 
     /// Handles an incoming message or reply. Returns the reply to send, if any.
-    pub fn receive(&mut self, now_ms: u64, rng: &mut Rng, message: Message) -> Option<Message> {
+    ///
+    /// `hear_marks` takes in the fields of invalidation, unless the sender is not to be believed. It
+    /// returns whether this node may still lack some of the sender's, and so must not join yet.
+    pub(super) fn receive_with(
+        &mut self,
+        now_ms: u64,
+        rng: &mut Rng,
+        message: &Message,
+        hear_marks: impl FnOnce(&mut Self) -> bool,
+    ) -> Option<Message> {
         self.advance(now_ms);
         if self.gave_way {
             return None;
@@ -631,74 +627,60 @@ impl Membership {
             return None;
         }
         self.forget_incompatible(&message.from.peer_address);
-        self.hear_remembered(&message);
-        if self.has_missed_marks(&message) {
-            return None;
-        }
+        self.hear_remembered(message);
         let kind = &message.kind;
         if self.me.state != State::Alive {
             // A leaving node may still serve reads, so it must apply clears.
-            self.hear_cleared(&message);
-            self.hear_batches(&message);
+            hear_marks(self);
             // Nodes that still ask missed the goodbye.
             let asks = matches!(kind, Kind::Ping | Kind::Gossip | Kind::PingRequest { .. });
-            return (asks || self.has_gap_before(&message))
-                .then(|| self.compose(self.goodbye(), &[]));
+            return asks.then(|| self.acknowledgement(&message.from.id));
         }
         if message.from.id == self.me.identity.id {
-            return self.meet_twin(&message, rng);
+            return self.meet_twin(message, rng);
         }
-        let heard = self.hear(&message, rng);
-        let clears_differ = heard && self.hear_cleared(&message);
-        let may_lack_marks = heard && self.hear_batches(&message) || clears_differ;
+        let heard = self.hear(message, rng);
+        let may_lack_marks = heard && hear_marks(self);
         for update in message.updates.iter().take(UPDATES_MAX) {
             self.learn(update.clone(), rng);
         }
         let tells_all = matches!(kind, Kind::Gossip | Kind::GossipReply);
         let may_join = self.joined || !self.asks_rival();
         if heard && tells_all && may_join && (self.joined || !may_lack_marks) {
-            self.adopt(&message);
+            self.adopt(message);
         }
         let knows_the_same = message.digest == self.digest();
         if heard && (tells_all || knows_the_same) && may_join && !may_lack_marks {
-            self.heard_all(&message, knows_the_same);
+            self.heard_all(message, knows_the_same);
         }
         if message.joined && !tells_all && may_join {
-            self.ask_for_cluster(&message);
+            self.ask_for_cluster(message);
         }
         self.review(rng);
-        if self.has_gap_before(&message) {
-            return Some(self.compose(Kind::Ack, &[&message.from.id]));
-        }
-        let (sender, batches) = (Arc::clone(&message.from.id), self.page_for(&message));
-        let Message { from, kind, .. } = message;
-        if clears_differ && matches!(kind, Kind::Ack | Kind::GossipReply) {
-            self.list_marks_to(&from.id);
-        }
+        let sender = &message.from.id;
         match kind {
-            Kind::Ping => {
-                let answer = self.compose(Kind::Ack, &[&from.id]);
-                return Some(self.with_marks(clears_differ, Message { batches, ..answer }));
-            }
-            Kind::Gossip => {
-                let answer = self.compose_everything(Kind::GossipReply);
-                return Some(self.with_marks(clears_differ, Message { batches, ..answer }));
-            }
-            Kind::Ack if heard => self.take_ack(&from.id, message.incarnation),
-            Kind::PingRequest { target } => self.relay_ping(target, from.id),
+            Kind::Ping => return Some(self.acknowledgement(sender)),
+            Kind::Gossip => return Some(self.compose_everything(Kind::GossipReply)),
+            Kind::Ack if heard => self.take_ack(sender, message.incarnation),
+            Kind::PingRequest { target } => self.relay_ping(Arc::clone(target), Arc::clone(sender)),
             Kind::IndirectAck {
                 target,
                 incarnation,
-            } => {
-                self.take_indirect_ack(&target, incarnation);
-            }
+            } => self.take_indirect_ack(target, *incarnation),
             Kind::Ack | Kind::GossipReply | Kind::News | Kind::Leave | Kind::Away => {}
         }
-        self.send_page(&sender, batches);
         None
     }
 
-    /// Returns the next pending action. Drain after every mutating call.
+    /// The reply to a ping: an ack, or the goodbye once more.
+    pub(super) fn acknowledgement(&mut self, to: &Arc<str>) -> Message {
+        match self.has_left() {
+            true => self.compose(self.goodbye(), &[]),
+            false => self.compose(Kind::Ack, &[to]),
+        }
+    }
+
+    /// Returns the next pending action, with the fields of invalidation still empty.
     pub fn poll_action(&mut self) -> Option<Action> {
         if std::mem::take(&mut self.changed) {
             return Some(Action::Changed);
@@ -757,7 +739,28 @@ impl Membership {
         self.joined
     }
 
-    /// Increases with every membership change.
+    /// Whether this node has said goodbye, and so can tell the others nothing more.
+    pub(super) fn has_left(&self) -> bool {
+        self.me.state != State::Alive
+    }
+
+    /// Whether the machine has stopped with [`Action::GiveWay`] or [`Action::StartOver`].
+    pub(super) fn has_stopped(&self) -> bool {
+        self.gave_way
+    }
+
+    /// Stops the machine with [`Action::StartOver`], unless it has stopped.
+    pub(super) fn start_over(&mut self) {
+        if !std::mem::replace(&mut self.gave_way, true) {
+            self.outgoing = [Action::StartOver].into();
+        }
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Increases with every change that needs a new view.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -769,7 +772,7 @@ impl Membership {
 
     /// Advances the internal clock by at most one heartbeat, so that peers are not blamed for
     /// silence while this process was paused. A backward step counts as no elapsed time.
-    fn advance(&mut self, now_ms: u64) {
+    pub(super) fn advance(&mut self, now_ms: u64) {
         let on_time_ms = self.quiet_ms().unwrap_or_default() + self.lateness_allowed_ms();
         let stood_still_ms = now_ms.saturating_sub(self.clock.told().0);
         let dead_ms = later(0, self.config.heartbeat_ms, DEAD_HEARTBEATS);

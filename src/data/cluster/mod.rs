@@ -9,7 +9,8 @@
 //!   │ Paxos · Quorum · Repair · Replica, on an Env: LocalStore, outboxes, View   │
 //!   └────────────────────────────────────────────────────────────────────────────┘
 //!                                       ▲ View (immutable, replaced whole)
-//!   Membership (one per node, SWIM) ────┘ members → ring → table of owners
+//!   Membership (one per node, SWIM) ────┤ members → ring → table of owners
+//!   Invalidation (one per node) ────────┘ clears and marks, in membership's messages
 //! ```
 //!
 //! docs/consistency.md states the guarantees to clients. `tests/simulation` runs these machines
@@ -20,6 +21,7 @@ pub mod coordinator;
 pub mod delta;
 mod env;
 pub mod hints;
+pub mod invalidation;
 mod lag;
 mod latency;
 pub mod leases;
@@ -41,7 +43,8 @@ pub mod view;
 pub mod zone;
 
 pub use coordinator::Coordinator;
-pub use local::{Forget, LocalStore};
+pub use invalidation::Forget;
+pub use local::LocalStore;
 pub use replica::promises;
 pub use replica::retired::Retired;
 pub use view::{NodeIx, View};

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::invalidation::Ledger;
 use super::membership::{
     ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, Stage, State, Terms,
 };
@@ -119,7 +120,12 @@ impl Views {
     }
 
     /// Builds a view of `membership`, omitting Left members.
-    pub fn of(&mut self, membership: &Membership, placements: &mut Placements) -> View {
+    pub fn of(
+        &mut self,
+        membership: &Membership,
+        ledger: &Ledger,
+        placements: &mut Placements,
+    ) -> View {
         let me = self.number(&membership.me().id).unwrap_or_default();
         let nodes = membership
             .members()
@@ -150,8 +156,8 @@ impl Views {
             majority_lost: membership.is_majority_lost(),
             placed: membership.placed(),
             leavers_agreed: membership.leavers_agreed(),
-            cleared: membership.cleared(),
-            marks: Arc::clone(membership.marks()),
+            cleared: ledger.cleared(),
+            marks: Arc::clone(ledger.marks()),
             outdated: membership.is_outdated(),
         })
     }

@@ -11,14 +11,12 @@ pub mod change;
 mod clearing;
 mod consistency;
 pub mod lease;
-mod room;
 
 pub use batch::{Batch, CommandId, Fanout, ReplyTo};
 pub use change::{Addition, Beyond, Change, Condition};
 pub use clearing::NotCleared;
 pub use consistency::Consistency;
 pub use lease::{LeaseAsk, LeaseToken, Refresh};
-pub use room::Room;
 
 use std::convert::Infallible;
 

@@ -26,7 +26,7 @@
 //! **Marks expire.** Membership retires a mark after [`Mark::until`]. By then the shards have
 //! removed the items it covers or, for a soft mark, flagged them as stale.
 //!
-//! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and `commands::Room` bounds their
+//! **Limits**: names have up to [`NAME_BYTES_MAX`] bytes, and `invalidation::room` bounds their
 //! number. Further tags go to [`TagMarks`](super::TagMarks).
 
 use std::borrow::{Borrow, Cow};

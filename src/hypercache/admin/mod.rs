@@ -189,8 +189,7 @@ impl Admin {
         self.sources.publish(NodeState {
             view: control.view(),
             membership: control.counters(),
-            logged_tags: control.logged_tags(),
-            tag_log_bytes: control.tag_log_bytes(),
+            invalidation: control.invalidation_counts(),
             draining: self.is_draining(),
             bootstrapping: self.node.readiness.bootstrapping(),
             clock_offset_ms: control.wall_offset_ms().unsigned_abs(),

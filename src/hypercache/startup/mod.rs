@@ -24,6 +24,7 @@ mod threads;
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 
+use crate::cluster::invalidation::Ledger;
 use crate::cluster::view::{Placements, Views};
 use crate::hash::CoreCount;
 use crate::node::LocalNode;
@@ -81,15 +82,16 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
 
     let mut membership = config::membership(&settings, addresses, cores);
     let cluster_port = config::cluster_port(&settings, addresses, cores);
-    let snapshot = Snapshot::take(&settings, &mut membership)?;
+    let mut ledger = Ledger::default();
+    let snapshot = Snapshot::take(&settings, &mut membership, &mut ledger)?;
     let mut views = Views::new(settings.replication as usize, VIRTUAL_NODES);
-    let view = Arc::new(views.of(&membership, &mut Placements::default()));
+    let view = Arc::new(views.of(&membership, &ledger, &mut Placements::default()));
     let boot_ms = runtime::boot_ms();
     let now = membership.time_at(boot_ms);
     let clock = runtime::ClusterClock::at(boot_ms, now);
     let mut coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
     for coordinator in &mut coordinators {
-        let restored = membership.tag_log().marks().clone();
+        let restored = ledger.tag_log().marks().clone();
         coordinator.local_mut().follow_tag_marks(restored, now);
     }
     let (node, inboxes) = LocalNode::new(settings, cores, cluster_port, clock, tracing, events)
@@ -116,7 +118,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let exporter = exporter.transpose().map_err(threads::not_started)?;
     threads::start_control(
         node.clone(),
-        membership,
+        (membership, ledger),
         views,
         security.clone(),
         sources.clone(),

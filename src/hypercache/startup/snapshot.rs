@@ -31,6 +31,7 @@ use std::time::Instant;
 use super::StartError;
 use crate::clock::UnixMs;
 use crate::cluster::Coordinator;
+use crate::cluster::invalidation::Ledger;
 use crate::cluster::membership::{Checkpoint, Identity, Membership};
 use crate::cluster::snapshot::{Restored, Saved, Unusable, placement_of};
 use crate::node::LocalNode;
@@ -62,10 +63,12 @@ struct Outcome {
 }
 
 impl Snapshot {
-    /// Opens what the last stop has left and removes it from the folder; `membership` goes on from there.
+    /// Opens what the last stop has left and removes it from the folder; `membership` and `ledger` go on
+    /// from there.
     pub(super) fn take(
         settings: &Settings,
         membership: &mut Membership,
+        ledger: &mut Ledger,
     ) -> Result<Option<Arc<Self>>, StartError> {
         let Some(folder) = &settings.snapshot_dir else {
             return Ok(None);
@@ -96,7 +99,7 @@ impl Snapshot {
                     tracing::error!(file = %path.display(), "a snapshot file is missing");
                 }
             }
-            membership.return_from(runtime::boot_id(), runtime::boot_ms(), last);
+            ledger.return_from(membership, runtime::boot_id(), runtime::boot_ms(), last);
         }
         let files = files.into_iter().map(|(core, (saved, _))| (core, saved));
         Ok(Some(Arc::new(Self {

@@ -17,6 +17,7 @@ use signal_hook::iterator::Signals;
 use super::snapshot::{self, Snapshot};
 use super::{StartError, shutdown};
 use crate::admin;
+use crate::cluster::invalidation::Ledger;
 use crate::cluster::membership::Membership;
 use crate::cluster::view::Views;
 use crate::cluster::{Coordinator, View};
@@ -115,7 +116,7 @@ pub(super) fn start_cores(
 /// Starts the thread of membership and the management listener.
 pub(super) fn start_control(
     node: Arc<LocalNode>,
-    membership: Membership,
+    cluster: (Membership, Ledger),
     views: Views,
     security: Arc<Security>,
     sources: Arc<Sources>,
@@ -128,7 +129,7 @@ pub(super) fn start_control(
         run(Thread::Control, &events, || {
             runtime::run_core(None, node.settings.io_driver, |_| async move {
                 let listener = Listener::from_std(listener)?;
-                let control = Control::new(Arc::clone(&node), membership, views, security);
+                let control = Control::new(Arc::clone(&node), cluster, views, security);
                 runtime::spawn(control.clone().run(inboxes.messages));
                 runtime::spawn(control.clone().take_clears(inboxes.clears));
                 admin::run(node, control, sources, listener).await;

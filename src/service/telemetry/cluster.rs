@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::cluster::NodeIx;
 use crate::cluster::coordinator::{Coordinator, Counters};
 use crate::cluster::hints::HintCounters;
+use crate::cluster::invalidation::CoresKnow;
 use crate::cluster::leases::LeaseCounters;
-use crate::cluster::membership::CoresKnow;
 use crate::cluster::repair::SyncCounters;
 
 /// One core's counts at one moment.

@@ -17,6 +17,7 @@ use super::latency::{Operation, Via};
 use super::usage::StoreUsage;
 use crate::budget::Budget;
 use crate::cluster::View;
+use crate::cluster::invalidation;
 use crate::cluster::membership::{Counters, State};
 use crate::runtime::{CorePlan, ProcessUsage, Throttling, process_usage, throttling};
 
@@ -49,8 +50,7 @@ pub struct MemoryLimits {
 pub struct NodeState {
     pub view: Arc<View>,
     pub membership: Counters,
-    pub logged_tags: u64,
-    pub tag_log_bytes: u64,
+    pub invalidation: invalidation::Counts,
     pub draining: bool,
     /// Whether this node lacks data that it owns.
     pub bootstrapping: bool,
@@ -64,8 +64,7 @@ impl NodeState {
         Self {
             view,
             membership: Counters::default(),
-            logged_tags: 0,
-            tag_log_bytes: 0,
+            invalidation: invalidation::Counts::default(),
             draining: false,
             bootstrapping: false,
             clock_offset_ms: 0,

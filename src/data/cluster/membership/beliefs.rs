@@ -275,7 +275,7 @@ impl Membership {
         self.rumors.insert(id, Rumor { told: 0, version });
     }
 
-    pub(super) fn mark_changed(&mut self) {
+    pub(in crate::cluster) fn mark_changed(&mut self) {
         self.version += 1;
         self.changed = true;
     }

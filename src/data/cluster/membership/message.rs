@@ -6,8 +6,7 @@ use std::sync::Arc;
 #[cfg(doc)]
 use super::placing::PROTOCOL;
 use super::placing::{MARKS, OLDEST_PROTOCOL, Places, RosterId, Stage, Standing};
-use super::tag_log::{Position, TagBatch};
-use super::tag_log_fields::{self, BATCH, POSITIONS};
+use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
     ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
 };
@@ -89,7 +88,7 @@ pub struct Message {
     pub positions: Vec<Position>,
     /// New batches of the tag log, or those that the receiver lacks.
     pub batches: Vec<TagBatch>,
-    /// Whether the sender waits for a [`Confirmation`](super::Confirmation) of its clear or marks.
+    /// Whether the sender waits for a confirmation of its clear or marks.
     pub wants_confirmation: bool,
     /// Expiry of the last mark the sender knows to be retired.
     pub retired: UnixMs,
@@ -266,6 +265,15 @@ impl Message {
                 put_zones(out, some);
             }
         }
+    }
+
+    /// The body of the reply to a message; empty if there is no answer.
+    pub fn reply_body(answer: Option<Self>) -> Vec<u8> {
+        let mut out = Vec::new();
+        if let Some(answer) = answer {
+            answer.encode(&mut out);
+        }
+        out
     }
 
     /// The sender's peer address, if `bytes` is a message of another format. Every format begins

@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use super::{
     ACTIONS_MAX, Action, Kind, Member, Membership, Message, PIGGYBACK_MAX, Peer,
-    STRANGER_HEARTBEATS, Update,
+    STRANGER_HEARTBEATS, State, Update,
 };
+use crate::clock::{UnixMs, Version};
 use crate::cluster::rng::Rng;
 use crate::hash::splitmix64;
+
+/// A message with its receiver's peer address and observed source IP.
+type Addressed = (Arc<str>, Option<IpAddr>, Message);
 
 impl Membership {
     /// Pings seeds. While this node is alone or not joined, pings every seed that has not shown it
@@ -80,7 +84,12 @@ impl Membership {
     }
 
     /// Sends a message that leads with this node's records of the receiver and `subject`.
-    pub(super) fn send(&mut self, to: &Arc<str>, kind: Kind, subject: Option<&Arc<str>>) {
+    pub(in crate::cluster) fn send(
+        &mut self,
+        to: &Arc<str>,
+        kind: Kind,
+        subject: Option<&Arc<str>>,
+    ) {
         let Some(peer) = self.others.get(to) else {
             return;
         };
@@ -90,6 +99,28 @@ impl Membership {
             None => self.compose(kind, &[to]),
         };
         self.post(address, ip, message);
+    }
+
+    /// Sends a member news that `fill` adds to.
+    pub(in crate::cluster) fn send_news(&mut self, to: &Arc<str>, fill: impl FnOnce(&mut Message)) {
+        if let Some((address, ip, mut message)) = self.news(to) {
+            fill(&mut message);
+            self.post(address, ip, message);
+        }
+    }
+
+    /// News for each member in a wanted state, for the caller to send.
+    pub(in crate::cluster) fn news_for(
+        &mut self,
+        wanted: impl Fn(State) -> bool,
+    ) -> Vec<Addressed> {
+        let ids = self.ids_where(wanted);
+        ids.iter().filter_map(|id| self.news(id)).collect()
+    }
+
+    fn news(&mut self, to: &Arc<str>) -> Option<Addressed> {
+        let (address, ip) = self.others.get(to)?.member.address();
+        Some((address, ip, self.compose(Kind::News, &[to])))
     }
 
     pub(super) fn post(&mut self, to: Arc<str>, ip: Option<IpAddr>, message: Message) {
@@ -161,16 +192,16 @@ impl Membership {
             epoch: self.placing.epoch,
             roster: self.base_id(),
             places: self.places(&self.me.identity.id),
-            cleared: self.cleared.everything,
-            marks_digest: self.cleared.marks.digest(),
+            cleared: Version::ZERO,
+            marks_digest: 0,
             marks: Vec::new(),
             stand_ins: 0,
-            positions: self.cleared.log.positions(),
+            positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,
             snapshot_files: 0,
-            retired: self.cleared.retired,
-            newest: self.newest_if_ahead(),
+            retired: UnixMs(0),
+            newest: Version::ZERO,
             digest: self.digest(),
             remembered_from: self.remembered_from(),
             time: self.cluster_time(),

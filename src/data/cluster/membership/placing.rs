@@ -734,7 +734,7 @@ impl Membership {
     }
 
     /// Whether this node is in contact with a majority and has recovered from any stall.
-    pub(super) fn is_in_touch(&self) -> bool {
+    pub(in crate::cluster) fn is_in_touch(&self) -> bool {
         self.placing.stalled.is_none() && self.sees_majority()
     }
 

@@ -49,17 +49,16 @@ pub(super) struct Remembered {
 }
 
 impl Membership {
-    /// The state to save for the next start; `None` if this node's items would be unusable.
-    pub fn checkpoint(&self, boot_id: u64) -> Option<Checkpoint> {
-        let complete = self.remembered.former.or(self.cleared.complete)?;
+    /// Membership's part of a checkpoint. This node knows all marks made up to `complete`.
+    pub(in crate::cluster) fn checkpoint(
+        &self,
+        boot_id: u64,
+        complete: Option<UnixMs>,
+    ) -> Option<Checkpoint> {
+        let complete = self.remembered.former.or(complete)?;
         let mut message = self.message(Kind::Away, Vec::new());
         // A node cut off until shutdown has no evidence that the horizon moved since.
         message.remembered_from = message.remembered_from.min(complete);
-        let mut message = self.with_marks(true, message);
-        let stand_ins = self.stand_ins();
-        message.stand_ins = stand_ins.len() as u64;
-        message.marks.extend(stand_ins);
-        message.batches = self.cleared.log.after(&[]).cloned().collect();
         Some(Checkpoint {
             boot_id,
             boot_ms: self.clock.told().0,
@@ -68,24 +67,20 @@ impl Membership {
         })
     }
 
-    /// Resumes from a checkpoint. Call after setting the wall clock, before the first message.
-    pub fn return_from(&mut self, boot_id: u64, boot_ms: u64, checkpoint: Checkpoint) {
-        let mut message = checkpoint.message;
+    /// Resumes the time and the horizon from a checkpoint.
+    pub(in crate::cluster) fn return_from(
+        &mut self,
+        boot_id: u64,
+        boot_ms: u64,
+        checkpoint: &Checkpoint,
+    ) {
+        let message = &checkpoint.message;
         let away_ms = match checkpoint.boot_id == boot_id && boot_id != 0 {
             true => boot_ms.saturating_sub(checkpoint.boot_ms),
             false => self.wall_at(boot_ms).0.saturating_sub(message.wall.0),
         };
         let time = UnixMs(message.time.0.saturating_add(away_ms));
         self.set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
-        let until = self.remembered_until();
-        let stand_ins = usize::try_from(message.stand_ins).unwrap_or(usize::MAX);
-        let own = message.marks.len().saturating_sub(stand_ins);
-        message.marks.truncate(own);
-        let marks = message.marks.iter_mut().map(|(_, mark)| mark);
-        let logged = message.batches.iter_mut().map(|batch| &mut batch.mark);
-        marks.chain(logged).for_each(|mark| mark.until = until);
-        self.hear_cleared(&message);
-        self.hear_batches(&message);
         self.remembered.from = message.remembered_from;
         // A standalone node cannot have missed a delete.
         self.remembered.former = (!self.joined).then_some(checkpoint.complete);

@@ -1,4 +1,4 @@
-//! The wire form of the [tag log](super::tag_log): fields of a [`Message`](super::Message).
+//! The fields of a [`Message`](super::Message) that carry the tag log, and their wire form.
 //!
 //! ```text
 //! position  origin u64, first u64, next u64
@@ -6,7 +6,8 @@
 //!           tags (6 bytes each, to the end of the field)
 //! ```
 
-use super::tag_log::{Position, TagBatch, Tags};
+use std::sync::Arc;
+
 use super::{Malformed, ProcessId};
 use crate::bytes::Reader;
 use crate::clock::UnixMs;
@@ -21,6 +22,51 @@ pub(super) const BATCH: u8 = 13;
 const POSITION_BYTES: usize = 3 * 8;
 /// Up to the namespace's name.
 const BATCH_HEAD_BYTES: usize = 4 * 8 + 2;
+
+/// The most tags in a batch, which must fit one field of a message.
+pub const BATCH_TAGS_MAX: usize = 4096;
+
+/// Tags of one namespace that are invalidated together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tags {
+    /// Only needed beside a release without the log.
+    pub namespace: Namespace,
+    /// Whether their items become stale, and are not deleted.
+    pub is_soft: bool,
+    /// At most [`BATCH_TAGS_MAX`].
+    pub tags: Arc<[Tag]>,
+}
+
+impl Tags {
+    /// The memory that a batch of these takes, with the allocator's overhead.
+    pub fn bytes(&self) -> usize {
+        size_of::<TagBatch>() + 32 + self.tags.len() * Tag::BYTES
+    }
+}
+
+/// An entry of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TagBatch {
+    /// The process that took the request.
+    pub origin: ProcessId,
+    /// Counts the origin's batches from 0.
+    pub sequence: u64,
+    /// The mark of each tag.
+    pub mark: Mark,
+    /// What is marked.
+    pub tags: Tags,
+}
+
+/// Which of an origin's batches a node can supply: `first..next`. Earlier ones are retired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// Whose batches.
+    pub origin: ProcessId,
+    /// The oldest one.
+    pub first: u64,
+    /// The first one that the node lacks.
+    pub next: u64,
+}
 
 pub(super) fn encode(positions: &[Position], batches: &[TagBatch], out: &mut Vec<u8>) {
     for some in positions.chunks(usize::from(u16::MAX) / POSITION_BYTES) {

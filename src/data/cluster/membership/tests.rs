@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::message::FORMAT;
 use super::{Rng, *};
-use crate::clock::{FOUNDED_AT_MAX, VERSION_AHEAD_MS_MAX, Version};
+use crate::clock::{FOUNDED_AT_MAX, Version};
 
 mod clearing;
 mod founding;
@@ -64,6 +64,13 @@ fn seed(text: &str) -> Seed {
     Seed {
         id,
         address: arc(address),
+    }
+}
+
+impl Membership {
+    /// Receives as a node does that has all marks.
+    fn receive(&mut self, now_ms: u64, rng: &mut Rng, message: Message) -> Option<Message> {
+        self.receive_with(now_ms, rng, &message, |_| false)
     }
 }
 
@@ -185,7 +192,6 @@ impl Net {
                 if !rests {
                     self.ticks += 1;
                     node.machine.tick(self.now_ms, &mut node.rng);
-                    node.machine.mind_marks(self.now_ms, CoresKnow::default());
                 }
             }
         }
@@ -388,30 +394,6 @@ fn a_tick_while_all_is_quiet_changes_nothing() {
     let ((trace, few), (always, many)) = (run(true), run(false));
     assert!(trace == always, "other messages were sent");
     assert!(few * 3 < many, "{few} ticks instead of {many}");
-}
-
-#[test]
-fn what_is_cleared_only_grows_and_nonsense_is_refused() {
-    let now = UnixMs(START_MS);
-    let mut machine = lone("a");
-    let mut hear = |cleared: Version| {
-        let message = Message {
-            cleared,
-            ..ping(identity("b"), START_MS)
-        };
-        machine.receive(START_MS, &mut Rng::new(7), message);
-        machine.cleared()
-    };
-    let nonsense = Version::at(now).later(VERSION_AHEAD_MS_MAX + 1);
-    assert_eq!(hear(nonsense), Version::ZERO);
-    let hour = Version::at(now).later(3_600_000);
-    assert_eq!(hear(hour), hour, "versions may run ahead of the time");
-    assert_eq!(hear(Version::at(now)), hour, "it only grows");
-    assert_eq!(machine.counters().clears_refused, 1);
-    assert!(
-        !machine.clear(START_MS, Version::at(now)),
-        "a later one is cleared"
-    );
 }
 
 /// What a member says that knows its cluster, whose time is `ahead_ms` ahead of START_MS and whose wall

@@ -53,6 +53,11 @@ impl Membership {
         UnixMs(boot_ms.saturating_add_signed(ahead))
     }
 
+    /// The cluster time of the latest call.
+    pub(in crate::cluster) fn cluster_time(&self) -> UnixMs {
+        self.time_at(self.clock.told().0)
+    }
+
     /// The local wall time at `boot_ms`, extrapolated from the last reading.
     pub(super) fn wall_at(&self, boot_ms: u64) -> UnixMs {
         UnixMs(boot_ms.saturating_add_signed(self.clocks.wall))

@@ -14,10 +14,9 @@ mod log;
 mod recovery;
 mod reports;
 mod sending;
-mod tag_log;
 
-use clearing::Clearing;
-pub use clearing::{Clear, Cleared};
+pub use clearing::Clear;
+use clearing::{Clearing, Invalidation};
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +32,8 @@ use super::newest::Newest;
 use super::security::Security;
 use super::{LocalNode, limits};
 use crate::cluster::View;
-use crate::cluster::membership::{Action, CoresKnow, Counters, Membership, Message as Gossip};
+use crate::cluster::invalidation::{self, CoresKnow, Ledger};
+use crate::cluster::membership::{Action, Counters, Membership, Message as Gossip};
 use crate::cluster::rng::Rng;
 use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
@@ -78,6 +78,7 @@ pub struct Control {
     reporter: reports::Reporter,
     node: Arc<LocalNode>,
     membership: RefCell<Membership>,
+    invalidation: RefCell<Invalidation>,
     rng: RefCell<Rng>,
     access: AccessControl,
     dialing: Dialing,
@@ -121,7 +122,7 @@ pub struct Control {
 impl Control {
     pub fn new(
         node: Arc<LocalNode>,
-        membership: Membership,
+        (membership, ledger): (Membership, Ledger),
         mut views: Views,
         security: Arc<Security>,
     ) -> Rc<Self> {
@@ -130,11 +131,12 @@ impl Control {
         let exchange = connect * EXCHANGE_HEARTBEATS;
         let dialing = dialing(connect, exchange, &security);
         let mut placements = Placements::default();
-        let view = views.of(&membership, &mut placements);
+        let view = views.of(&membership, &ledger, &mut placements);
         let mut cores = Newest::new(node.mailboxes.len(), VIEWS_WAITING_MAX);
         cores.replaced();
         Rc::new(Self {
             membership: RefCell::new(membership),
+            invalidation: RefCell::new(Invalidation::new(ledger)),
             rng: RefCell::new(Rng::new(runtime::random())),
             gossip: PeerCalls::new(&dialing, None, sending::SENDS_MAX),
             report_calls: PeerCalls::new(&dialing, None, Topic::ALL.len()),
@@ -219,10 +221,13 @@ impl Control {
                             let message = Gossip { ip, ..message };
                             if message.is_too_old() {
                                 self.meet_incompatible(message.from.peer_address);
-                            } else if message.wants_confirmation || !message.marks.is_empty() {
-                                self.receive_with_cores(message, reply);
+                            } else if Invalidation::needs_cores(&message) {
+                                self.drive_invalidation(|invalidation, members, now, rng| {
+                                    invalidation.queue(message, reply);
+                                    invalidation.tick(members, now, rng);
+                                });
                             } else {
-                                let _ = reply.send(encoded(self.receive(message)));
+                                let _ = reply.send(Gossip::reply_body(self.receive(&message)));
                             }
                         } else if let Some(address) = Gossip::incompatible_sender(&bytes) {
                             self.meet_incompatible(address);
@@ -235,7 +240,8 @@ impl Control {
                         self.access.set_security(security);
                     }
                     ControlMessage::Leave(told) => {
-                        let checkpoint = self.membership.borrow().checkpoint(runtime::boot_id());
+                        let checkpoint = (self.invalidation.borrow().ledger())
+                            .checkpoint(&self.membership.borrow(), runtime::boot_id());
                         if self.node.settings.snapshot_dir.is_some()
                             && let Some(mut checkpoint) = checkpoint
                         {
@@ -245,7 +251,6 @@ impl Control {
                         // A node alone has nobody to tell, and what is in flight still
                         // needs an owner.
                         if !self.view().solo() {
-                            self.clearing.has_left.set(true);
                             self.membership.borrow_mut().leave(boot_ms());
                             self.follow_membership();
                         }
@@ -262,10 +267,10 @@ impl Control {
         act(&mut membership, boot_ms(), &mut rng)
     }
 
-    fn receive(self: &Rc<Self>, message: Gossip) -> Option<Gossip> {
-        let reply = self.drive(|membership, now, rng| membership.receive(now, rng, message));
-        self.follow_membership();
-        reply
+    fn receive(self: &Rc<Self>, message: &Gossip) -> Option<Gossip> {
+        self.drive_invalidation(|invalidation, members, now, rng| {
+            invalidation.receive(members, now, rng, message)
+        })
     }
 
     fn drain(self: &Rc<Self>) {
@@ -360,13 +365,12 @@ impl Control {
             let cores = cores.reduce(CoresKnow::with).unwrap_or_default();
             let mut counts = self.node.cluster_counts.iter();
             let is_behind = counts.any(|counts| counts.read().behind > 0);
-            self.drive(|membership, now, rng| {
+            self.drive_invalidation(|invalidation, membership, now, rng| {
                 membership.set_behind(is_behind, rng);
                 membership.tick(now, rng);
-                membership.mind_marks(now, cores);
+                invalidation.expire(membership, now, cores);
                 membership.follow(now, rng, followed, holding);
             });
-            self.follow_membership();
             self.check_handed_over();
             self.ticked.ring();
             let paused = self.pause(interval).await;
@@ -442,9 +446,6 @@ impl Control {
                 CoreMessage::View(Box::new((Arc::clone(&view), self.tag_marks())), waiting);
             self.node.mailboxes[core].try_send(message).is_ok()
         });
-        if self.has_untold_tag_marks() {
-            self.begin_rounds();
-        }
         let pauses_long = self.pauses_long.get();
         if pauses_long.is_some_and(|long| long != self.quiet().is_some()) {
             self.alarm.ring();
@@ -452,30 +453,47 @@ impl Control {
     }
 
     fn run_actions(self: &Rc<Self>) {
+        use invalidation::Action::{Announce, Cores, Done, Member, Reply};
         loop {
-            // Membership is not borrowed while the action is carried out, which may borrow it.
-            let action = self.membership.borrow_mut().poll_action();
+            // Neither machine is borrowed while the action is carried out, which may borrow them.
+            let action =
+                (self.invalidation.borrow_mut()).poll_action(&mut self.membership.borrow_mut());
             match action {
                 None => return,
-                Some(Action::Send { to, ip, message }) => self.send(to, ip, &message),
-                Some(Action::Changed) => self.renew_view_soon(),
-                Some(Action::Twin { member, other }) => tracing::warn!(
-                    id = %member.id,
-                    member = %member.peer_address,
-                    other = %other.peer_address,
-                    "another process uses the id of a member"
-                ),
-                Some(Action::GiveWay { to, ip }) => {
-                    let mut address = to.peer_address.to_string();
-                    // A name may lead to several places.
-                    if let Some(ip) = ip.filter(|ip| !address.contains(&ip.to_string())) {
-                        address = format!("{address} ({ip})");
-                    }
-                    let _ = self.node.events.send(Event::IdTaken(address));
+                Some(Member(action)) => self.run_member_action(action),
+                Some(Announce {
+                    to,
+                    ip,
+                    message,
+                    round,
+                }) => self.send(to, ip, &message, Some(round)),
+                Some(Cores(task)) => runtime::spawn(Rc::clone(self).run_on_cores(task)),
+                Some(Reply(peer, body)) => drop(peer.send(body)),
+                Some(Done(client, result)) => drop(client.send(result)),
+            }
+        }
+    }
+
+    fn run_member_action(self: &Rc<Self>, action: Action) {
+        match action {
+            Action::Send { to, ip, message } => self.send(to, ip, &message, None),
+            Action::Changed => self.renew_view_soon(),
+            Action::Twin { member, other } => tracing::warn!(
+                id = %member.id,
+                member = %member.peer_address,
+                other = %other.peer_address,
+                "another process uses the id of a member"
+            ),
+            Action::GiveWay { to, ip } => {
+                let mut address = to.peer_address.to_string();
+                // A name may lead to several places.
+                if let Some(ip) = ip.filter(|ip| !address.contains(&ip.to_string())) {
+                    address = format!("{address} ({ip})");
                 }
-                Some(Action::StartOver) => {
-                    let _ = self.node.events.send(Event::Outdated);
-                }
+                let _ = self.node.events.send(Event::IdTaken(address));
+            }
+            Action::StartOver => {
+                let _ = self.node.events.send(Event::Outdated);
             }
         }
     }
@@ -520,7 +538,11 @@ impl Control {
         let begun = Instant::now();
         let membership = self.membership.borrow();
         let mut views = self.views.borrow_mut();
-        let new = Arc::new(views.of(&membership, &mut self.placements.borrow_mut()));
+        let new = Arc::new(views.of(
+            &membership,
+            self.invalidation.borrow().ledger(),
+            &mut self.placements.borrow_mut(),
+        ));
         let old = self.view.replace(Arc::clone(&new));
         self.gossip.follow(&new);
         self.report_calls.follow(&new);
@@ -532,13 +554,4 @@ impl Control {
         let rest = (begun.elapsed() * VIEW_REST).max(VIEW_INTERVAL);
         self.next_renewal.set(Instant::now() + rest);
     }
-}
-
-/// The body of the reply to a membership message; empty if there is no answer.
-fn encoded(answer: Option<Gossip>) -> Vec<u8> {
-    let mut out = Vec::new();
-    if let Some(answer) = answer {
-        answer.encode(&mut out);
-    }
-    out
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::Control;
 use crate::cluster::View;
-use crate::cluster::membership::{Confirmation, Kind, Message as Gossip};
+use crate::cluster::invalidation::RoundId;
+use crate::cluster::membership::{Kind, Message as Gossip};
 use crate::peers::MEMBERSHIP_PATH;
 use crate::peers::address::PeerAddress;
 use crate::peers::answer::Unreadable;
@@ -25,18 +26,25 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Sends a message, unless [`SENDS_MAX`] are in flight to that address.
-    pub(super) fn send(self: &Rc<Self>, to: Arc<str>, ip: Option<IpAddr>, message: &Gossip) {
-        let latest = || Rc::clone(&self.clearing.broadcast.borrow());
-        let broadcast = message.wants_confirmation.then(latest);
+    pub(super) fn send(
+        self: &Rc<Self>,
+        to: Arc<str>,
+        ip: Option<IpAddr>,
+        message: &Gossip,
+        round: Option<RoundId>,
+    ) {
         let address = PeerAddress {
             advertised: Arc::clone(&to),
             observed: ip,
         };
         let Some(mut call) = self.gossip.try_begin(&address, SENDS_MAX) else {
-            broadcast.iter().for_each(|broadcast| broadcast.fail());
+            if let Some(round) = round {
+                // Later, because the caller is in the middle of the round's other announcements.
+                let control = Rc::clone(self);
+                runtime::spawn(async move { control.answered(round, None) });
+            }
             return;
         };
-        broadcast.iter().for_each(|broadcast| broadcast.begin());
         let mut body = Vec::new();
         message.encode(&mut body);
         let is_answered = matches!(message.kind, Kind::Ping | Kind::Gossip);
@@ -47,13 +55,8 @@ impl Control {
             }
             let answered = call.send("POST", MEMBERSHIP_PATH, &body).await;
             let reply = answered.as_ref().ok();
-            if let Some(broadcast) = broadcast {
-                let confirmation = reply.and_then(|reply| Confirmation::decode(reply).ok());
-                if let Some(confirmation) = confirmation {
-                    control.membership.borrow_mut().confirm(confirmation);
-                }
-                // An older release replies with nothing. Any other reply asks for earlier batches.
-                broadcast.end(confirmation.is_some() || reply.is_some_and(|it| it.is_empty()));
+            if let Some(round) = round {
+                control.answered(round, reply.map(|reply| &reply[..]));
             }
             let reply = reply.and_then(|reply| Gossip::decode(reply).ok());
             let reply = reply.map(|message| Gossip {
@@ -61,7 +64,7 @@ impl Control {
                 ..message
             });
             if reply.as_ref().is_some_and(Gossip::is_too_old) {
-                control.contacts.borrow_mut().end(&to, None);
+                call.close_all();
                 return control.meet_incompatible(to);
             }
             // Another member has answered; or this node itself, which gives no reply.
@@ -78,7 +81,7 @@ impl Control {
             }
             control.note_failure(&to, answered.as_ref().err());
             if let Some(reply) = reply {
-                control.receive(reply);
+                control.receive(&reply);
             }
         });
     }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Core;
 use crate::clock::Version;
+use crate::cluster::invalidation::{Cleared, Request};
 use crate::commands::NotCleared;
 use crate::namespace::Namespace;
-use crate::node::control::{Clear, Cleared};
 use crate::runtime::oneshot;
 use crate::store::{Name, TagMarks};
 use crate::telemetry::work::Work;
@@ -21,10 +21,9 @@ impl Core {
     /// Has the cluster forget everything, or one namespace. Returns once all cores of this node
     /// have: their clients no longer see it.
     pub async fn clear(&self, namespace: Option<Namespace>) -> Result<Version, NotCleared> {
-        let names = namespace.map(|namespace| vec![Name::namespace(&namespace)]);
         // A client that said `noreply` would never learn of it.
         let log = |why: &NotCleared| tracing::warn!(%why, "a flush was refused");
-        let namespace = namespace.unwrap_or(Namespace::DEFAULT);
+        let Request { namespace, names } = Request::clear(namespace);
         let cleared = self.forget(namespace, names).await.inspect_err(log);
         cleared.map(|cleared| cleared.version)
     }
@@ -36,12 +35,8 @@ impl Core {
         names: Option<Vec<Name>>,
     ) -> Result<Cleared, NotCleared> {
         let (done, answer) = oneshot::channel();
-        let clear = Clear {
-            namespace,
-            names,
-            done,
-        };
-        let sent = self.node.clears.send(clear).await;
+        let request = Request { namespace, names };
+        let sent = self.node.clears.send((request, done)).await;
         sent.map_err(|_| NotCleared::Busy)?;
         answer.await.unwrap_or(Err(NotCleared::Busy))
     }

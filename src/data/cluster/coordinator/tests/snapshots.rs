@@ -6,7 +6,7 @@ use std::io;
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::membership::{self, Checkpoint, CoresKnow, Identity, Membership, ProcessId};
+use crate::cluster::membership::{self, Checkpoint, Identity, Membership, ProcessId};
 use crate::cluster::snapshot::{Saved, Unusable};
 use crate::store::SHARED_VALUE_BYTES;
 
@@ -34,8 +34,7 @@ fn checkpoint() -> Checkpoint {
     let mut alone = Membership::new(config, me, 1, Vec::new(), 0);
     alone.set_wall(0, NOW);
     alone.tick(0, &mut crate::cluster::rng::Rng::new(1));
-    alone.mind_marks(0, CoresKnow::default());
-    alone.checkpoint(1).unwrap()
+    alone.checkpoint(1, Some(NOW)).unwrap()
 }
 
 /// A core with items of every kind.

@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::NotCleared;
+use crate::commands::NotCleared;
 use crate::namespace::Namespace;
 use crate::store::{Allotment, MARKS_MAX, Marks, Name};
 
@@ -33,7 +33,7 @@ const DATABASES: u32 = 16;
 
 /// The room left in a table of marks, as requests take it.
 #[derive(Debug)]
-pub struct Room<'m> {
+pub(super) struct Room<'m> {
     marks: &'m Marks,
     namespace_max: usize,
     /// The marks of each allotment that `taken` has added to.
@@ -44,7 +44,7 @@ pub struct Room<'m> {
 
 impl<'m> Room<'m> {
     /// Each namespace may have `namespace_max` tags and as many prefixes.
-    pub fn of(marks: &'m Marks, namespace_max: usize) -> Self {
+    pub(super) fn of(marks: &'m Marks, namespace_max: usize) -> Self {
         Self {
             marks,
             namespace_max,
@@ -58,7 +58,7 @@ impl<'m> Room<'m> {
     /// # Errors
     ///
     /// [`NotCleared::TooMany`] at a namespace's limit, [`NotCleared::TableFull`] at the table's.
-    pub fn take(&mut self, names: &[Name]) -> Result<(), NotCleared> {
+    pub(super) fn take(&mut self, names: &[Name]) -> Result<(), NotCleared> {
         let is_new = |name: &&Name| self.marks.get(name).is_none() && !self.taken.contains(*name);
         let new = BTreeSet::from_iter(names.iter().filter(is_new).cloned());
         let total = self.marks.len() + self.taken.len() + new.len();
@@ -80,7 +80,7 @@ impl<'m> Room<'m> {
     }
 
     /// Whether these names of one namespace would exceed its limit if all were new.
-    pub fn is_tight_for(&self, names: &[Name]) -> bool {
+    pub(super) fn is_tight_for(&self, names: &[Name]) -> bool {
         let allotment = names.first().and_then(Name::allotment);
         allotment.map_or(0, |allotment| self.count(allotment)) + names.len() > self.namespace_max
     }

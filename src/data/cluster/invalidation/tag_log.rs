@@ -4,61 +4,15 @@
 //! list. A log needs neither. Each node holds a gapless run of every process's batches, so a
 //! [`Position`] says exactly what it lacks, and any peer can supply that.
 //!
-//! This file is the container. [`super::logged_tags`] has the protocol.
+//! This file is the container. The [`Ledger`](super::Ledger) spreads and expires it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
-use super::ProcessId;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::membership::{Position, ProcessId, TagBatch, Tags};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::Namespace;
-use crate::store::{Mark, Tag, TagMarks};
-
-/// The most tags in a batch, which must fit one field of a message.
-pub const BATCH_TAGS_MAX: usize = 4096;
-
-/// Tags of one namespace that are invalidated together.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tags {
-    /// Only needed beside a release without the log.
-    pub namespace: Namespace,
-    /// Whether their items become stale, and are not deleted.
-    pub is_soft: bool,
-    /// At most [`BATCH_TAGS_MAX`].
-    pub tags: Arc<[Tag]>,
-}
-
-impl Tags {
-    /// The memory that a batch of these takes, with the allocator's overhead.
-    pub fn bytes(&self) -> usize {
-        size_of::<TagBatch>() + 32 + self.tags.len() * Tag::BYTES
-    }
-}
-
-/// An entry of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TagBatch {
-    /// The process that took the request.
-    pub origin: ProcessId,
-    /// Counts the origin's batches from 0.
-    pub sequence: u64,
-    /// The mark of each tag.
-    pub mark: Mark,
-    /// What is marked.
-    pub tags: Tags,
-}
-
-/// Which of an origin's batches a node can supply: `first..next`. Earlier ones are retired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
-    /// Whose batches.
-    pub origin: ProcessId,
-    /// The oldest one.
-    pub first: u64,
-    /// The first one that the node lacks.
-    pub next: u64,
-}
+use crate::store::{Mark, TagMarks};
 
 /// One origin's batches.
 #[derive(Debug, Default)]
