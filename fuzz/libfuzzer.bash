@@ -2,6 +2,24 @@
 # Sourced in this folder: `fuzz` runs a target, and `shrink` minimises a corpus. With FUZZ_QUICK=1
 # they use an unoptimised build by stable Rust, without cargo-fuzz or AddressSanitizer.
 
+# unpack TARGET: writes the inputs of its corpus to target/corpus/TARGET/, a file each, as libFuzzer wants them.
+unpack() {
+    local name bytes
+    rm -rf "target/corpus/$1"
+    mkdir -p "target/corpus/$1"
+    while read -r name bytes; do
+        base64 --decode <<<"$bytes" >"target/corpus/$1/$name"
+    done <"corpus/$1.txt"
+}
+
+# pack TARGET: the reverse. Sorted by name, so that a new input changes one line.
+pack() {
+    local file
+    for file in "target/corpus/$1"/*; do
+        echo "${file##*/} $(base64 --wrap 0 "$file")"
+    done | sed 's/ $//' | LC_ALL=C sort >"corpus/$1.txt"
+}
+
 quick_build() {
     RUSTC_WRAPPER=$PWD/instrument cargo build --quiet --target-dir target/quick --bin "$1"
 }
