@@ -1,4 +1,4 @@
-//! Makes authorities and certificates, and blocking TLS clients that use them.
+//! Makes authorities and certificates, and blocking TLS clients and servers that use them.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 /// Signs certificates.
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -50,6 +51,31 @@ impl Authority {
     /// Its own certificate.
     pub fn pem(&self) -> String {
         self.0.pem()
+    }
+
+    fn roots(&self) -> RootCertStore {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.0.der().clone()).unwrap();
+        roots
+    }
+
+    /// A blocking server on this machine. If it is `mutual`, clients must show one of our certificates.
+    pub fn server_config(&self, mutual: bool) -> ServerConfig {
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let roots = self.roots().into();
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+        let clients = match mutual {
+            true => clients.build().unwrap(),
+            false => WebPkiClientVerifier::no_client_auth(),
+        };
+        let own = self.server(&["127.0.0.1", "localhost"]);
+        let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).unwrap();
+        ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(clients)
+            .with_single_cert(vec![own.der()], key)
+            .unwrap()
     }
 
     /// A server that answers to these names and addresses.
@@ -111,13 +137,11 @@ pub fn client_config(
     identity: Option<&Identity>,
     version: &'static SupportedProtocolVersion,
 ) -> Arc<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    roots.add(authority.0.der().clone()).unwrap();
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .unwrap()
-        .with_root_certificates(roots);
+        .with_root_certificates(authority.roots());
     let mut config = match identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {

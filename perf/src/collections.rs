@@ -3,21 +3,23 @@
 //!
 //! The servers share CPU 0, and the load has CPU 1.
 
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use hypercache_perf::chance::Random;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
-use hypercache_perf::servers::{ALL_THREADS, Cluster, pin, resident_bytes, this_build, usage};
+use hypercache_perf::servers::{
+    ALL_THREADS, Cluster, READY_MAX, pin, resident_bytes, this_build, usage,
+};
 
 use crate::cases::Timing;
 use crate::files::Folder;
 use crate::load::Load;
 use crate::peer::Peer;
 use crate::report::{Table, Targets};
-use crate::resp;
+use crate::resp::{self, Value};
 
 const ONE_NODE: &str = "one node";
 const THREE_NODES: &str = "three nodes";
@@ -115,10 +117,8 @@ fn word(template: &str, number: usize, random: usize) -> String {
 }
 
 fn push_request(out: &mut Vec<u8>, command: &str, key: &str, arguments: Vec<String>) {
-    let words = [command, key]
-        .into_iter()
-        .chain(arguments.iter().map(String::as_str));
-    out.extend(resp::request(&Vec::from_iter(words)));
+    let arguments = arguments.iter().map(String::as_str);
+    out.extend(resp::request([command, key].into_iter().chain(arguments)));
 }
 
 /// Appends the requests that give a key `size` members, and returns their number.
@@ -134,7 +134,7 @@ fn push_fill(out: &mut Vec<u8>, (command, words): (&str, &str), key: &str, size:
 struct Server {
     name: &'static str,
     processes: Cluster,
-    connection: BufReader<TcpStream>,
+    connection: Connection,
 }
 
 impl Server {
@@ -154,12 +154,10 @@ impl Server {
             let address = nodes.addresses[0].redis.clone();
             (nodes.launch_all(&this_build()?)?, address)
         };
-        let connection = TcpStream::connect(address)?;
-        connection.set_nodelay(true)?;
         Ok(Some(Self {
             name,
             processes,
-            connection: BufReader::new(connection),
+            connection: Connection::connect(&address, READY_MAX)?,
         }))
     }
 
@@ -170,15 +168,11 @@ impl Server {
 
     /// Sends requests whose replies are numbers or strings. An error or a miss fails.
     fn ask(&mut self, requests: &[u8], count: usize) -> io::Result<()> {
-        self.connection.get_mut().write_all(requests)?;
-        let mut line = String::new();
+        self.connection.stream.write_all(requests)?;
         for _ in 0..count {
-            line.clear();
-            self.connection.read_line(&mut line)?;
-            match line.as_bytes() {
-                [b':', ..] => {}
-                [b'$', b'0'..=b'9', ..] => drop(self.connection.read_line(&mut line)?),
-                _ => return fail(format!("{} replied {line:?}", self.name)),
+            match self.connection.reply()? {
+                Value::Integer(_) | Value::Text(_) => {}
+                reply => return fail(format!("{} replied {reply:?}", self.name)),
             }
         }
         Ok(())

@@ -5,7 +5,8 @@
 use std::io;
 use std::time::Instant;
 
-use hypercache_perf::http::{Client, PATIENCE, ask, request};
+use hypercache_perf::connection::{Connection, PATIENCE};
+use hypercache_perf::http::{ask, request};
 use hypercache_perf::servers::{Cluster, pin};
 use hypercache_perf::{fail, in_parallel};
 
@@ -89,7 +90,7 @@ fn count(nodes: usize, timing: Timing, row: &str, table: &mut Table) -> io::Resu
 }
 
 fn increment(node: &str, until: Instant) -> io::Result<Vec<Increment>> {
-    let (mut client, mut all) = (Client::connect(node, PATIENCE)?, Vec::new());
+    let (mut client, mut all) = (Connection::connect(node, PATIENCE)?, Vec::new());
     let add = request("POST", "/v1/cache/counter/add", "", b"");
     while Instant::now() < until {
         let answer = client.exchange(&add)?;

@@ -8,14 +8,16 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 use hypercache_perf::servers::{
-    ALL_THREADS, Cluster, EVERY_CPU, number_after, output, this_build, usage,
+    ALL_THREADS, Cluster, EVERY_CPU, READY_MAX, number_after, this_build, usage,
 };
 use serde_json::Value;
 
 use crate::files::Folder;
 use crate::load::Load;
+use crate::peer::like_redis;
 use crate::report::{Table, Targets};
 
 /// What a copy into three nodes may take for each million keys.
@@ -84,31 +86,10 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 fn filled_redis(keys: usize) -> io::Result<Cluster> {
     let mut redis = Cluster::new(1, EVERY_CPU, &[])?;
     let address = redis.addresses[0].api.clone();
-    let (host, port) = address.split_once(':').unwrap_or_default();
-    let mut server = Command::new("redis-server");
-    server.args([
-        "--bind",
-        host,
-        "--port",
-        port,
-        "--save",
-        "",
-        "--loglevel",
-        "warning",
-    ]);
+    let mut server = like_redis("redis-server", &address);
     redis.spawn(0, server.args(["--enable-debug-command", "yes"]))?;
-    let populate = [
-        "-h",
-        host,
-        "-p",
-        port,
-        "DEBUG",
-        "POPULATE",
-        &keys.to_string(),
-        "key",
-        "100",
-    ];
-    output(Command::new("redis-cli").args(populate))?;
+    let populate = ["DEBUG", "POPULATE", &keys.to_string(), "key", "100"];
+    Connection::connect(&address, READY_MAX)?.ask(&populate)?;
     Ok(redis)
 }
 

@@ -5,12 +5,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 use hypercache_perf::{fail, in_parallel};
 use rustix::process::Signal;
 
 use crate::files::Folder;
-use crate::resp::{Connection, Value, request};
+use crate::resp::{Value, request};
 use crate::slots::{Slots, slot};
 use crate::valkey_cluster;
 
@@ -143,7 +144,7 @@ impl FullCluster {
         in_parallel(servers.iter().zip(shares), |(server, keys)| {
             let mut connection = Connection::open(server)?;
             for batch in keys.chunks(FILL_BATCH) {
-                let requests = batch.iter().map(|key| request(&["SET", key, &value]));
+                let requests = batch.iter().map(|key| request(["SET", key, &value]));
                 for reply in connection.ask_all(&Vec::from_iter(requests))? {
                     if let Value::Error(error) = reply {
                         return fail(format!("filling the cluster: {error}"));

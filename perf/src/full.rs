@@ -9,10 +9,10 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
+use hypercache_perf::cache_client::{Protocol::Redis, Reply, Request};
 use hypercache_perf::chance::{Random, Zipf};
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
-use hypercache_perf::http::PATIENCE;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, this_build};
 
 use crate::faults::slow_down;
@@ -170,10 +170,6 @@ fn lose_last_node(cluster: &mut Cluster) -> io::Result<()> {
     cluster.await_rebalance(epoch + 1.0)
 }
 
-fn connect(cluster: &Cluster, node: usize) -> io::Result<CacheClient> {
-    CacheClient::connect(Protocol::Redis, &cluster.addresses[node].redis, PATIENCE)
-}
-
 fn key(rank: usize) -> String {
     format!("key{rank}")
 }
@@ -189,20 +185,20 @@ pub struct Trace {
 
 /// The percentage of hits with clients on the first `nodes` nodes.
 pub fn hit_ratio(cluster: &Cluster, nodes: usize, trace: Trace) -> io::Result<f64> {
-    let clients = (0..nodes).map(|node| connect(cluster, node));
+    let clients = (0..nodes).map(|node| Connection::open(&cluster.addresses[node].redis));
     let mut clients = clients.collect::<io::Result<Vec<_>>>()?;
     let (zipf, mut random) = (Zipf::new(SKEW, trace.keys), Random::new(1));
     let (warm_up, batches, mut misses) = (trace.warm_up / BATCH, trace.reads / BATCH, 0);
     for batch in 0..warm_up + batches {
         let client = &mut clients[batch % nodes];
         let keys: Vec<String> = (0..BATCH).map(|_| key(zipf.draw(&mut random))).collect();
-        let replies = client.ask_for_all(&keys, Request::Get)?;
+        let replies = Redis.ask_for_all(client, &keys, Request::Get)?;
         let missed = keys
             .iter()
             .zip(replies)
             .filter(|(_, reply)| !matches!(reply, Reply::Value(_)));
         let missed: Vec<&String> = missed.map(|(key, _)| key).collect();
-        let stored = client.ask_for_all(&missed, Request::Set("value", None))?;
+        let stored = Redis.ask_for_all(client, &missed, Request::Set("value", None))?;
         if let Some(failed) = stored.iter().find(|reply| **reply != Reply::Done) {
             return fail(format!("a SET: {failed:?}"));
         }
@@ -216,7 +212,8 @@ fn cached_hottest(cluster: &Cluster) -> io::Result<usize> {
     let keys: Vec<String> = (0..HOTTEST).map(key).collect();
     let mut fewest = HOTTEST;
     for node in 0..cluster.nodes.len() {
-        let replies = connect(cluster, node)?.ask_for_all(&keys, Request::Get)?;
+        let mut client = Connection::open(&cluster.addresses[node].redis)?;
+        let replies = Redis.ask_for_all(&mut client, &keys, Request::Get)?;
         let hits = replies
             .iter()
             .filter(|reply| matches!(reply, Reply::Value(_)));

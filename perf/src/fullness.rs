@@ -2,8 +2,8 @@
 
 use std::io;
 
-use hypercache_perf::checked::{Clients, Load, Workload};
-use hypercache_perf::checked_full::{FullClients, MEMORY_LIMIT};
+use hypercache_perf::checked::full::{self, MEMORY_LIMIT};
+use hypercache_perf::checked::{Clients, Workload, quorum};
 use hypercache_perf::servers::{Addresses, Cluster};
 
 /// The keys that clients of a full cluster write: few, so that each is written again and again.
@@ -27,14 +27,13 @@ impl Fullness {
         }
     }
 
-    pub fn start(&self, mut workload: Workload, cluster: &Cluster) -> io::Result<Box<dyn Load>> {
+    pub fn start(&self, mut workload: Workload, cluster: &Cluster) -> io::Result<Clients> {
         if !self.full {
-            let clients = Clients::start(workload, &cluster.targets(), cluster.nodes.len())?;
-            return Ok(Box::new(clients));
+            return quorum::start(workload, &cluster.targets(), cluster.nodes.len());
         }
         workload.written = workload.written.min(WRITTEN_MAX);
         let nodes = cluster.addresses.iter().map(Addresses::client_ports);
-        Ok(Box::new(FullClients::start(workload, nodes.collect())))
+        Ok(full::start(workload, &Vec::from_iter(nodes)))
     }
 
     /// Fails if the cluster was to be full and has evicted nothing.

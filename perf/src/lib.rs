@@ -1,13 +1,14 @@
-//! What the measuring program shares with the tests of the node: servers, a client, and a load that
+//! What the measuring program shares with the tests of the node: servers, clients, and a load that
 //! checks its answers. perf/README.md tells what is measured.
 
 pub mod cache_client;
 pub mod certificates;
 pub mod chance;
 pub mod checked;
-pub mod checked_full;
+pub mod connection;
 pub mod files;
 pub mod http;
+pub mod resp;
 pub mod servers;
 pub mod wall_clocks;
 

@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use hypercache_perf::chance::{Random, Zipf};
+use hypercache_perf::connection::{self, PATIENCE};
 use hypercache_perf::fail;
-use hypercache_perf::http::{Client, PATIENCE, request};
+use hypercache_perf::http::request;
 use hypercache_perf::servers::{ALL_THREADS, Cluster, usage};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{Timespec, epoll::Event};
@@ -701,7 +702,8 @@ impl Connection<'_> {
 
 /// The core that serves this connection, as the node tells it.
 fn serving_core(stream: &mut Socket) -> io::Result<usize> {
-    let answer = Client::over(stream).exchange(&request("GET", "/healthz", "", b""))?;
+    let mut client = connection::Connection::over(stream);
+    let answer = client.exchange(&request("GET", "/healthz", "", b""))?;
     let core = answer.header("X-Cache-Core");
     let core = core.and_then(|core| core.parse().ok());
     core.ok_or_else(|| io::Error::other("the server does not say which core serves"))

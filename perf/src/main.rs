@@ -29,7 +29,6 @@ mod pubsub;
 mod quorum;
 mod redis_commands;
 mod report;
-mod resp;
 mod rolling_restart;
 mod round_trip;
 mod shapes;
@@ -51,7 +50,7 @@ use std::process::{self, ExitCode, Stdio};
 
 use clap::Parser;
 use hypercache_perf::servers::output;
-use hypercache_perf::{certificates, files, wall_clocks};
+use hypercache_perf::{certificates, files, resp, wall_clocks};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::cases::Timing;

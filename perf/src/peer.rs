@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::ValueEnum;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::servers::{Cluster, Settings, await_that, this_build};
 
 use crate::cases::name_of;
@@ -13,7 +14,7 @@ use crate::files::Folder;
 use crate::load::Load;
 use crate::protocol::Protocol;
 use crate::redis_commands::{LIMITER, RedisCommand};
-use crate::resp::{Connection, Value};
+use crate::resp::Value;
 
 /// More connections than any scenario opens.
 const CONNECTIONS_MAX: &str = "4096";

@@ -112,7 +112,7 @@ impl Load {
     /// Writes what follows the last request of a pipeline.
     pub fn end_pipeline(&self, out: &mut Vec<u8>) {
         if let Protocol::RespWait(replicas) = self.protocol {
-            out.extend(request(&["WAIT", &replicas.to_string(), "0"]));
+            out.extend(request(["WAIT", &replicas.to_string(), "0"]));
         }
     }
 }

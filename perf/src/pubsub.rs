@@ -1,8 +1,9 @@
 //! Measures the CPU time that a server takes to deliver a published message to one subscriber.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 use hypercache_perf::servers::{ALL_THREADS, Cluster, usage};
 
@@ -11,7 +12,7 @@ use crate::files::Folder;
 use crate::load::Load;
 use crate::peer::Peer;
 use crate::report::{Table, Targets};
-use crate::resp::{Connection, Value, request};
+use crate::resp::{Value, request};
 
 const CPU_US: &str = "CPU us/delivery";
 
@@ -56,8 +57,8 @@ impl Scenario {
         let mut subscribers = subscribers.collect::<io::Result<Vec<_>>>()?;
         let mut publisher = Connection::open(address)?;
         let text = "m".repeat(self.bytes);
-        let requests = vec![request(&["PUBLISH", "news", &text]); self.pipeline];
-        let expected = request(&["message", "news", &text]).repeat(self.pipeline);
+        let requests = vec![request(["PUBLISH", "news", &text]); self.pipeline];
+        let expected = request(["message", "news", &text]).repeat(self.pipeline);
         let mut received = vec![0; expected.len()];
         let count = Value::Integer(self.subscribers as i64);
 
@@ -78,8 +79,7 @@ impl Scenario {
         let used = usage(&server.pids())?[ALL_THREADS].since(before);
         for subscriber in &mut subscribers {
             // The next scenario must not count them.
-            subscriber.stream.write_all(&request(&["UNSUBSCRIBE"]))?;
-            subscriber.receive()?;
+            subscriber.ask(&["UNSUBSCRIBE"])?;
         }
         Ok(used.ran_s * 1e6 / deliveries as f64)
     }

@@ -1,20 +1,22 @@
-//! RESP2 for clients that look at replies: a codec, and a blocking connection.
+//! A blocking client of Redis' protocol, RESP2 and RESP3.
 
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::fmt;
+use std::io::{self, Read, Write};
 
-use hypercache_perf::fail;
-use hypercache_perf::http::PATIENCE;
+use crate::connection::{Connection, Parsed, needed};
+use crate::fail;
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     Null,
     Integer(i64),
-    /// A simple or a bulk string.
+    /// A simple or a bulk string, a double or a boolean.
     Text(String),
     Error(String),
+    /// An array, a set, or the keys and values of a map.
     Array(Vec<Value>),
+    Push(Vec<Value>),
 }
 
 impl Value {
@@ -36,8 +38,24 @@ impl Value {
     }
 }
 
+/// One line: errors begin with `-`, pushes with `>`, and arrays are in brackets.
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |all: &[Self]| Vec::from_iter(all.iter().map(Self::to_string)).join(" ");
+        match self {
+            Self::Null => f.write_str("nil"),
+            Self::Integer(number) => write!(f, "{number}"),
+            Self::Text(text) => f.write_str(text),
+            Self::Error(error) => write!(f, "-{error}"),
+            Self::Array(elements) => write!(f, "[{}]", list(elements)),
+            Self::Push(elements) => write!(f, ">[{}]", list(elements)),
+        }
+    }
+}
+
 /// Encodes a request.
-pub fn request(words: &[impl AsRef<str>]) -> Vec<u8> {
+pub fn request(words: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
+    let words = Vec::from_iter(words);
     let mut bytes = format!("*{}\r\n", words.len());
     for word in words.iter().map(AsRef::as_ref) {
         bytes += &format!("${}\r\n{word}\r\n", word.len());
@@ -45,8 +63,7 @@ pub fn request(words: &[impl AsRef<str>]) -> Vec<u8> {
     bytes.into_bytes()
 }
 
-/// The first reply in `bytes` and its length, or `None` if it is incomplete.
-pub fn parse(bytes: &[u8]) -> io::Result<Option<(Value, usize)>> {
+pub fn parse(bytes: &[u8]) -> Parsed<Value> {
     let Some(end) = memchr::memchr(b'\n', bytes) else {
         return Ok(None);
     };
@@ -54,10 +71,10 @@ pub fn parse(bytes: &[u8]) -> io::Result<Option<(Value, usize)>> {
     let (kind, rest) = line.split_at_checked(1).unwrap_or_default();
     let mut length = end + 1;
     let value = match (kind, rest.parse::<i64>()) {
-        ("+", _) => Value::Text(rest.to_owned()),
+        ("+" | "," | "#", _) => Value::Text(rest.to_owned()),
         ("-", _) => Value::Error(rest.to_owned()),
         (":", Ok(number)) => Value::Integer(number),
-        ("$" | "*", Ok(-1)) => Value::Null,
+        ("$" | "*", Ok(-1)) | ("_", _) => Value::Null,
         ("$", Ok(size @ 0..)) => {
             let Some(line) = bytes[length..].get(..size as usize + 2) else {
                 return Ok(None);
@@ -65,43 +82,26 @@ pub fn parse(bytes: &[u8]) -> io::Result<Option<(Value, usize)>> {
             length += line.len();
             Value::Text(String::from_utf8_lossy(&line[..size as usize]).into_owned())
         }
-        ("*", Ok(count @ 0..)) => {
+        ("*" | "~" | "%" | ">", Ok(count @ 0..)) => {
             let mut elements = Vec::new();
-            for _ in 0..count {
+            for _ in 0..count * if kind == "%" { 2 } else { 1 } {
                 let Some((element, size)) = parse(&bytes[length..])? else {
                     return Ok(None);
                 };
                 elements.push(element);
                 length += size;
             }
-            Value::Array(elements)
+            match kind {
+                ">" => Value::Push(elements),
+                _ => Value::Array(elements),
+            }
         }
-        _ => return fail(format!("not a RESP2 reply: {line:?}")),
+        _ => return fail(format!("not a RESP reply: {line:?}")),
     };
     Ok(Some((value, length)))
 }
 
-/// A connection. Its stream blocks unless the caller changes that.
-pub struct Connection {
-    pub stream: TcpStream,
-    received: Vec<u8>,
-    /// How much of `received` has been returned as replies.
-    taken: usize,
-}
-
-impl Connection {
-    pub fn open(address: &str) -> io::Result<Self> {
-        let address = address.parse().map_err(io::Error::other)?;
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        Ok(Self {
-            stream,
-            received: Vec::new(),
-            taken: 0,
-        })
-    }
-
+impl<S: Read + Write> Connection<S> {
     /// Sends one request. An error reply is an error.
     pub fn ask(&mut self, words: &[&str]) -> io::Result<Value> {
         match self.ask_all(&[request(words)])?.remove(0) {
@@ -121,34 +121,11 @@ impl Connection {
     /// Sends encoded requests as one pipeline, and returns their replies.
     pub fn ask_all(&mut self, requests: &[Vec<u8>]) -> io::Result<Vec<Value>> {
         self.stream.write_all(&requests.concat())?;
-        let mut replies = Vec::new();
-        while replies.len() < requests.len() {
-            match self.next_reply()? {
-                Some(reply) => replies.push(reply),
-                None => self.receive()?,
-            }
-        }
-        Ok(replies)
+        requests.iter().map(|_| self.reply()).collect()
     }
 
-    /// Reads from the stream once.
-    pub fn receive(&mut self) -> io::Result<()> {
-        self.received.drain(..std::mem::take(&mut self.taken));
-        let mut chunk = [0; 16 << 10];
-        let count = self.stream.read(&mut chunk)?;
-        self.received.extend_from_slice(&chunk[..count]);
-        match count {
-            0 => Err(ErrorKind::UnexpectedEof.into()),
-            _ => Ok(()),
-        }
-    }
-
-    /// The next reply that has been received whole.
-    pub fn next_reply(&mut self) -> io::Result<Option<Value>> {
-        Ok(parse(&self.received[self.taken..])?.map(|(reply, length)| {
-            self.taken += length;
-            reply
-        }))
+    pub fn reply(&mut self) -> io::Result<Value> {
+        needed(self.read(parse))
     }
 }
 

@@ -7,7 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use hypercache_perf::checked::Workload;
-use hypercache_perf::http::{Client, PATIENCE, request};
+use hypercache_perf::connection::{Connection, PATIENCE};
+use hypercache_perf::http::request;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, id, this_build};
 
 use crate::cases::timed;
@@ -71,7 +72,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     }
     let took = began.elapsed().as_secs_f64();
     // What only this release knows works once all nodes run it.
-    let mut client = Client::connect(&cluster.addresses[0].api, PATIENCE)?;
+    let mut client = Connection::connect(&cluster.addresses[0].api, PATIENCE)?;
     let conditional = request("PUT", "/v1/cache/updated", "If-None-Match: *\r\n", b"v");
     let deadline = Instant::now() + PATIENCE;
     while client.exchange(&conditional)?.status != 200 {

@@ -24,11 +24,11 @@ use crate::http::ask;
 
 /// How long a server may take to start or to end when it is told to, and a node to find its
 /// cluster and get its data.
-pub(crate) const READY_MAX: Duration = Duration::from_secs(300);
+pub const READY_MAX: Duration = Duration::from_secs(300);
 
 /// Where servers serve clients, management and peers. Below the ports that the system gives to
 /// connections: a node that starts again finds its own free.
-const PORTS: [u16; 3] = [18080, 18081, 17946];
+pub const PORTS: [u16; 3] = [18080, 18081, 17946];
 
 /// Where nodes serve Redis and memcached, if [`Cluster::all_protocols`] is set.
 const REDIS_PORT: u16 = 16379;
@@ -49,19 +49,30 @@ const DEFAULTS: Settings = &[("CORES", "1"), ("CAPACITY", "0"), ("LOG_LEVEL", "e
 /// A running server.
 pub struct Process(pub Child);
 
-impl Drop for Process {
-    fn drop(&mut self) {
+impl Process {
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.0), signal)?)
+    }
+
+    /// Ends it as a crash would, if it still runs.
+    pub fn kill(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Has a command run on these CPUs only and end with this thread.
-fn confine(command: &mut Command, cpus: &'static [usize]) {
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// Has a command end with this thread, and run on these CPUs only.
+pub fn confine(command: &mut Command, cpus: Option<&'static [usize]>) {
     // SAFETY: between fork and exec only system calls on plain values.
     unsafe {
         command.pre_exec(move || {
-            pin(cpus)?;
+            cpus.map_or(Ok(()), pin)?;
             Ok(set_parent_process_death_signal(Some(Signal::KILL))?)
         });
     }
@@ -193,7 +204,7 @@ impl Cluster {
                 .env("HYPERCACHE_NODE_ID", id(node))
                 .env("HYPERCACHE_SEEDS", seeds.collect::<Vec<_>>().join(","));
         }
-        confine(command.envs(self.env.clone()), self.cpus);
+        confine(command.envs(self.env.clone()), Some(self.cpus));
         let child = command.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;
         let Process(child) = self.nodes[node].insert(Process(child));
         let program = command.get_program().display();
@@ -216,10 +227,8 @@ impl Cluster {
     }
 
     pub fn signal(&self, node: usize, signal: Signal) -> io::Result<()> {
-        if let Some(Process(child)) = &self.nodes[node] {
-            kill_process(Pid::from_child(child), signal)?;
-        }
-        Ok(())
+        let process = self.nodes[node].as_ref();
+        process.map_or(Ok(()), |process| process.signal(signal))
     }
 
     /// Waits until every node sees all of them alive and has its data.

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 
-use crate::resp::{Connection, Value};
+use crate::resp::Value;
 
 pub const SLOTS: usize = 16_384;
 

@@ -16,7 +16,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hypercache_perf::chance::Random;
-use hypercache_perf::checked::{Load, Workload};
+use hypercache_perf::checked::{Clients, Workload};
 use hypercache_perf::servers::{Cluster, EVERY_CPU, id, resident_bytes, this_build};
 use rustix::process::Signal;
 
@@ -79,7 +79,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let eldest = cluster.pids()[ELDEST];
     let (mut early, mut faults) = (resident_bytes(eldest)?, 0);
     while began.elapsed() < whole && clients.findings() == 0 {
-        disturb(&mut cluster, &clocks, &*clients, &mut random, began)?;
+        disturb(&mut cluster, &clocks, &clients, &mut random, began)?;
         if began.elapsed() < whole / 5 {
             early = early.max(resident_bytes(eldest)?);
         }
@@ -100,7 +100,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 fn disturb(
     cluster: &mut Cluster,
     clocks: &WallClocks,
-    clients: &dyn Load,
+    clients: &Clients,
     random: &mut Random,
     began: Instant,
 ) -> io::Result<()> {

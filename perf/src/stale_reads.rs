@@ -6,12 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hypercache_perf::chance::Random;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::{in_parallel, joined};
 
 use crate::cases::{name_of, seconds};
 use crate::faults::{FAULTY, Fault, FullCluster, System};
 use crate::report::Targets;
-use crate::resp::{Connection, Value, request};
+use crate::resp::{Value, request};
 
 const CLIENTS: u64 = 64;
 
@@ -120,7 +121,7 @@ fn check(
             sequence += 1;
             let written = write(&mut nodes[writer], &key, number % 2 == 0, sequence)?;
             let is_onset = fault != Fault::Healthy && began.elapsed() < ONSET;
-            let mut get = |node: usize| nodes[node].ask_all(&[request(&["GET", &key])]);
+            let mut get = |node: usize| nodes[node].ask_all(&[request(["GET", &key])]);
             let read = get(reader)?.remove(0);
             let is_lost = read == Value::Null && get(writer)?[0] == Value::Null;
             counts[usize::from(reader == FAULTY)].check(written, &read, is_lost, is_onset);
@@ -137,8 +138,8 @@ fn write(
     value: i64,
 ) -> io::Result<Option<i64>> {
     let bytes = match is_counter {
-        true => request(&["INCR", key]),
-        false => request(&["SET", key, &value.to_string()]),
+        true => request(["INCR", key]),
+        false => request(["SET", key, &value.to_string()]),
     };
     Ok(match node.ask_all(&[bytes])?[0] {
         Value::Integer(count) => Some(count),

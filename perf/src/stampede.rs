@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hypercache_perf::http::{Client, request};
+use hypercache_perf::connection::Connection;
+use hypercache_perf::http::request;
 use hypercache_perf::servers::{Cluster, pin};
 use hypercache_perf::{fail, in_parallel};
 
@@ -71,7 +72,7 @@ fn ask(
     over: Instant,
     computed: &AtomicU32,
 ) -> io::Result<Vec<f64>> {
-    let (mut client, mut took) = (Client::connect(node, PATIENCE)?, Vec::new());
+    let (mut client, mut took) = (Connection::connect(node, PATIENCE)?, Vec::new());
     let mut exchange = |method, query, headers: &str, body: &[u8]| {
         let target = format!("/v1/cache/stampede{query}");
         let answer = client.exchange(&request(method, &target, headers, body))?;

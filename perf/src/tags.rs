@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use hypercache_perf::http::{Client as Http, request};
+use hypercache_perf::connection::Connection;
+use hypercache_perf::http::request;
 use hypercache_perf::servers::{ALL_THREADS, resident_bytes, usage};
 use hypercache_perf::{fail, in_parallel, joined};
 
@@ -140,7 +141,7 @@ fn report(row: &str, load: Load, seen: &[Seen], table: &mut Table, targets: &mut
     );
 }
 
-fn put(client: &mut Http, key: &str, tags: &str) -> io::Result<()> {
+fn put(client: &mut Connection, key: &str, tags: &str) -> io::Result<()> {
     let (path, field) = (
         format!("/v1/cache/{key}"),
         format!("X-Cache-Tags: {tags}\r\n"),
@@ -152,7 +153,7 @@ fn put(client: &mut Http, key: &str, tags: &str) -> io::Result<()> {
 }
 
 fn store_bystanders(node: &str) -> io::Result<()> {
-    let mut client = Http::connect(node, TIMEOUT)?;
+    let mut client = Connection::connect(node, TIMEOUT)?;
     (0..BYSTANDERS).try_for_each(|number| {
         let tags = format!("a{number},b{number},c{number}");
         put(&mut client, &format!("page{number}"), &tags)
@@ -203,8 +204,8 @@ impl Load<'_> {
         in_parallel(0..self.connections, |number| client(self, number))
     }
 
-    fn connect(self, client: u32) -> io::Result<Http> {
-        Http::connect(&self.nodes[client as usize % self.nodes.len()], 5 * TIMEOUT)
+    fn connect(self, client: u32) -> io::Result<Connection> {
+        Connection::connect(&self.nodes[client as usize % self.nodes.len()], 5 * TIMEOUT)
     }
 
     /// Yields the numbers of one client's requests, each with the time when it is due, and not before.

@@ -1,30 +1,18 @@
 //! Measures how soon a client that caches a key hears of a write through another node.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hypercache_perf::fail;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::servers::{ALL_THREADS, Cluster, this_build, usage};
 
 use crate::report::{Rounds, Table, Targets};
-use crate::resp::{Connection, request};
+use crate::resp::{Value, request};
 
 const NODES: usize = 5;
 const WRITES: u64 = 1000;
 const P99_MS: &str = "p99 ms";
-
-/// Reads lines up to and including `wanted`.
-fn read_until(stream: &mut impl BufRead, wanted: &str) -> io::Result<()> {
-    for line in stream.lines() {
-        match line? {
-            line if line == wanted => return Ok(()),
-            line if line.starts_with('-') => return fail(line),
-            _ => {}
-        }
-    }
-    fail("the node has closed the connection")
-}
 
 /// The share of one CPU, in percent, that each node uses while no request comes.
 fn idle_cpu(cluster: &Cluster) -> io::Result<f64> {
@@ -39,20 +27,21 @@ pub fn run(targets: &mut Targets) -> io::Result<()> {
     cluster.all_protocols = true;
     let cluster = cluster.launch_all(&this_build()?)?;
     let mut writer = Connection::open(&cluster.addresses[1].redis)?;
-    let mut reader = BufReader::new(Connection::open(&cluster.addresses[0].redis)?.stream);
-    (reader.get_mut()).write_all(b"HELLO 3\r\nCLIENT TRACKING ON\r\n")?;
-    read_until(&mut reader, "+OK")?;
+    let mut reader = Connection::open(&cluster.addresses[0].redis)?;
+    reader.ask(&["HELLO", "3"])?;
+    reader.ask(&["CLIENT", "TRACKING", "ON"])?;
 
     let mut delays_ms = Rounds::default();
     for number in 0..WRITES {
         let key = format!("key:{number}");
-        reader.get_mut().write_all(&request(&["GET", &key]))?;
-        read_until(&mut reader, "_")?;
+        reader.stream.write_all(&request(["GET", &key]))?;
+        // An earlier key may be invalidated once more.
+        while reader.reply()? != Value::Null {}
         // Otherwise each write would come at the same point between two polls.
         thread::sleep(Duration::from_micros(number * 7_919 % 16_000));
         writer.ask(&["SET", &key, "1"])?;
         let acknowledged = Instant::now();
-        read_until(&mut reader, &key)?;
+        while reader.reply()?.to_string() != format!(">[invalidate [{key}]]") {}
         delays_ms.0.push(acknowledged.elapsed().as_secs_f64() * 1e3);
     }
     let (mut table, row) = (Table::default(), "invalidation after a write");

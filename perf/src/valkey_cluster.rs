@@ -3,12 +3,12 @@
 use std::io;
 use std::process::Command;
 
+use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 use hypercache_perf::servers::{await_that, number_after};
 
 use crate::files::Folder;
 use crate::peer::{is_installed, like_redis};
-use crate::resp::Connection;
 use crate::slots::SLOTS;
 
 const PROGRAM: &str = "valkey-server";

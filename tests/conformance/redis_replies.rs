@@ -2,7 +2,7 @@
 //! stands still. There each conversation also keeps the law of the fuzz target: it is the same in any pieces.
 
 use crate::laws::redis;
-use hypercache_test_support::{GUARD, files, node};
+use hypercache_test_support::{files, node};
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -33,10 +33,7 @@ fn converse_with(node: &node::Node, exchanges: &[(&str, &str)]) {
 }
 
 fn connect(node: &node::Node) -> TcpStream {
-    let address = node.serving["redis"].as_str().unwrap();
-    let stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(GUARD)).unwrap();
-    stream
+    node::connect(node.address("redis"))
 }
 
 fn requests(exchanges: &[(&str, &str)]) -> Vec<u8> {

@@ -1,7 +1,6 @@
 //! Who is let in, against real nodes: tokens, passwords, policies, their rotation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +12,10 @@ use hypercache::server::routes::Endpoint;
 use serde_json::json;
 
 use crate::support::files::Folder;
-use crate::support::node::{self, Answer, Client, GUARD, Node, StopOnDrop, command};
+use crate::support::node::{
+    self, Client, Node, StopOnDrop, bearer, check_config, metric_in, refusal,
+};
+use crate::support::until;
 
 const POLICY: &str = "HYPERCACHE_AUTH_CONFIG";
 const TOKEN: &str = "HYPERCACHE_AUTH_TOKEN";
@@ -27,38 +29,13 @@ const BY_SCOPE: &str = "tokens:
   - {id: admin, token: admin, scopes: [admin]}
 ";
 
-fn bearer(token: &str) -> String {
-    format!("Authorization: Bearer {token}\r\n")
-}
-
 fn basic(pair: &str) -> String {
     format!("Authorization: Basic {}\r\n", STANDARD.encode(pair))
 }
 
-fn get(client: &mut Client, target: &str, token: &str) -> Answer {
-    client.request("GET", target, &bearer(token), b"")
-}
-
-/// Asks again and again until the answer is as wanted: what is waited for is an event
-/// that the node does not announce.
-fn until(mut ask: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !ask() {
-        assert!(begun.elapsed() < GUARD, "it does not happen");
-    }
-}
-
 fn metric(node: &Node, token: &str, name: &str) -> u64 {
-    let answer = get(&mut Client::connect(&node.mgmt), "/metrics", token);
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let of_name = |line: &str| {
-        let rest = line.strip_prefix(name)?;
-        let value = rest
-            .strip_prefix(' ')
-            .or_else(|| rest.split_once("} ").map(|(_, v)| v))?;
-        value.parse::<u64>().ok()
-    };
-    answer.text().lines().filter_map(of_name).sum()
+    let answer = node.connect_management().get_as("/metrics", token);
+    metric_in(&answer.done().text(), name)
 }
 
 #[test]
@@ -144,10 +121,7 @@ fn every_route_of_the_management_listener_but_health_wants_to_know_who_asks() {
             assert!(expected.contains(&status), "{method} {path}: {status}");
         }
     }
-    assert_eq!(
-        metric(&node, "read", "hypercache_security_reload_failing"),
-        0
-    );
+    assert_eq!(metric(&node, "read", "security_reload_failing"), 0);
 }
 
 #[test]
@@ -183,15 +157,13 @@ fn whom_the_management_listener_turns_away_is_counted() {
     let node = Node::start(&[(POLICY, &policy)]);
     let mut client = Client::connect(&node.mgmt);
     client.get("/metrics").expect_error(401, "UNAUTHORIZED");
-    get(&mut client, "/metrics", "wrong").expect_error(401, "UNAUTHORIZED");
-    get(&mut client, "/metrics", "write").expect_error(403, "FORBIDDEN");
-    let counted = |name: &str| {
-        metric(
-            &node,
-            "read",
-            &format!("hypercache_management_{name}_total"),
-        )
-    };
+    client
+        .get_as("/metrics", "wrong")
+        .expect_error(401, "UNAUTHORIZED");
+    client
+        .get_as("/metrics", "write")
+        .expect_error(403, "FORBIDDEN");
+    let counted = |name: &str| metric(&node, "read", &format!("management_{name}_total"));
     assert_eq!(counted("unauthorized"), 2);
     assert_eq!(counted("forbidden"), 1);
 }
@@ -199,7 +171,7 @@ fn whom_the_management_listener_turns_away_is_counted() {
 #[test]
 fn health_of_the_peer_listener_is_open_to_be_read_and_no_more() {
     let node = Node::start(&[("HYPERCACHE_PEER_TOKEN", "peers")]);
-    let mut client = Client::connect(node.serving["peer"].as_str().unwrap());
+    let mut client = node.connect_to("peer");
     for method in ["GET", "HEAD"] {
         let status = client.request(method, "/health", "", b"").status;
         assert!([200, 503].contains(&status), "{method}: {status}");
@@ -218,7 +190,7 @@ fn only_the_peer_token_or_an_admin_has_a_node_drain() {
     let policy = folder.file("policy.yaml", BY_SCOPE);
     let drain = |env: &[(&str, &str)], headers: &str| {
         let node = Node::start(env);
-        let peer = node.serving["peer"].as_str().unwrap().to_owned();
+        let peer = node.address("peer").to_owned();
         let mut client = Client::connect(&peer);
         let status = client.request("POST", "/dist/drain", headers, b"").status;
         let health = Client::connect(&node.mgmt).get("/health").text();
@@ -245,7 +217,7 @@ fn peers_that_can_show_nothing_are_refused_where_clients_are_asked() {
     let policy = folder.file("policy.yaml", BY_SCOPE);
     let node = Node::start(&[(POLICY, &policy)]);
     assert!(node.has_logged_soon("peers are refused"));
-    let mut peer = Client::connect(node.serving["peer"].as_str().unwrap());
+    let mut peer = node.connect_to("peer");
     for (method, target) in [("GET", "/peer/v1/keys"), ("POST", "/peer/v1/membership")] {
         let answer = peer.request(method, target, &bearer("admin"), b"");
         answer.expect_error(401, "UNAUTHORIZED");
@@ -255,13 +227,9 @@ fn peers_that_can_show_nothing_are_refused_where_clients_are_asked() {
         (POLICY, policy.as_str()),
         ("HYPERCACHE_SEEDS", "a@10.0.0.1:7946"),
     ];
-    let output = command(&seeds).arg("--check-config").output().unwrap();
-    assert!(!output.status.success());
-    let log = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(
-        log.contains("HYPERCACHE_PEER_TOKEN") && log.lines().count() == 1,
-        "{log}"
-    );
+    let (accepted, log) = check_config(&seeds);
+    assert!(!accepted && log.contains("HYPERCACHE_PEER_TOKEN"), "{log}");
+    assert_eq!(log.lines().count(), 1, "{log}");
 }
 
 #[test]
@@ -274,7 +242,7 @@ fn callers_are_told_who_they_are_and_what_they_may() {
     let node = Node::start(&[(POLICY, &policy)]);
     let mut client = node.connect();
     assert_eq!(
-        get(&mut client, "/v1/me", "t").json(),
+        client.get_as("/v1/me", "t").json(),
         json!({
             "id": "svc",
             "scopes": ["read", "write"],
@@ -283,16 +251,15 @@ fn callers_are_told_who_they_are_and_what_they_may() {
     );
     for (capability, allowed) in [("cache.write", true), ("cache.admin", false)] {
         let target = format!("/v1/me/can?capability={capability}");
-        let can = get(&mut client, &target, "t").json();
+        let can = client.get_as(&target, "t").json();
         assert_eq!(can, json!({"capability": capability, "allowed": allowed}));
     }
-    get(&mut client, "/v1/me/can?capability=cache.fly", "t").expect_error(400, "BAD_REQUEST");
+    client
+        .get_as("/v1/me/can?capability=cache.fly", "t")
+        .expect_error(400, "BAD_REQUEST");
     assert_eq!(client.get("/v1/me").json()["id"], "anonymous");
-    assert_eq!(
-        get(&mut client, "/v1/me", "wrong").json()["id"],
-        "anonymous"
-    );
-    assert_eq!(get(&mut client, "/v1/me", "t").json()["id"], "svc");
+    assert_eq!(client.get_as("/v1/me", "wrong").json()["id"], "anonymous");
+    assert_eq!(client.get_as("/v1/me", "t").json()["id"], "svc");
 }
 
 #[test]
@@ -300,15 +267,15 @@ fn a_token_in_the_environment_is_the_default_identity_on_all_listeners() {
     let node = Node::start(&[(TOKEN, "sesame")]);
     let mut client = node.connect();
     client.get("/v1/me").expect_error(401, "UNAUTHORIZED");
-    let me = get(&mut client, "/v1/me", "sesame").json();
+    let me = client.get_as("/v1/me", "sesame").json();
     assert_eq!(me["id"], "default");
     assert_eq!(me["scopes"], json!(["read", "write", "admin"]));
     let mut management = Client::connect(&node.mgmt);
     management.get("/metrics").expect_error(401, "UNAUTHORIZED");
-    assert_eq!(get(&mut management, "/metrics", "sesame").status, 200);
-    let mut peer = Client::connect(node.serving["peer"].as_str().unwrap());
+    assert_eq!(management.get_as("/metrics", "sesame").status, 200);
+    let mut peer = node.connect_to("peer");
     peer.get("/peer/v1/keys").expect_error(401, "UNAUTHORIZED");
-    assert_eq!(get(&mut peer, "/peer/v1/keys", "sesame").status, 200);
+    assert_eq!(peer.get_as("/peer/v1/keys", "sesame").status, 200);
     assert!(!node.has_logged("no authentication is configured"));
     assert!(!node.has_logged("sesame"));
     assert!(Node::start(&[]).has_logged_soon("no authentication is configured"));
@@ -353,8 +320,9 @@ fn what_is_not_admitted_is_refused_before_its_body_is_received() {
     client
         .put("/v1/cache/k", b"value")
         .expect_error(401, "UNAUTHORIZED");
-    let written = client.request("PUT", "/v1/cache/k", &bearer("sesame"), b"value");
-    assert_eq!(written.status, 200);
+    client
+        .request("PUT", "/v1/cache/k", &bearer("sesame"), b"value")
+        .done();
     let twice = format!("{}{}", bearer("sesame"), bearer("sesame"));
     let answer = client.request("GET", "/v1/cache/k", &twice, b"");
     answer.expect_error(400, "BAD_REQUEST");
@@ -403,14 +371,9 @@ fn a_policy_that_cannot_be_right_stops_the_start_with_one_line() {
     ];
     for (env, named) in cases {
         let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, &**value)).collect();
-        for args in [&[][..], &["--check-config"]] {
-            let output = command(&env).args(args).output().unwrap();
-            assert!(!output.status.success(), "{env:?} starts");
-            let log = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!(log.lines().count(), 1, "{log}");
-            assert!(log.contains(named) && log.contains(env[0].0), "{log}");
-            assert!(!log.contains("hidden"), "{log}");
-        }
+        let log = refusal(&env);
+        assert!(log.contains(named) && log.contains(env[0].0), "{log}");
+        assert!(!log.contains("hidden"), "{log}");
     }
 }
 
@@ -420,16 +383,20 @@ fn a_token_that_is_taken_away_stops_working_on_connections_that_are_open() {
     let tokens = folder.secret("token", "first\nsecond\n");
     let node = Node::start(&[(TOKEN_FILE, &tokens), SOON]);
     let mut client = node.connect();
-    assert_eq!(get(&mut client, "/v1/me", "first").status, 200);
-    assert_eq!(get(&mut client, "/v1/me", "second").status, 200);
+    assert_eq!(client.get_as("/v1/me", "first").status, 200);
+    assert_eq!(client.get_as("/v1/me", "second").status, 200);
     folder.replace_secret("token", "second\nthird\n");
-    until(|| get(&mut client, "/v1/me", "first").status == 401);
-    assert_eq!(get(&mut client, "/v1/me", "second").status, 200);
-    until(|| get(&mut Client::connect(&node.mgmt), "/metrics", "third").status == 200);
-    assert_eq!(
-        metric(&node, "third", "hypercache_security_reloads_total"),
-        1
-    );
+    until("it is revoked", || {
+        client.get_as("/v1/me", "first").status == 401
+    });
+    assert_eq!(client.get_as("/v1/me", "second").status, 200);
+    until("it is taken", || {
+        Client::connect(&node.mgmt)
+            .get_as("/metrics", "third")
+            .status
+            == 200
+    });
+    assert_eq!(metric(&node, "third", "security_reloads_total"), 1);
 }
 
 #[test]
@@ -444,10 +411,14 @@ fn events_end_for_whom_they_are_no_longer_meant() {
     ));
     while events.line() != "event: heartbeat" {}
     folder.file("token", "second\n");
-    until(|| get(&mut Client::connect(&node.mgmt), "/metrics", "first").status == 401);
+    until("it is revoked", || {
+        Client::connect(&node.mgmt)
+            .get_as("/metrics", "first")
+            .status
+            == 401
+    });
     // What was on its way still comes, then the end.
-    let mut rest = Vec::new();
-    std::io::Read::read_to_end(&mut events.stream, &mut rest).unwrap();
+    events.rest().unwrap();
 }
 
 #[test]
@@ -456,13 +427,15 @@ fn a_signal_has_files_read_again_and_does_not_end_the_node() {
     let policy = folder.file("policy.yaml", BY_SCOPE);
     let node = Node::start(&[(POLICY, &policy), ("HYPERCACHE_RELOAD_INTERVAL", "24h")]);
     let mut client = node.connect();
-    assert_eq!(get(&mut client, "/v1/me", "new").status, 401);
+    assert_eq!(client.get_as("/v1/me", "new").status, 401);
     folder.file(
         "policy.yaml",
         "tokens: [{id: a, token: new, scopes: [read]}]",
     );
     node.signal(libc::SIGHUP);
-    until(|| get(&mut client, "/v1/me", "new").status == 200);
+    until("it is taken", || {
+        client.get_as("/v1/me", "new").status == 200
+    });
 }
 
 #[test]
@@ -470,24 +443,30 @@ fn a_broken_file_leaves_the_former_policy_in_force_and_is_told() {
     let folder = Folder::new();
     let policy = folder.file("policy.yaml", BY_SCOPE);
     let node = Node::start(&[(POLICY, &policy), SOON]);
-    let failing = || metric(&node, "read", "hypercache_security_reload_failing");
+    let failing = || metric(&node, "read", "security_reload_failing");
     folder.file("policy.yaml", "tokens: hidden");
-    until(|| failing() == 1);
+    until("the reload fails", || failing() == 1);
     let mut client = node.connect();
-    assert_eq!(get(&mut client, "/v1/me", "read").status, 200);
+    assert_eq!(client.get_as("/v1/me", "read").status, 200);
     assert!(node.has_logged_soon("failed to reload credentials"));
     assert!(!node.has_logged("hidden"));
     folder.remove("policy.yaml");
-    until(|| metric(&node, "read", "hypercache_security_reload_failures_total") == 2);
-    assert_eq!(get(&mut client, "/v1/me", "read").status, 200);
+    until("both are counted", || {
+        metric(&node, "read", "security_reload_failures_total") == 2
+    });
+    assert_eq!(client.get_as("/v1/me", "read").status, 200);
     folder.file("policy.yaml", BY_SCOPE);
-    until(|| failing() == 0);
+    until("it works again", || failing() == 0);
     folder.file(
         "policy.yaml",
         "tokens: [{id: a, token: new, scopes: [read]}]",
     );
-    until(|| get(&mut client, "/v1/me", "new").status == 200);
-    get(&mut client, "/v1/me", "read").expect_error(401, "UNAUTHORIZED");
+    until("it is taken", || {
+        client.get_as("/v1/me", "new").status == 200
+    });
+    client
+        .get_as("/v1/me", "read")
+        .expect_error(401, "UNAUTHORIZED");
 }
 
 /// A policy with users whose passwords are their names.
@@ -621,7 +600,7 @@ fn a_storm_of_logins_keeps_nobody_out_who_is_in() {
         for _ in 0..200 {
             let mut other = node.connect();
             assert_eq!(inside.request("GET", "/v1/me", &login, b"").status, 200);
-            assert_eq!(get(&mut other, "/v1/me", "read").status, 200);
+            assert_eq!(other.get_as("/v1/me", "read").status, 200);
         }
         let kept_out = OTHERS.iter().filter(|name| {
             let login = basic(&format!("{name}:{name}"));
@@ -637,7 +616,7 @@ fn a_storm_of_logins_keeps_nobody_out_who_is_in() {
         drop(ends);
         let refused: u64 = storms.into_iter().map(|storm| storm.join().unwrap()).sum();
         assert!(refused > 0, "nobody had to wait");
-        let counted = || metric(&node, "read", "hypercache_verifications_refused_total");
-        until(|| counted() >= refused);
+        let counted = || metric(&node, "read", "verifications_refused_total");
+        until("all are counted", || counted() >= refused);
     });
 }

@@ -10,11 +10,6 @@ use crate::support::node::{Answer, Client, Node};
 const ITEMS: &str = r#"{"items":[{"key":"k","value":"new"}]}"#;
 const KEYS: &str = r#"{"keys":["k"]}"#;
 
-/// Where a node listens for peers.
-fn peers(node: &Node) -> String {
-    node.serving["peer"].as_str().unwrap().to_owned()
-}
-
 /// Everything that POST changes, on each listener; the last one has the node drain.
 fn controls(node: &Node) -> [(String, &'static str, &'static str); 6] {
     [
@@ -23,7 +18,7 @@ fn controls(node: &Node) -> [(String, &'static str, &'static str); 6] {
         (node.mgmt.clone(), "/evict", ""),
         (node.mgmt.clone(), "/trigger-expiration", ""),
         (node.mgmt.clone(), "/clear", ""),
-        (peers(node), "/dist/drain", ""),
+        (node.address("peer").to_owned(), "/dist/drain", ""),
     ]
 }
 
@@ -34,10 +29,7 @@ fn ask(address: &str, method: &str, target: &str, headers: &str, body: &str) -> 
 /// Fails if anything has changed since the value was put, or the node drains.
 fn assert_untouched(node: &Node) {
     assert_eq!(node.connect().get("/v1/cache/k").text(), "old");
-    assert_ne!(
-        Client::connect(&peers(node)).get("/health").text(),
-        "draining"
-    );
+    assert_ne!(node.connect_to("peer").get("/health").text(), "draining");
 }
 
 #[test]
@@ -72,7 +64,7 @@ fn every_route_ignores_parameters_that_lose_nothing() {
     let of_management = routes::ENDPOINTS
         .iter()
         .map(|it| (&node.mgmt, it.method, it.path));
-    let peers = peers(&node);
+    let peers = node.address("peer").to_owned();
     let drain = (&peers, hypercache::http::Method::Post, "/dist/drain");
     for (address, method, path) in of_clients.chain(of_management).chain([drain]) {
         let (method, path) = (method.name(), path.replace("{key}", "k"));
@@ -141,7 +133,7 @@ fn a_parameter_is_refused_where_ignoring_it_would_change_more_than_was_asked() {
         (&node.mgmt, "POST", "/clear?prefix=a", "", "a filter"),
         (&node.mgmt, "POST", "/clear?Namespace=a", "", "a namespace"),
         (
-            &peers(&node),
+            &node.address("peer").to_owned(),
             "GET",
             "/peer/v1/keys?later=1",
             "",
@@ -195,8 +187,7 @@ fn nothing_is_written_on_a_condition_that_nobody_looks_at() {
     assert_untouched(&node);
     // These say nothing about a write (RFC 9110 sections 13.1.3 and 13.1.5).
     let ignored = "If-Modified-Since: Thu, 01 Jan 1970 00:00:00 GMT\r\nIf-Range: \"1\"\r\n";
-    let put = client.request("PUT", "/v1/cache/k", ignored, b"new");
-    assert_eq!(put.status, 200, "{put:?}");
+    client.request("PUT", "/v1/cache/k", ignored, b"new").done();
 }
 
 #[test]
@@ -222,8 +213,7 @@ fn pages_of_other_sites_change_nothing() {
                 refused.expect_error(403, "FORBIDDEN");
             }
         }
-        let read = ask(&node.mgmt, "GET", "/stats", page, "");
-        assert_eq!(read.status, 200);
+        ask(&node.mgmt, "GET", "/stats", page, "").done();
     }
     assert_untouched(&node);
 }

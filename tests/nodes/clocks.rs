@@ -3,10 +3,9 @@
 use std::time::{Instant, UNIX_EPOCH};
 
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::{Client, GUARD};
+use crate::support::node::{Client, GUARD, QUORUM};
 use crate::support::wall_clocks::WallClocks;
 
-const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
 const HOUR_S: i64 = 3_600;
 const YEAR_S: i64 = 365 * 24 * HOUR_S;
 
@@ -122,7 +121,8 @@ fn the_first_write_after_joining_counts_its_ttl_from_cluster_time() {
             assert!(began.elapsed() < GUARD, "the node never took a write");
         }
         clocks.cluster.settle();
-        let read = client.request("GET", &format!("/v1/cache/{turn}"), QUORUM, b"");
-        assert_eq!(read.status, 200, "{read:?}");
+        client
+            .request("GET", &format!("/v1/cache/{turn}"), QUORUM, b"")
+            .done();
     }
 }

@@ -1,22 +1,10 @@
 //! Clusters of real nodes, as clients, monitors and operators meet them.
 
+use hypercache_perf::servers::samples_of;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{API, Cluster, PEERS, until};
-use crate::support::node::{self, Answer, Client};
-
-const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
-const ALL: &str = "X-Cache-Consistency: ALL\r\n";
-const ONE: &str = "X-Cache-Consistency: ONE\r\n";
-
-fn at(client: &mut Client, consistency: &str, method: &str, key: &str, body: &[u8]) -> Answer {
-    client.request(method, &format!("/v1/cache/{key}"), consistency, body)
-}
-
-#[track_caller]
-fn done(answer: Answer) {
-    assert_eq!(answer.status, 200, "{answer:?}\n{}", answer.text());
-}
+use crate::support::node::{self, ALL, Client, ONE, QUORUM};
 
 #[test]
 fn any_node_serves_any_key() {
@@ -25,17 +13,19 @@ fn any_node_serves_any_key() {
     for number in 0..40 {
         let key = format!("key-{number}");
         let value = values[number % values.len()];
-        let stored = at(&mut cluster.connect(number % 5), ALL, "PUT", &key, value);
-        assert_eq!(stored.status, 200, "{stored:?}");
+        let stored = cluster
+            .connect(number % 5)
+            .at(ALL, "PUT", &key, value)
+            .done();
         assert_eq!(stored.json()["owners"].as_array().unwrap().len(), 3);
         let mut versions = Vec::new();
         for node in 0..5 {
             let mut client = cluster.connect(node);
             for consistency in ["", ONE, QUORUM, ALL] {
-                let found = at(&mut client, consistency, "GET", &key, b"");
+                let found = client.at(consistency, "GET", &key, b"");
                 assert_eq!((found.status, &*found.body), (200, value), "{found:?}");
             }
-            let head = at(&mut client, "", "HEAD", &key, b"");
+            let head = client.at("", "HEAD", &key, b"");
             assert_eq!(head.header("X-Cache-Node"), Some(&*Cluster::id(node)));
             versions.push(head.header("X-Cache-Version").unwrap().to_owned());
         }
@@ -45,22 +35,14 @@ fn any_node_serves_any_key() {
         );
     }
     for node in 0..5 {
-        let gone = at(
-            &mut cluster.connect(node),
-            ALL,
-            "DELETE",
-            &format!("key-{node}"),
-            b"",
-        );
-        assert_eq!(gone.status, 200, "{gone:?}");
+        cluster
+            .connect(node)
+            .at(ALL, "DELETE", &format!("key-{node}"), b"")
+            .done();
         for other in 0..5 {
-            let missing = at(
-                &mut cluster.connect(other),
-                "",
-                "GET",
-                &format!("key-{node}"),
-                b"",
-            );
+            let missing = cluster
+                .connect(other)
+                .at("", "GET", &format!("key-{node}"), b"");
             missing.expect_error(404, "NOT_FOUND");
         }
     }
@@ -74,15 +56,15 @@ fn a_cluster_on_epoll_outlives_a_node_as_well() {
     let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();
     for (number, key) in keys.iter().enumerate() {
         let mut client = cluster.connect(number % 3);
-        done(at(&mut client, ALL, "PUT", key, key.as_bytes()));
+        client.at(ALL, "PUT", key, key.as_bytes()).done();
     }
     cluster.kill(1);
     for node in [0, 2] {
         let mut client = cluster.connect(node);
         for key in &keys {
-            let found = at(&mut client, QUORUM, "GET", key, b"");
+            let found = client.at(QUORUM, "GET", key, b"");
             assert_eq!(found.body, key.as_bytes());
-            done(at(&mut client, QUORUM, "PUT", key, key.as_bytes()));
+            client.at(QUORUM, "PUT", key, key.as_bytes()).done();
         }
     }
 }
@@ -278,7 +260,7 @@ fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
     let mut keys: Vec<String> = (0..200).map(|number| format!("list-{number:03}")).collect();
     keys.sort();
     for key in &keys {
-        done(at(&mut cluster.connect(0), ALL, "PUT", key, b"v"));
+        cluster.connect(0).at(ALL, "PUT", key, b"v").done();
     }
     for node in 0..4 {
         let answer = cluster
@@ -303,32 +285,25 @@ fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
 #[test]
 fn reference_defect_11_consistency_is_chosen_per_request() {
     let mut cluster = Cluster::start(3, &[]);
-    done(at(&mut cluster.connect(0), ALL, "PUT", "k", b"1"));
-    at(
-        &mut cluster.connect(0),
-        "X-Cache-Consistency: MOST\r\n",
-        "GET",
-        "k",
-        b"",
-    )
-    .expect_error(400, "BAD_REQUEST");
+    cluster.connect(0).at(ALL, "PUT", "k", b"1").done();
+    cluster
+        .connect(0)
+        .at("X-Cache-Consistency: MOST\r\n", "GET", "k", b"")
+        .expect_error(400, "BAD_REQUEST");
     cluster.kill(2);
     cluster.await_state(0, 2, "dead");
     let mut client = cluster.connect(0);
     for (consistency, status) in [(ONE, 200), (QUORUM, 200), (ALL, 503)] {
         for (method, value) in [("PUT", &b"1"[..]), ("GET", b""), ("DELETE", b"")] {
-            let answer = at(&mut client, consistency, method, "k", value);
+            let answer = client.at(consistency, method, "k", value);
             assert_eq!(answer.status, status, "{consistency}{method}: {answer:?}");
         }
     }
     cluster.kill(1);
     cluster.await_state(0, 1, "dead");
     for (consistency, status) in [(ONE, 200), (QUORUM, 503)] {
-        assert_eq!(
-            at(&mut client, consistency, "PUT", "k", b"2").status,
-            status
-        );
-        assert_eq!(at(&mut client, consistency, "GET", "k", b"").status, status);
+        assert_eq!(client.at(consistency, "PUT", "k", b"2").status, status);
+        assert_eq!(client.at(consistency, "GET", "k", b"").status, status);
     }
 }
 
@@ -351,7 +326,7 @@ fn reference_defect_08_a_write_without_its_quorum_is_told() {
         cluster.metric(0, "WriteQuorumFailures") > 0
     });
     // It was known beforehand that it would not get its quorum: it was not begun.
-    assert_eq!(at(&mut client, ONE, "GET", "k", b"").status, 404);
+    assert_eq!(client.at(ONE, "GET", "k", b"").status, 404);
 }
 
 #[test]
@@ -366,9 +341,9 @@ fn reference_defect_07_a_hung_peer_slows_nothing_that_does_not_need_it() {
     for node in 0..4 {
         let mut client = cluster.connect(node);
         for key in &keys {
-            done(at(&mut client, QUORUM, "PUT", key, b"v"));
-            done(at(&mut client, QUORUM, "GET", key, b""));
-            done(at(&mut client, QUORUM, "DELETE", key, b""));
+            client.at(QUORUM, "PUT", key, b"v").done();
+            client.at(QUORUM, "GET", key, b"").done();
+            client.at(QUORUM, "DELETE", key, b"").done();
         }
     }
 }
@@ -397,14 +372,14 @@ fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() 
     let mut client = cluster.connect(0);
     for number in 0..50 {
         let key = format!("key-{number}");
-        done(at(&mut client, ALL, "PUT", &key, b"old"));
+        client.at(ALL, "PUT", &key, b"old").done();
     }
     cluster.node(2).signal(libc::SIGSTOP);
     cluster.await_state(0, 2, "dead");
     for number in 0..50 {
         let key = format!("key-{number}");
         let method = if number % 2 == 0 { "DELETE" } else { "PUT" };
-        done(at(&mut client, QUORUM, method, &key, b"new"));
+        client.at(QUORUM, method, &key, b"new").done();
     }
     until("hints are kept", || cluster.metric(0, "HintsKept") >= 50);
     cluster.node(2).signal(libc::SIGCONT);
@@ -414,7 +389,7 @@ fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() 
     assert_eq!(cluster.metric(0, "HintedReplayed"), 50);
     let mut back = cluster.connect(2);
     for number in 0..50 {
-        let found = at(&mut back, ONE, "GET", &format!("key-{number}"), b"");
+        let found = back.at(ONE, "GET", &format!("key-{number}"), b"");
         if number % 2 == 0 {
             found.expect_error(404, "NOT_FOUND");
         } else {
@@ -430,12 +405,12 @@ fn reference_defect_04_replicas_are_compared_without_being_asked() {
     let keys: Vec<String> = (0..50).map(|number| format!("key-{number}")).collect();
     let mut client = cluster.connect(0);
     for key in &keys {
-        done(at(&mut client, ALL, "PUT", key, b"old"));
+        client.at(ALL, "PUT", key, b"old").done();
     }
     cluster.node(2).signal(libc::SIGSTOP);
     cluster.await_state(0, 2, "dead");
     for key in &keys {
-        done(at(&mut client, QUORUM, "PUT", key, b"new"));
+        client.at(QUORUM, "PUT", key, b"new").done();
     }
     until("the hints have expired", || {
         cluster.metric(0, "HintedExpired") >= 50 && cluster.metric(0, "HintsKept") == 0
@@ -444,7 +419,7 @@ fn reference_defect_04_replicas_are_compared_without_being_asked() {
     let mut back = cluster.connect(2);
     until("the node has caught up", || {
         keys.iter()
-            .all(|key| at(&mut back, ONE, "GET", key, b"").body == b"new")
+            .all(|key| back.at(ONE, "GET", key, b"").body == b"new")
     });
     assert_eq!(cluster.metric(0, "HintedReplayed"), 0);
 }
@@ -454,19 +429,14 @@ fn reference_defect_02_a_restarted_node_writes_newer_versions() {
     let mut cluster = Cluster::start(3, &[]);
     for number in 0..20 {
         let key = format!("key-{number}");
-        done(at(&mut cluster.connect(0), ALL, "PUT", &key, b"old"));
+        cluster.connect(0).at(ALL, "PUT", &key, b"old").done();
     }
-    cluster.kill(0);
-    cluster.launch(0);
-    cluster.settle();
+    cluster.restart(0);
     for number in 0..20 {
         let key = format!("key-{number}");
-        done(at(&mut cluster.connect(0), ALL, "PUT", &key, b"new"));
+        cluster.connect(0).at(ALL, "PUT", &key, b"new").done();
         for node in 0..3 {
-            assert_eq!(
-                at(&mut cluster.connect(node), ONE, "GET", &key, b"").body,
-                b"new"
-            );
+            assert_eq!(cluster.connect(node).at(ONE, "GET", &key, b"").body, b"new");
         }
     }
 }
@@ -476,17 +446,12 @@ fn reference_defect_03_a_node_that_restarts_empty_gets_its_data_back_and_deletes
     let mut cluster = Cluster::start(3, &[]);
     for number in 0..300 {
         let key = format!("key-{number}");
-        done(at(
-            &mut cluster.connect(0),
-            ALL,
-            "PUT",
-            &key,
-            key.as_bytes(),
-        ));
+        cluster
+            .connect(0)
+            .at(ALL, "PUT", &key, key.as_bytes())
+            .done();
     }
-    cluster.kill(1);
-    cluster.launch(1);
-    cluster.settle();
+    cluster.restart(1);
     // The others are gone: what it answers is its own.
     cluster.kill(0);
     cluster.kill(2);
@@ -495,7 +460,7 @@ fn reference_defect_03_a_node_that_restarts_empty_gets_its_data_back_and_deletes
     let mut client = cluster.connect(1);
     for number in 0..300 {
         let key = format!("key-{number}");
-        assert_eq!(at(&mut client, ONE, "GET", &key, b"").body, key.as_bytes());
+        assert_eq!(client.at(ONE, "GET", &key, b"").body, key.as_bytes());
     }
 }
 
@@ -503,7 +468,7 @@ fn reference_defect_03_a_node_that_restarts_empty_gets_its_data_back_and_deletes
 fn peers_must_show_the_token() {
     let token = [("HYPERCACHE_PEER_TOKEN", "open-sesame")];
     let mut cluster = Cluster::start(3, &token);
-    done(at(&mut cluster.connect(0), ALL, "PUT", "k", b"v"));
+    cluster.connect(0).at(ALL, "PUT", "k", b"v").done();
     let mut peer = Client::connect(&cluster.address(0, PEERS));
     peer.post("/peer/v1/operations/0", "x")
         .expect_error(401, "UNAUTHORIZED");
@@ -581,19 +546,17 @@ fn events_tell_of_members_at_once_and_of_each_change() {
 #[test]
 fn a_node_that_leaves_says_so() {
     let mut cluster = Cluster::start(3, &[]);
-    let mut leaver = cluster.take(2);
-    leaver.signal(libc::SIGTERM);
-    assert!(leaver.wait().success());
+    cluster.stop(2);
     for node in 0..2 {
         cluster.await_state(node, 2, "dead");
         assert_eq!(cluster.metric(node, "NodesSuspect"), 0);
     }
-    done(at(&mut cluster.connect(0), QUORUM, "PUT", "k", b"v"));
+    cluster.connect(0).at(QUORUM, "PUT", "k", b"v").done();
     // It is taken back in the place that was kept for it: no owners have changed.
     cluster.launch(2);
     cluster.settle();
-    assert_eq!(at(&mut cluster.connect(2), ONE, "GET", "k", b"").body, b"v");
-    done(at(&mut cluster.connect(0), ALL, "PUT", "k", b"w"));
+    assert_eq!(cluster.connect(2).at(ONE, "GET", "k", b"").body, b"v");
+    cluster.connect(0).at(ALL, "PUT", "k", b"w").done();
     for node in 0..3 {
         assert_eq!(cluster.metric(node, "RosterEpoch"), 1, "node-{node}");
     }
@@ -605,11 +568,9 @@ fn a_node_that_stays_away_loses_its_place_after_the_grace() {
     let mut cluster = Cluster::start(4, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
     let mut client = cluster.connect(0);
     for number in 0..200 {
-        done(at(&mut client, ALL, "PUT", &format!("key-{number}"), b"v"));
+        client.at(ALL, "PUT", &format!("key-{number}"), b"v").done();
     }
-    let mut leaver = cluster.take(3);
-    leaver.signal(libc::SIGTERM);
-    assert!(leaver.wait().success());
+    cluster.stop(3);
     for node in 0..3 {
         let has_changed = || cluster.metric(node, "RosterEpoch") == 2;
         until("the others own all keys", has_changed);
@@ -620,7 +581,7 @@ fn a_node_that_stays_away_loses_its_place_after_the_grace() {
         let key = format!("key-{number}");
         assert_eq!(cluster.owners(&key).len(), 3);
         for node in 0..3 {
-            let found = at(&mut cluster.connect(node), ONE, "GET", &key, b"");
+            let found = cluster.connect(node).at(ONE, "GET", &key, b"");
             assert_eq!(found.body, b"v", "{key} at node-{node}");
         }
     }
@@ -632,11 +593,11 @@ fn a_draining_node_refuses_writes_and_hands_over_what_only_it_has() {
     let mut cluster = Cluster::start(3, &[("HYPERCACHE_REPLICATION", "1")]);
     let mut client = cluster.connect(0);
     for number in 0..300 {
-        done(at(&mut client, ONE, "PUT", &format!("key-{number}"), b"v"));
+        client.at(ONE, "PUT", &format!("key-{number}"), b"v").done();
     }
     let mut peer = Client::connect(&cluster.address(2, PEERS));
     assert_eq!(peer.request("POST", "/dist/drain", "", b"").status, 200);
-    let refused = at(&mut cluster.connect(2), ONE, "PUT", "late", b"v");
+    let refused = cluster.connect(2).at(ONE, "PUT", "late", b"v");
     assert_eq!(refused.status, 503);
     assert_eq!(refused.json()["code"], "DRAINING");
     assert_eq!(
@@ -648,14 +609,12 @@ fn a_draining_node_refuses_writes_and_hands_over_what_only_it_has() {
     assert_eq!((health.status, &*health.body), (503, &b"draining"[..]));
     assert_eq!(cluster.metric(2, "Drains"), 1);
     // Reads are served meanwhile.
-    let found = at(&mut cluster.connect(2), ONE, "GET", "key-0", b"");
+    let found = cluster.connect(2).at(ONE, "GET", "key-0", b"");
     assert_eq!(found.body, b"v");
-    let mut leaver = cluster.take(2);
-    leaver.signal(libc::SIGTERM);
-    assert!(leaver.wait().success());
+    cluster.stop(2);
     for number in 0..300 {
         let key = format!("key-{number}");
-        let found = at(&mut cluster.connect(number % 2), ONE, "GET", &key, b"");
+        let found = cluster.connect(number % 2).at(ONE, "GET", &key, b"");
         assert_eq!(found.body, b"v", "{key}");
     }
 }
@@ -668,12 +627,11 @@ fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
         ("HYPERCACHE_HEARTBEAT", "10s"),
     ];
     let mut cluster = Cluster::start(2, &env);
-    done(at(&mut cluster.connect(0), ONE, "PUT", "k", b"v"));
+    cluster.connect(0).at(ONE, "PUT", "k", b"v").done();
     // It looks alive for a minute, and takes nothing over.
     cluster.node(1).signal(libc::SIGSTOP);
     let mut leaver = cluster.take(0);
-    leaver.signal(libc::SIGTERM);
-    assert!(leaver.wait().success());
+    leaver.stop();
     assert!(leaver.has_logged("drain timed out"));
     cluster.node(1).signal(libc::SIGCONT);
 }
@@ -681,19 +639,17 @@ fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
 #[test]
 fn an_item_names_its_writer_when_that_has_left() {
     let mut cluster = Cluster::start(3, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
-    done(at(&mut cluster.connect(2), ALL, "PUT", "k", b"v"));
+    cluster.connect(2).at(ALL, "PUT", "k", b"v").done();
     let origin = |cluster: &Cluster| {
         let mut client = cluster.connect(0);
-        let head = at(&mut client, ONE, "HEAD", "k", b"");
+        let head = client.at(ONE, "HEAD", "k", b"");
         let json = client.request("GET", "/v1/cache/k", "Accept: application/json\r\n", b"");
         let origin = head.header("X-Cache-Origin").expect("always there");
         assert_eq!(json.json()["origin"], origin);
         origin.to_owned()
     };
     assert_eq!(origin(&cluster), "node-2");
-    let mut leaver = cluster.take(2);
-    leaver.signal(libc::SIGTERM);
-    assert!(leaver.wait().success());
+    cluster.stop(2);
     cluster.await_members(0, |members| members.as_array().unwrap().len() == 2);
     assert_eq!(origin(&cluster).len(), 6, "a hash");
 }
@@ -703,15 +659,15 @@ fn frames_arrive_on_the_core_that_owns_the_partition() {
     let cluster = Cluster::start(3, &[("HYPERCACHE_CORES", "2")]);
     let mut client = cluster.connect(0);
     for number in 0..200 {
-        done(at(&mut client, ALL, "PUT", &format!("key-{number}"), b"v"));
+        client.at(ALL, "PUT", &format!("key-{number}"), b"v").done();
     }
     for node in 0..3 {
-        let hopped = per_core(&cluster, node, "hypercache_peer_frames_hopped_total");
+        let hopped = per_core(&cluster, node, "peer_frames_hopped_total");
         // glommio cannot choose the source ports by which peers are steered.
         if !cfg!(feature = "glommio") {
             assert_eq!(hopped, [0, 0], "node-{node}");
         }
-        let frames = per_core(&cluster, node, "hypercache_peer_frames_total");
+        let frames = per_core(&cluster, node, "peer_frames_total");
         assert!(frames.iter().sum::<u64>() > 0, "node-{node}: {frames:?}");
     }
 }
@@ -740,23 +696,19 @@ fn frames_of_peers_do_not_wait_for_batches_of_clients() {
                 let mut client = cluster.connect(client % 2);
                 for _ in 0..50 {
                     let target = "/v1/cache/batch/put";
-                    done(client.request("POST", target, ALL, body.as_bytes()));
+                    client.request("POST", target, ALL, body.as_bytes()).done();
                 }
             });
         }
     });
     for node in 0..2 {
-        let hopped = per_core(&cluster, node, "hypercache_peer_frames_hopped_total");
+        let hopped = per_core(&cluster, node, "peer_frames_hopped_total");
         assert!(hopped.iter().sum::<u64>() > 0, "node-{node}: {hopped:?}");
     }
 }
 
 /// What each core of a node counts under this name.
 fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
-    let metrics = cluster.connect_management(node).get("/metrics").text();
-    let samples = metrics.lines().filter_map(|line| {
-        let sample = line.strip_prefix(name)?.strip_prefix("{core=\"")?;
-        sample.split_once("\"} ")?.1.parse().ok()
-    });
-    samples.collect()
+    let samples = samples_of(&cluster.node(node).metrics(), name);
+    Vec::from_iter(samples.iter().map(|&(_, count)| count as u64))
 }

@@ -1,7 +1,7 @@
 //! What concurrent clients of real nodes see while nodes crash, hang and come back:
 //! the promises of docs/consistency.md, checked on the history.
 
-use crate::support::clients::Load;
+use crate::support::clients::{Load, go_on};
 use crate::support::cluster::{API, Cluster};
 use crate::support::history::{Done, Request};
 
@@ -19,23 +19,23 @@ fn no_promise_is_broken_while_nodes_crash_hang_and_come_back() {
     let mut cluster = Cluster::start(NODES, &[]);
     let addresses = cluster.addresses(API);
     let history = LOAD.record(&addresses, |clients| {
-        clients.finish(STEP);
+        go_on(clients, STEP);
         for round in 0..3 {
             let (crashed, hung) = (round, round + 1);
             cluster.kill(crashed);
-            clients.finish(STEP);
+            go_on(clients, STEP);
             cluster.launch(crashed);
             cluster.settle();
-            clients.finish(STEP);
+            go_on(clients, STEP);
             // A node that hangs answers nobody.
-            clients.avoid(hung);
+            clients.set_in_service(hung, false);
             cluster.node(hung).signal(libc::SIGSTOP);
-            clients.finish(STEP);
+            go_on(clients, STEP);
             cluster.node(hung).signal(libc::SIGCONT);
-            clients.avoid_nobody();
+            clients.set_in_service(hung, true);
             cluster.settle();
         }
-        clients.finish(STEP);
+        go_on(clients, STEP);
     });
     LOAD.check(&cluster, &history);
     for key in 0..LOAD.keys {

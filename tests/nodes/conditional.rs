@@ -102,10 +102,7 @@ fn numbers_and_texts_grow_where_they_are() {
     // It lives as long as it was given to when it began.
     let number = client.request("HEAD", "/v1/cache/n", "", b"");
     assert!(number.header("X-Cache-Ttl-Ms").is_some());
-    assert_eq!(
-        client.request("PATCH", "/v1/cache/n?ttl=0", "", b"").status,
-        200
-    );
+    client.request("PATCH", "/v1/cache/n?ttl=0", "", b"").done();
     let number = client.request("HEAD", "/v1/cache/n", "", b"");
     assert!(number.header("X-Cache-Ttl-Ms").is_none());
 
@@ -191,8 +188,7 @@ fn all_nodes_agree_on_who_was_first_and_on_each_count() {
                         412 => 0,
                         _ => panic!("{answer:?}"),
                     };
-                    let counted = connection.post("/v1/cache/count/add", "");
-                    assert_eq!(counted.status, 200, "{counted:?}");
+                    let counted = connection.post("/v1/cache/count/add", "").done();
                     let read = connection.request("GET", "/v1/cache/count", LINEARIZABLE, b"");
                     let (read, counted) = (read.text(), counted.json());
                     assert!(read.parse::<u64>().unwrap() >= counted["value"].as_u64().unwrap());

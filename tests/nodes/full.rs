@@ -1,14 +1,11 @@
 //! Clusters whose memory is full, at default consistency and through all three protocols.
 
-use hypercache_perf::cache_client::{CacheClient, Protocol, Reply, Request};
+use hypercache_perf::cache_client::{Protocol, Reply, Request};
 
-use crate::redis::client::Client;
-use crate::support::cluster::{API, Cluster, until};
+use crate::redis::client::{Client, LISTENS};
+use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{GUARD, Node};
-
-const REDIS: u16 = 16379;
-const MEMCACHED: u16 = 11311;
+use crate::support::node::{MEMCACHED, Node};
 
 /// Items that a node has room for.
 const CAPACITY: usize = 2_000;
@@ -22,36 +19,17 @@ struct Nodes {
 impl Nodes {
     fn start(count: usize, env: &[(&str, &str)]) -> Self {
         let capacity = CAPACITY.to_string();
-        let env = [&[("HYPERCACHE_CAPACITY", &*capacity)], env].concat();
-        let cluster = Cluster::prepare(count, &env);
-        let mut nodes = Self {
-            cluster,
+        let own = [("HYPERCACHE_CAPACITY", &*capacity), LISTENS, MEMCACHED];
+        Self {
+            cluster: Cluster::start(count, &[&own, env].concat()),
             fillers: 0,
-        };
-        (0..count).for_each(|node| nodes.launch(node));
-        nodes.cluster.settle();
-        nodes
+        }
     }
 
     fn full(count: usize, env: &[(&str, &str)]) -> Self {
         let mut nodes = Self::start(count, env);
         nodes.fill(count * CAPACITY / 2);
         nodes
-    }
-
-    fn launch(&mut self, node: usize) {
-        let [redis, memcached] = [REDIS, MEMCACHED].map(|port| self.cluster.address(node, port));
-        let env = [
-            ("HYPERCACHE_REDIS_ADDR", &*redis),
-            ("HYPERCACHE_MEMCACHED_ADDR", &*memcached),
-        ];
-        self.cluster.launch_with(node, &env);
-    }
-
-    fn stop(&mut self, node: usize) {
-        let mut stopped = self.cluster.take(node);
-        stopped.signal(libc::SIGTERM);
-        assert!(stopped.wait().success());
     }
 
     fn ask(
@@ -61,18 +39,13 @@ impl Nodes {
         keys: &[String],
         request: Request<'_>,
     ) -> Vec<Reply> {
-        let port = match protocol {
-            Protocol::Http => API,
-            Protocol::Redis => REDIS,
-            Protocol::Memcached => MEMCACHED,
-        };
-        let address = self.cluster.address(node, port);
-        let mut client = CacheClient::connect(protocol, &address, GUARD).unwrap();
-        client.ask_for_all(keys, request).unwrap()
+        let listener = ["api", "redis", "memcached"][protocol as usize];
+        let mut client = self.cluster.node(node).connect_to(listener);
+        protocol.ask_for_all(&mut client, keys, request).unwrap()
     }
 
     fn redis(&self, node: usize) -> Client {
-        Client::at(&self.cluster.address(node, REDIS))
+        Client::of(self.cluster.node(node))
     }
 
     fn evicted_persistent(&self) -> u64 {
@@ -293,8 +266,8 @@ fn hot_keys_survive_a_restart_of_the_node_that_serves_them() {
     let mut nodes = Nodes::full(3, &[]);
     let hot = keys("hot", 100);
     nodes.make_hot(&hot);
-    nodes.stop(0);
-    nodes.launch(0);
+    nodes.cluster.stop(0);
+    nodes.cluster.launch(0);
     nodes.cluster.settle();
     // They have come back as hot keys, which one turnover does not evict.
     nodes.fill(CAPACITY);
@@ -328,8 +301,8 @@ fn hot_keys_are_still_hot_after_a_restart_from_a_snapshot() {
     nodes.fill(CAPACITY);
     let hot = keys("hot", 100);
     nodes.make_hot(&hot);
-    nodes.stop(0);
-    nodes.launch(0);
+    nodes.cluster.stop(0);
+    nodes.cluster.launch(0);
     nodes.fill(2 * CAPACITY);
     assert_eq!(nodes.hits(0, &hot), hot.len());
 }

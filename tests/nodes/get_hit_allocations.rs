@@ -10,13 +10,12 @@ use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
 use hypercache::settings::{Invocation, Settings};
 use hypercache::startup;
 use hypercache_perf::servers::claim_network;
-use hypercache_test_support::GUARD;
 use hypercache_test_support::allocations::Counting;
+use hypercache_test_support::{node, until};
 
 const HTTP: u16 = 18080;
 const REDIS: u16 = 18082;
@@ -60,17 +59,9 @@ fn start_node(host: &str) {
 }
 
 fn connect(host: &str, port: u16) -> TcpStream {
-    let began = Instant::now();
-    loop {
-        match TcpStream::connect((host, port)) {
-            Ok(stream) => {
-                stream.set_read_timeout(Some(GUARD)).unwrap();
-                return stream;
-            }
-            Err(error) => assert!(began.elapsed() < GUARD, "{error}"),
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let address = format!("{host}:{port}");
+    until("it listens", || TcpStream::connect(&address).is_ok());
+    node::connect(&address)
 }
 
 /// Sends a request, and reads until the reply ends with `end`.

@@ -23,8 +23,7 @@ fn values_come_back_byte_for_byte_from_every_core() {
                 &large,
             ] {
                 let target = format!("/v1/cache/{key}");
-                let put = client.put(&target, value);
-                assert_eq!(put.status, 200, "{put:?}");
+                let put = client.put(&target, value).done();
                 assert_eq!(put.json()["bytes"], value.len());
                 let got = client.get(&target);
                 assert_eq!(got.header("Content-Type"), Some("application/octet-stream"));
@@ -66,8 +65,9 @@ fn keys_are_any_bytes_up_to_1024() {
         &longest,
         &escaped,
     ] {
-        let put = client.put(&format!("/v1/cache/{target}"), target.as_bytes());
-        assert_eq!(put.status, 200, "{put:?}");
+        client
+            .put(&format!("/v1/cache/{target}"), target.as_bytes())
+            .done();
         assert_eq!(client.get(&format!("/v1/cache/{target}")).text(), *target);
     }
     assert_eq!(client.get("/v1/cache/%61%2f%62").text(), "a%2Fb");
@@ -192,8 +192,7 @@ fn head_tells_everything_but_the_value() {
     for core in 0..2 {
         let mut client = node.connect_to_core(core);
         client.put("/v1/cache/k?ttl=1m", b"12345");
-        let head = client.request("HEAD", "/v1/cache/k", "", b"");
-        assert_eq!(head.status, 200);
+        let head = client.request("HEAD", "/v1/cache/k", "", b"").done();
         assert_eq!(head.header("Content-Length"), Some("5"));
         assert_eq!(head.header("X-Cache-Node"), Some("test-node"));
         assert_eq!(head.header("X-Cache-Owners"), Some("test-node"));
@@ -271,8 +270,7 @@ fn batches_answer_each_item_in_order() {
         {"key": "k".repeat(1025), "value": "x"},
     ]});
     let put = client.post("/v1/cache/batch/put", &items.to_string());
-    assert_eq!(put.status, 200, "{put:?}");
-    let put = put.json();
+    let put = put.done().json();
     let codes: Vec<_> = put["results"]
         .as_array()
         .unwrap()
@@ -401,8 +399,7 @@ fn text_that_is_cut_inside_a_character_harms_no_other() {
     let mut client = node.connect();
     let items = r#"{"items":[{"key":"good","value":"1"},{"key":"cut","value":"ab\ud83d"},
         {"key":"ab\ud83d","value":"2"},{"key":"whole","value":"\ud83d\ude00"}]}"#;
-    let put = client.post("/v1/cache/batch/put", items);
-    assert_eq!(put.status, 200, "{put:?}");
+    let put = client.post("/v1/cache/batch/put", items).done();
     for result in put.json()["results"].as_array().unwrap() {
         assert_eq!(result["stored"], true, "{result}");
     }
@@ -414,8 +411,7 @@ fn text_that_is_cut_inside_a_character_harms_no_other() {
     let got = client.post("/v1/cache/batch/get", keys).json();
     let values = [0, 1].map(|at| got["results"][at]["value"].clone());
     assert_eq!(values, [json!("Mg=="), json!("MQ==")]);
-    let gone = client.post("/v1/cache/batch/delete", keys);
-    assert_eq!(gone.status, 200, "{gone:?}");
+    client.post("/v1/cache/batch/delete", keys).done();
     client.get("/v1/cache/good").expect_error(404, "NOT_FOUND");
 }
 

@@ -197,12 +197,7 @@ fn a_client_that_never_reads_is_cut_and_nobody_else_waits() {
     let mut expired = 0;
     while expired == 0 {
         assert_eq!(other.get("/healthz").text(), "ok");
-        let metrics = Client::connect(&node.mgmt).get("/metrics").text();
-        let line = metrics
-            .lines()
-            .find(|l| l.starts_with("hypercache_connections_expired_total"))
-            .unwrap();
-        expired = line.rsplit(' ').next().unwrap().parse().unwrap();
+        expired = node.metric("connections_expired_total");
     }
     assert_eq!(expired, 1);
 }

@@ -403,7 +403,7 @@ fn a_refusal_does_not_depend_on_how_the_bytes_arrive() {
 #[test]
 fn every_listener_refuses_alike() {
     let node = node();
-    let peer = node.serving["peer"].as_str().unwrap().to_owned();
+    let peer = node.address("peer").to_owned();
     for address in [&node.mgmt, &peer] {
         for (class, cases) in REFUSED {
             // The other listeners take other lengths of bodies.

@@ -46,8 +46,7 @@ fn restarted_with(settings: Settings) -> Node {
     let snapshots = ("HYPERCACHE_SNAPSHOT_DIR", &*dir);
     let mut node = Node::start(&[snapshots]);
     store(&node);
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     Node::start(&[&[snapshots], settings].concat())
 }
 

@@ -1,10 +1,10 @@
 //! Slot placement with one hash tag that has more keys than a listing may hold at once.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use serde_json::Value;
 
+use crate::commands::{run, url};
 use crate::redis::client::{Client as Redis, LISTENS, request};
 use crate::support::cluster::{API, Cluster, MANAGEMENT, until};
 use crate::support::files::Folder;
@@ -80,25 +80,9 @@ fn assert_each_once(mut listed: Vec<String>, keys: &BTreeSet<String>) {
     assert!(listed.iter().eq(keys));
 }
 
-fn run(arguments: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hypercache"));
-    let output = command.args(arguments).env_clear().output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
-}
-
 fn copied(arguments: &[&str]) -> Value {
-    let report: Value =
-        serde_json::from_str(&run(&[&["copy", "--json"], arguments].concat())).unwrap();
-    report["copied"].clone()
-}
-
-fn url(node: &Node) -> String {
-    format!("http://{}", node.api)
+    let ran = run(&[&["copy", "--json"], arguments].concat());
+    ran.exits(0).json()["copied"].clone()
 }
 
 #[test]
@@ -107,9 +91,7 @@ fn listings_are_complete_after_a_node_has_copied_the_tag() {
     let mut cluster = Cluster::start(3, &[LISTENS, SLOTS, ("HYPERCACHE_CORES", "2")]);
     let keys = keys(TAGGED);
     fill(cluster.node(0), &keys);
-    cluster.kill(2);
-    cluster.launch(2);
-    cluster.settle();
+    cluster.restart(2);
     let mut management = cluster.connect_management(2);
     assert_each_once(pages(&mut management, "/internal/keys?", |key| key), &keys);
 
@@ -138,7 +120,13 @@ fn copy_moves_a_cache_between_placements() {
     let keys = keys(TAGGED);
     let source = filled(&[SLOTS], &keys);
     assert_each_once(
-        words(&run(&["keys", "--url", &url(&source)]).replace('\n', " ")).collect(),
+        words(
+            &run(&["keys", "--url", &url(&source)])
+                .exits(0)
+                .out()
+                .replace('\n', " "),
+        )
+        .collect(),
         &keys,
     );
     let folder = Folder::new();

@@ -41,8 +41,9 @@ fn of_a_thousand_clients_at_all_nodes_one_computes_a_missing_value() {
     let waited = || (0..3).map(|node| cluster.node(node).metric("leases_waited_total"));
     until("they wait", || waited().sum::<u64>() >= 900);
     let token = shown(&answers[holders[0]]);
-    let filled = holder.request("PUT", "/v1/cache/k", &token, b"computed");
-    assert_eq!(filled.status, 200, "{filled:?}");
+    holder
+        .request("PUT", "/v1/cache/k", &token, b"computed")
+        .done();
     for client in &mut clients {
         let answer = client.answer();
         assert_eq!((answer.status, answer.text()), (200, "computed".into()));
@@ -63,8 +64,7 @@ fn a_value_is_not_stored_if_its_key_was_written_while_it_was_computed() {
             let token = shown(&client.get(&ask));
             match change {
                 "clear" => {
-                    let cleared = node.connect_management().post("/clear", "");
-                    assert_eq!(cleared.status, 200);
+                    node.connect_management().post("/clear", "").done();
                 }
                 method => assert_eq!(client.request(method, &path, "", b"").status, 200),
             }
@@ -88,17 +88,13 @@ fn who_waits_gets_the_lease_of_a_client_that_is_lost() {
         let mut next = node.connect_to_core(0);
         let told = next.get(&format!("{path}?lease=10s&wait=30s"));
         assert_eq!(told.status, 404);
-        assert_eq!(
-            next.request("PUT", &path, &shown(&told), b"new").status,
-            200
-        );
+        next.request("PUT", &path, &shown(&told), b"new").done();
         let late = node.connect().request("PUT", &path, &shown(&lost), b"old");
         late.expect_error(412, "PRECONDITION_FAILED");
         // Who cannot compute it after all gives the lease back.
         next.request("DELETE", &path, "", b"");
         let given_up = next.get(&format!("{path}?lease=10s"));
-        let given_back = next.request("DELETE", &path, &shown(&given_up), b"");
-        assert_eq!(given_back.status, 200);
+        next.request("DELETE", &path, &shown(&given_up), b"").done();
         // Nobody waits for longer than it wants.
         node.connect().request("DELETE", &path, "", b"");
         assert!(
@@ -146,8 +142,9 @@ fn a_stale_value_is_served_while_one_client_computes_it_anew() {
     assert_eq!(other.header(LEASE), None);
     let envelope = client.request("GET", "/v1/cache/k", "Accept: application/json\r\n", b"");
     assert!(is_stale(&envelope));
-    let renewed = client.request("PUT", "/v1/cache/k?ttl=1h", &shown(&won), b"new");
-    assert_eq!(renewed.status, 200);
+    client
+        .request("PUT", "/v1/cache/k?ttl=1h", &shown(&won), b"new")
+        .done();
     let read = client.get("/v1/cache/k?lease=10s");
     assert!(read.text() == "new" && !is_stale(&read) && read.header(LEASE).is_none());
     until("it is counted", || node.metric("stale_answers_total") >= 4);

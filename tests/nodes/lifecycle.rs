@@ -252,7 +252,7 @@ fn expect_driver(node: &Node, driver: &str, reason: &str) {
     assert_eq!(node.serving["driver"], driver, "{}", node.serving);
     let told = node.serving["driver_reason"].as_str().unwrap();
     assert!(told.contains(reason), "{told}");
-    let metrics = Client::connect(&node.mgmt).get("/metrics").text();
+    let metrics = node.metrics();
     let metric = format!("hypercache_runtime_driver_info{{driver=\"{driver}\"");
     assert!(metrics.contains(&metric), "{metrics}");
     for core in 0..2 {
@@ -275,7 +275,7 @@ fn a_node_tells_which_cpus_it_may_use_and_which_core_has_which() {
     for cores in [1, cpus.len() + 1] {
         let node = Node::start(&[("HYPERCACHE_CORES", &cores.to_string())]);
         let stats = Client::connect(&node.mgmt).get("/stats/cores").json();
-        let metrics = Client::connect(&node.mgmt).get("/metrics").text();
+        let metrics = node.metrics();
         let info = metrics
             .lines()
             .find(|line| line.starts_with("hypercache_core_plan_info{"));

@@ -3,12 +3,11 @@
 use serde_json::json;
 
 use crate::support::cluster::{Cluster, PEERS, until};
+use crate::support::eventually;
 use crate::support::files::Folder;
-use crate::support::node::{Client, Node};
+use crate::support::node::{ALL, Client, Node, QUORUM};
 
 const KEYS: usize = 100;
-const ALL: &str = "X-Cache-Consistency: ALL\r\n";
-const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
 
 fn path(key: usize) -> String {
     format!("/v1/cache/{key}")
@@ -47,12 +46,8 @@ fn await_owners(cluster: &Cluster, nodes: &[usize]) {
 
 /// Waits until a QUORUM read of the key is answered, and returns its status.
 fn status_at_quorum(client: &mut Client, key: usize) -> u16 {
-    let mut status = 503;
-    until("a quorum answers", || {
-        status = client.request("GET", &path(key), QUORUM, b"").status;
-        status != 503
-    });
-    status
+    let read = || client.request("GET", &path(key), QUORUM, b"").status;
+    eventually(read, |&status| status != 503)
 }
 
 #[test]
@@ -93,8 +88,9 @@ fn one_request_lets_replacements_with_new_ids_take_over() {
     cluster.kill(0);
     let mut client = cluster.connect(3);
     assert!((0..KEYS).all(|key| status_at_quorum(&mut client, key) == 200));
-    let lock = client.request("PUT", "/v1/cache/lock", "If-None-Match: *\r\n", b"v");
-    assert_eq!(lock.status, 200, "{lock:?}");
+    client
+        .request("PUT", "/v1/cache/lock", "If-None-Match: *\r\n", b"v")
+        .done();
 }
 
 #[test]

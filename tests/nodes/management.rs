@@ -4,22 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 
-use crate::support::cluster;
 use crate::support::cluster::Cluster;
+use crate::support::eventually;
 use crate::support::node::{Client, Node, key_on};
-
-/// Asks until the answer is as it should be.
-fn eventually<T: std::fmt::Debug>(mut ask: impl FnMut() -> T, wanted: impl Fn(&T) -> bool) -> T {
-    let mut answer = ask();
-    cluster::until("the answer that is wanted", || {
-        let good = wanted(&answer);
-        if !good {
-            answer = ask();
-        }
-        good
-    });
-    answer
-}
 
 fn object(properties: &Value) -> Value {
     let required: Vec<&String> = properties.as_object().unwrap().keys().collect();
@@ -378,7 +365,7 @@ fn members_are_told_again_only_when_they_have_changed() {
         }
     };
     until_heartbeat();
-    let peers = node.serving["peer"].as_str().unwrap();
+    let peers = node.address("peer");
     assert_eq!(Client::connect(peers).post("/dist/drain", "").status, 200);
     let mut management = node.connect_management();
     eventually(
@@ -413,10 +400,7 @@ fn clearing_is_for_the_whole_cluster_and_for_those_that_were_away() {
         let target = format!("/v1/cache/{n}");
         let consistency = "X-Cache-Consistency: ALL\r\n";
         let mut client = cluster.connect(n % 3);
-        assert_eq!(
-            client.request("PUT", &target, consistency, b"v").status,
-            200
-        );
+        client.request("PUT", &target, consistency, b"v").done();
     }
     let answer = cluster.connect_management(1).post("/clear", "");
     assert_eq!(
@@ -436,9 +420,7 @@ fn clearing_is_for_the_whole_cluster_and_for_those_that_were_away() {
         404
     );
     assert_eq!(client.put("/v1/cache/7", b"new").status, 200);
-    cluster.kill(2);
-    cluster.launch(2);
-    cluster.settle();
+    cluster.restart(2);
     let mut client = cluster.connect(2);
     assert_eq!(
         client.request("GET", "/v1/cache/7", quorum, b"").text(),
@@ -548,7 +530,7 @@ fn slow_requests_are_counted_and_some_are_logged() {
     for _ in 0..50 {
         client.put(&format!("/v1/cache/{key}"), b"value");
     }
-    let metrics = Client::connect(&node.mgmt).get("/metrics").text();
+    let metrics = node.metrics();
     assert!(metrics.contains("hypercache_slow_requests_total{core=\"0\"} 50\n"));
     assert!(node.has_logged_soon("slow request"));
     assert!(node.has_logged_soon("\"operation\":\"put\",\"via\":\"local\""));
@@ -559,6 +541,6 @@ fn slow_requests_are_counted_and_some_are_logged() {
 
     let quiet = Node::start(&[("HYPERCACHE_SLOW_REQUEST", "0")]);
     quiet.connect().get("/v1/cache/key");
-    let metrics = Client::connect(&quiet.mgmt).get("/metrics").text();
+    let metrics = quiet.metrics();
     assert!(metrics.contains("hypercache_slow_requests_total{core=\"0\"} 0\n"));
 }

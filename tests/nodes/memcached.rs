@@ -1,35 +1,18 @@
 //! Clients that speak memcached's protocol, against real nodes.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-
 use crate::support::cluster::Cluster;
 use crate::support::files::Folder;
-use crate::support::node::{GUARD, Node, key_on};
+use crate::support::node::{self, MEMCACHED, Node, key_on};
 
-const ADDRESS: &str = "HYPERCACHE_MEMCACHED_ADDR";
-
-/// Where the nodes of a cluster listen.
-const PORT: u16 = 11211;
-
-struct Client(BufReader<TcpStream>);
+struct Client(node::Client);
 
 impl Client {
     fn of(node: &Node) -> Self {
-        let address = node.serving["memcached"].as_str().expect("it listens");
-        Self::connect(address)
-    }
-
-    fn connect(address: &str) -> Self {
-        let stream = TcpStream::connect(address).expect("the node accepts");
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self(BufReader::new(stream))
+        Self(node.connect_to("memcached"))
     }
 
     fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        let sent = self.0.get_mut().write_all(bytes.as_ref());
-        sent.expect("the node reads");
+        self.0.send(bytes);
     }
 
     /// Sends a line and reads one.
@@ -39,9 +22,8 @@ impl Client {
     }
 
     fn line(&mut self) -> String {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("a line arrives");
-        line.strip_suffix("\r\n").expect("a whole one").to_owned()
+        let line = self.0.read_until("\r\n").expect("a whole line");
+        line.expect("the stream goes on")
     }
 
     /// What is told as `c` of a key.
@@ -65,14 +47,13 @@ impl Client {
     }
 
     fn expect_closed(&mut self) {
-        let mut rest = Vec::new();
-        self.0.read_to_end(&mut rest).expect("the end arrives");
+        let rest = self.0.rest().expect("the end arrives");
         assert_eq!(rest.escape_ascii().to_string(), "");
     }
 }
 
 fn start(env: &[(&str, &str)]) -> Node {
-    let env = [&[(ADDRESS, "127.0.0.1:0")], env].concat();
+    let env = [&[MEMCACHED], env].concat();
     Node::start(&env)
 }
 
@@ -88,13 +69,7 @@ fn talk(conversation: &str) {
 
 #[test]
 fn a_cas_value_outlasts_touches_but_no_change_of_the_value() {
-    let cluster = Cluster::start(
-        3,
-        &[
-            (ADDRESS, "127.0.0.1:0"),
-            ("HYPERCACHE_READ_CONSISTENCY", "QUORUM"),
-        ],
-    );
+    let cluster = Cluster::start(3, &[MEMCACHED, ("HYPERCACHE_READ_CONSISTENCY", "QUORUM")]);
     let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
     let [one, other] = &mut clients;
     assert_eq!(one.ask("set k 5 0 1\r\n1"), "STORED");
@@ -747,15 +722,8 @@ fn who_is_too_slow_or_one_too_many_is_told_so() {
 
 #[test]
 fn commands_on_a_condition_hold_whichever_node_is_asked() {
-    let mut cluster = Cluster::prepare(3, &[]);
-    for node in 0..3 {
-        let address = cluster.address(node, PORT);
-        cluster.launch_with(node, &[(ADDRESS, &address)]);
-    }
-    cluster.settle();
-    let mut clients: Vec<_> = (0..3)
-        .map(|node| Client::connect(&cluster.address(node, PORT)))
-        .collect();
+    let cluster = Cluster::start(3, &[MEMCACHED]);
+    let mut clients: Vec<_> = (0..3).map(|node| Client::of(cluster.node(node))).collect();
     clients[0].talk(
         "
         > set n 0 0 1

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::support::files::Folder;
-use crate::support::node::{GUARD, Node, key_on};
+use crate::support::node::{MEMCACHED, Node, connect, key_on};
 
 const GET: u8 = 0x00;
 const SET: u8 = 0x01;
@@ -57,10 +57,7 @@ struct Client(TcpStream);
 
 impl Client {
     fn of(node: &Node) -> Self {
-        let stream = TcpStream::connect(node.serving["memcached"].as_str().unwrap()).unwrap();
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self(stream)
+        Self(connect(node.address("memcached")))
     }
 
     fn send(&mut self, bytes: &[u8]) {
@@ -106,7 +103,7 @@ impl Client {
 }
 
 fn start(env: &[(&str, &str)]) -> Node {
-    Node::start(&[&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")], env].concat())
+    Node::start(&[&[MEMCACHED], env].concat())
 }
 
 #[test]

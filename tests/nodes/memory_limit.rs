@@ -67,10 +67,9 @@ fn the_store_shrinks_and_grows_with_its_container() {
     let node = start_in(&cgroups);
     assert_eq!(node.metric("memory_limit_bytes"), 64 * MIB);
     fill(&node, "a");
-    let lock = node
-        .connect()
-        .put("/v1/cache/lock?keep=true&ttl=1h", b"mine");
-    assert_eq!(lock.status, 200);
+    node.connect()
+        .put("/v1/cache/lock?keep=true&ttl=1h", b"mine")
+        .done();
     let resident = || hypercache_perf::servers::resident_bytes(node.pid()).unwrap();
     let before = resident();
 

@@ -128,8 +128,9 @@ fn one_namespace_is_cleared_on_all_nodes_and_nothing_else_is() {
     for (n, path) in paths.iter().cycle().take(60).enumerate() {
         let mut client = cluster.connect(n % 3);
         let target = format!("{path}/{n}");
-        let stored = client.request("PUT", &target, "X-Cache-Consistency: ALL\r\n", b"v");
-        assert_eq!(stored.status, 200);
+        client
+            .request("PUT", &target, "X-Cache-Consistency: ALL\r\n", b"v")
+            .done();
     }
     let clear = |cluster: &Cluster, node, name| {
         let target = format!("/clear?namespace={name}");
@@ -155,16 +156,13 @@ fn one_namespace_is_cleared_on_all_nodes_and_nothing_else_is() {
             [20, 20]
         );
     }
-    assert_eq!(
-        cluster.connect(2).put("/v1/ns/one/cache/1", b"new").status,
-        200
-    );
-    cluster.kill(0);
-    cluster.launch(0);
-    cluster.settle();
+    cluster.connect(2).put("/v1/ns/one/cache/1", b"new").done();
+    cluster.restart(0);
     assert_eq!(paths.map(|path| total(&cluster, 0, path)), [20, 1, 20]);
-    let answer = cluster.connect_management(0).post("/clear?namespace=0", "");
-    assert_eq!(answer.status, 200, "{answer:?}");
+    cluster
+        .connect_management(0)
+        .post("/clear?namespace=0", "")
+        .done();
     until("the default namespace is empty", || {
         total(&cluster, 2, paths[0]) == 0
     });

@@ -12,29 +12,19 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-use hypercache_test_support::{clients, cluster, history, names, network, node, skip};
+use hypercache_test_support::{cases, clients, cluster, history, names, network, node};
 
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::panic::catch_unwind;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use clients::Load;
+use clients::{Load, go_on};
 use cluster::{API, Cluster, Place, until};
 use history::{Done, Request};
 use names::NameServer;
 use network::{CLIENTS_ADDRESS, CUT, Link, Network};
-use node::{Answer, Client};
-
-const ONE: &str = "X-Cache-Consistency: ONE\r\n";
-const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
-const ALL: &str = "X-Cache-Consistency: ALL\r\n";
-
-/// The names of functions, and these.
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => { &[$((stringify!($case), $case)),*] };
-}
+use node::{ALL, Client, ONE, QUORUM};
 
 const CASES: &[(&str, fn())] = cases![
     no_promise_is_broken_by_loss_and_delay,
@@ -49,49 +39,9 @@ const CASES: &[(&str, fn())] = cases![
     all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address,
 ];
 
-/// Runs all cases, or those whose names contain one of the arguments before the first flag.
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.iter().any(|argument| argument == "--list") {
-        CASES.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    if !arguments
-        .iter()
-        .any(|argument| argument == "--ignored" || argument == "--include-ignored")
-    {
-        println!("network faults: ignored, slow");
-        return ExitCode::SUCCESS;
-    }
-    let filters: Vec<&String> = arguments
-        .iter()
-        .take_while(|argument| !argument.starts_with('-'))
-        .collect();
-    let is_chosen =
-        |name: &str| filters.is_empty() || filters.iter().any(|part| name.contains(part.as_str()));
-    let chosen: Vec<_> = CASES.iter().filter(|(name, _)| is_chosen(name)).collect();
-    if let Err(reason) = network::isolate().and_then(|()| names::ask(CLIENTS_ADDRESS)) {
-        skip::skip("network faults", &reason);
-        return ExitCode::SUCCESS;
-    }
-    let mut failed = 0;
-    for (name, case) in &chosen {
-        let start = Instant::now();
-        let result = match catch_unwind(case) {
-            Ok(()) => "ok",
-            Err(_) => {
-                failed += 1;
-                "FAILED"
-            }
-        };
-        let took = start.elapsed().as_secs_f32();
-        println!("network faults: {name} ... {result} ({took:.1} s)");
-    }
-    println!("network faults: {} run, {failed} failed", chosen.len());
-    match failed {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    }
+    let isolate = || network::isolate().and_then(|()| names::ask(CLIENTS_ADDRESS));
+    cases::run("network faults", CASES, true, isolate)
 }
 
 /// A cluster on a network without faults yet.
@@ -104,15 +54,6 @@ fn start(nodes: usize, env: &[(&str, &str)]) -> (Arc<Network>, Cluster) {
     (network, cluster)
 }
 
-fn at(client: &mut Client, consistency: &str, method: &str, key: &str, body: &[u8]) -> Answer {
-    client.request(method, &format!("/v1/cache/{key}"), consistency, body)
-}
-
-#[track_caller]
-fn done(answer: Answer) {
-    assert_eq!(answer.status, 200, "{answer:?}\n{}", answer.text());
-}
-
 fn keys(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("key-{number}")).collect()
 }
@@ -120,11 +61,13 @@ fn keys(count: usize) -> Vec<String> {
 /// Writes, reads and deletes through a node, all of which must be done.
 #[track_caller]
 fn expect_service(client: &mut Client, key: &str) {
-    done(at(client, QUORUM, "PUT", key, b"v"));
-    let found = at(client, QUORUM, "GET", key, b"");
+    client.at(QUORUM, "PUT", key, b"v").done();
+    let found = client.at(QUORUM, "GET", key, b"");
     assert_eq!((found.status, &*found.body), (200, &b"v"[..]), "{found:?}");
-    done(at(client, QUORUM, "DELETE", key, b""));
-    at(client, QUORUM, "GET", key, b"").expect_error(404, "NOT_FOUND");
+    client.at(QUORUM, "DELETE", key, b"").done();
+    client
+        .at(QUORUM, "GET", key, b"")
+        .expect_error(404, "NOT_FOUND");
 }
 
 /// Waits until all nodes tell of the same members, all alive.
@@ -149,7 +92,7 @@ fn await_one_of(cluster: &Cluster, key: &str, values: &[Option<&[u8]>]) {
     let mut clients: Vec<Client> = owners.iter().map(|&node| cluster.connect(node)).collect();
     until("the replicas agree", || {
         let held = clients.iter_mut().map(|client| {
-            let head = at(client, ONE, "HEAD", key, b"");
+            let head = client.at(ONE, "HEAD", key, b"");
             let version = head.header("X-Cache-Version").map(str::to_owned);
             (head.status, version)
         });
@@ -157,7 +100,7 @@ fn await_one_of(cluster: &Cluster, key: &str, values: &[Option<&[u8]>]) {
         held[0].0 != 503 && held.iter().all(|other| *other == held[0])
     });
     for client in &mut clients {
-        let answer = at(client, ONE, "GET", key, b"");
+        let answer = client.at(ONE, "GET", key, b"");
         let value = (answer.status != 404).then_some(&*answer.body);
         assert!(values.contains(&value), "{key}: {answer:?}");
     }
@@ -179,7 +122,7 @@ fn no_promise_is_broken_by_loss_and_delay() {
     let nodes: Vec<usize> = (0..cluster.count()).collect();
     let history = LOAD.record(&cluster.addresses(API), |clients| {
         network.set_between(&nodes, &nodes, LOSSY);
-        clients.finish(800);
+        go_on(clients, 800);
         network.heal();
         cluster.settle();
     });
@@ -200,7 +143,7 @@ fn a_partition_is_served_where_a_majority_is_and_heals() {
     let (network, cluster) = start(5, &[]);
     let keys = keys(200);
     for key in &keys {
-        done(at(&mut cluster.connect(0), ALL, "PUT", key, b"before"));
+        cluster.connect(0).at(ALL, "PUT", key, b"before").done();
     }
     let owners: Vec<Vec<usize>> = keys.iter().map(|key| cluster.owners(key)).collect();
     let conflicts = || -> u64 {
@@ -250,34 +193,40 @@ fn a_partition_is_served_where_a_majority_is_and_heals() {
 type Ends = &'static [Option<&'static [u8]>];
 
 fn put_at_quorum(majority: &mut Client, minority: &mut Client, key: &str) -> Ends {
-    done(at(majority, QUORUM, "PUT", key, b"written"));
-    let found = at(majority, QUORUM, "GET", key, b"");
+    majority.at(QUORUM, "PUT", key, b"written").done();
+    let found = majority.at(QUORUM, "GET", key, b"");
     assert_eq!(found.body, b"written", "{found:?}");
-    at(minority, QUORUM, "GET", key, b"").expect_error(503, "INTERNAL");
+    minority
+        .at(QUORUM, "GET", key, b"")
+        .expect_error(503, "INTERNAL");
     &[Some(b"written")]
 }
 
 fn delete_at_quorum(majority: &mut Client, key: &str) -> Ends {
-    done(at(majority, QUORUM, "DELETE", key, b""));
-    at(majority, QUORUM, "GET", key, b"").expect_error(404, "NOT_FOUND");
+    majority.at(QUORUM, "DELETE", key, b"").done();
+    majority
+        .at(QUORUM, "GET", key, b"")
+        .expect_error(404, "NOT_FOUND");
     &[None]
 }
 
 fn put_without_quorum(minority: &mut Client, key: &str) -> Ends {
-    let refused = at(minority, QUORUM, "PUT", key, b"refused");
+    let refused = minority.at(QUORUM, "PUT", key, b"refused");
     refused.expect_error(503, "INTERNAL");
     assert!(refused.header("Retry-After").is_some());
     &[Some(b"before"), Some(b"refused")]
 }
 
 fn put_without_owner(minority: &mut Client, key: &str) -> Ends {
-    at(minority, ONE, "PUT", key, b"refused").expect_error(503, "INTERNAL");
+    minority
+        .at(ONE, "PUT", key, b"refused")
+        .expect_error(503, "INTERNAL");
     &[Some(b"before"), Some(b"refused")]
 }
 
 fn put_on_both_sides(majority: &mut Client, minority: &mut Client, key: &str) -> Ends {
-    done(at(majority, ONE, "PUT", key, b"majority's"));
-    done(at(minority, ONE, "PUT", key, b"minority's"));
+    majority.at(ONE, "PUT", key, b"majority's").done();
+    minority.at(ONE, "PUT", key, b"minority's").done();
     &[Some(b"majority's"), Some(b"minority's")]
 }
 
@@ -285,10 +234,10 @@ fn a_replica_that_missed_a_delete_does_not_get_its_key_listed() {
     let (network, cluster) = start(3, &[("HYPERCACHE_SYNC_INTERVAL", "2m")]);
     let client = &mut cluster.connect(0);
     for key in ["deleted", "stays"] {
-        done(at(client, ALL, "PUT", key, b"v"));
+        client.at(ALL, "PUT", key, b"v").done();
     }
     network.set_between(&[0], &[2], CUT);
-    done(at(client, QUORUM, "DELETE", "deleted", b""));
+    client.at(QUORUM, "DELETE", "deleted", b"").done();
     let listed = cluster.connect(1).get("/v1/cache/keys").json();
     assert_eq!(listed["keys"], serde_json::json!(["stays"]));
 }
@@ -334,7 +283,7 @@ fn a_node_with_a_slow_link_serves_while_it_catches_up() {
     let keys = keys(60);
     let value = vec![b'v'; 4 * 1024];
     for key in &keys {
-        done(at(&mut cluster.connect(0), ALL, "PUT", key, &value));
+        cluster.connect(0).at(ALL, "PUT", key, &value).done();
     }
     cluster.kill(2);
     network.set_between(&[2], &[0, 1], SLOW);
@@ -345,8 +294,8 @@ fn a_node_with_a_slow_link_serves_while_it_catches_up() {
     until("the node has caught up", || {
         expect_service(&mut clients[0], "by-node-0");
         expect_service(&mut clients[1], "by-node-1");
-        let written = at(&mut clients[2], QUORUM, "PUT", "by-node-2", b"v").status == 200;
-        let found = at(&mut clients[2], QUORUM, "GET", "by-node-2", b"").body == b"v";
+        let written = clients[2].at(QUORUM, "PUT", "by-node-2", b"v").status == 200;
+        let found = clients[2].at(QUORUM, "GET", "by-node-2", b"").body == b"v";
         let health = management.get("/health");
         if health.text() == "bootstrapping" && written && found {
             served += 1;
@@ -366,22 +315,24 @@ fn a_node_that_nothing_reaches_is_found_dead_and_gets_what_it_missed() {
     let keys = keys(60);
     let mut clients: Vec<Client> = (0..3).map(|node| cluster.connect(node)).collect();
     for key in &keys {
-        done(at(&mut clients[0], ALL, "PUT", key, b"old"));
+        clients[0].at(ALL, "PUT", key, b"old").done();
     }
     network.set_between(&[2], &[0, 1], CUT);
     for (number, key) in keys.iter().enumerate() {
         let client = &mut clients[number % 2];
         expect_service(client, "service");
         match number % 3 {
-            0 => done(at(client, QUORUM, "DELETE", key, b"")),
-            _ => done(at(client, QUORUM, "PUT", key, b"new")),
-        }
+            0 => client.at(QUORUM, "DELETE", key, b"").done(),
+            _ => client.at(QUORUM, "PUT", key, b"new").done(),
+        };
         if number == keys.len() / 2 {
             cluster.await_state(0, 2, "dead");
             cluster.await_state(1, 2, "dead");
         }
     }
-    at(&mut clients[2], QUORUM, "PUT", "alone", b"v").expect_error(503, "INTERNAL");
+    clients[2]
+        .at(QUORUM, "PUT", "alone", b"v")
+        .expect_error(503, "INTERNAL");
     network.heal();
     await_agreement(&cluster);
     for (number, key) in keys.iter().enumerate() {

@@ -1,14 +1,13 @@
 //! Identity tokens, against real nodes and a real issuer.
 
-use std::time::Instant;
-
 use serde_json::{Value, json};
 
 use crate::support::files::Folder;
 use crate::support::issuer::{
     self, AUDIENCE, Issuer, Mood, Signer, now_unix_s, token_under_secret,
 };
-use crate::support::node::{Answer, Client, GUARD, Node, command};
+use crate::support::node::{Answer, Client, Node, bearer, metric_in, refusal};
+use crate::support::until;
 
 const SETTING_ISSUER: &str = "HYPERCACHE_OIDC_ISSUER";
 const SETTING_AUDIENCE: &str = "HYPERCACHE_OIDC_AUDIENCE";
@@ -44,25 +43,10 @@ impl Trusting {
     /// A connection on which this token is accepted.
     fn connect(&self, token: &str) -> Client {
         let mut client = self.node.connect();
-        until(|| get(&mut client, "/v1/me", token).status == 200);
+        until("it is accepted", || {
+            client.get_as("/v1/me", token).status == 200
+        });
         client
-    }
-}
-
-fn bearer(token: &str) -> String {
-    format!("Authorization: Bearer {token}\r\n")
-}
-
-fn get(client: &mut Client, target: &str, token: &str) -> Answer {
-    client.request("GET", target, &bearer(token), b"")
-}
-
-/// Asks again and again until the answer is as wanted: what is waited for is an event
-/// that the node does not announce.
-fn until(mut ask: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !ask() {
-        assert!(begun.elapsed() < GUARD, "it does not happen");
     }
 }
 
@@ -88,13 +72,13 @@ fn tokens_of_each_algorithm_say_who_a_caller_is_and_what_it_may() {
         let token = signer.token(&with(claims, "scope", json!("openid read")));
         let mut client = trusting.connect(&token);
         assert_eq!(
-            get(&mut client, "/v1/me", &token).json(),
+            client.get_as("/v1/me", &token).json(),
             json!({"id": name, "scopes": ["read"], "capabilities": ["cache.read"]})
         );
         let put = client.request("PUT", "/v1/cache/k", &bearer(&token), b"v");
         put.expect_error(403, "FORBIDDEN");
         let mut management = Client::connect(&trusting.node.mgmt);
-        assert_eq!(get(&mut management, "/cluster/members", &token).status, 200);
+        assert_eq!(management.get_as("/cluster/members", &token).status, 200);
     }
 }
 
@@ -133,12 +117,12 @@ fn tokens_that_are_not_right_are_unauthorized() {
         "x".repeat(8 << 10),
     ]);
     for token in &wrong {
-        let answer = get(&mut client, "/v1/me", token);
+        let answer = client.get_as("/v1/me", token);
         answer.expect_error(401, "UNAUTHORIZED");
         assert!(answer.header("WWW-Authenticate").is_some(), "{answer:?}");
     }
     client.get("/v1/me").expect_error(401, "UNAUTHORIZED");
-    assert_eq!(get(&mut client, "/v1/me", &good).status, 200);
+    assert_eq!(client.get_as("/v1/me", &good).status, 200);
 }
 
 #[test]
@@ -150,10 +134,14 @@ fn a_rotated_key_is_accepted_and_the_former_one_no_more_on_connections_that_are_
     let mut client = trusting.connect(&by_old);
     let mut other = trusting.connect(&by_old);
     issuer.rotate(&[&new]);
-    until(|| get(&mut client, "/v1/me", &by_new).status == 200);
+    until("it is accepted", || {
+        client.get_as("/v1/me", &by_new).status == 200
+    });
     for client in [&mut client, &mut other] {
-        until(|| get(client, "/v1/me", &by_old).status == 401);
-        assert_eq!(get(client, "/v1/me", &by_new).status, 200);
+        until("it is refused", || {
+            client.get_as("/v1/me", &by_old).status == 401
+        });
+        assert_eq!(client.get_as("/v1/me", &by_new).status, 200);
     }
 }
 
@@ -166,24 +154,25 @@ fn tokens_are_accepted_while_the_issuer_is_down() {
     let mut client = trusting.connect(&token);
     issuer.set_mood(Mood::Status(503));
     issuer.rotate(&[&new]);
-    until(|| trusting.node.has_logged("HTTP status 503"));
+    until("a fetch fails", || {
+        trusting.node.has_logged("HTTP status 503")
+    });
     let mut management = Client::connect(&trusting.node.mgmt);
-    until(|| {
-        let metrics = get(&mut management, "/metrics", &token).text();
-        let failures = metrics
-            .lines()
-            .find_map(|line| line.strip_prefix("hypercache_oidc_fetch_failures_total "));
-        failures.is_some_and(|failures| failures != "0")
+    until("it is counted", || {
+        let metrics = management.get_as("/metrics", &token).text();
+        metric_in(&metrics, "oidc_fetch_failures_total") > 0
     });
     for core in 0..2 {
         let mut client = trusting.node.connect_to_core(core);
         let fresh = old.token(&with(issuer.claims(), "jti", json!(core)));
-        assert_eq!(get(&mut client, "/v1/me", &fresh).status, 200);
+        assert_eq!(client.get_as("/v1/me", &fresh).status, 200);
     }
     issuer.set_mood(Mood::Well);
     let by_new = new.token(&issuer.claims());
-    until(|| get(&mut client, "/v1/me", &by_new).status == 200);
-    assert_eq!(get(&mut client, "/v1/me", &token).status, 401);
+    until("it is accepted", || {
+        client.get_as("/v1/me", &by_new).status == 200
+    });
+    assert_eq!(client.get_as("/v1/me", &token).status, 401);
 }
 
 #[test]
@@ -195,10 +184,12 @@ fn a_node_starts_without_its_issuer_and_has_tokens_wait_until_it_has_keys() {
     let token = signer.token(&issuer.claims());
     let mut client = trusting.node.connect();
     assert_eq!(client.get("/healthz").status, 200);
-    expect_later(&get(&mut client, "/v1/me", &token));
+    expect_later(&client.get_as("/v1/me", &token));
     client.get("/v1/me").expect_error(401, "UNAUTHORIZED");
     issuer.set_mood(Mood::Well);
-    until(|| get(&mut client, "/v1/me", &token).status == 200);
+    until("it is accepted", || {
+        client.get_as("/v1/me", &token).status == 200
+    });
 }
 
 #[test]
@@ -212,14 +203,16 @@ fn a_token_that_expires_stops_working_on_a_connection_that_is_open() {
     let token = signer.token(&with(issuer.claims(), "exp", json!(expiry)));
     loop {
         let asked = now_unix_s();
-        if get(&mut client, "/v1/me", &token).status != 200 {
+        if client.get_as("/v1/me", &token).status != 200 {
             break;
         }
         // The clock of a core may lag behind by a part of a second.
         assert!(asked <= expiry + 1, "it still works");
     }
     assert!(now_unix_s() >= expiry, "it was refused before its time");
-    get(&mut client, "/v1/me", &token).expect_error(401, "UNAUTHORIZED");
+    client
+        .get_as("/v1/me", &token)
+        .expect_error(401, "UNAUTHORIZED");
 }
 
 #[test]
@@ -237,11 +230,13 @@ fn claims_and_the_leeway_are_settings() {
     let claims = with(claims, "exp", json!(now_unix_s() - 60));
     let token = signer.token(&claims);
     let mut client = trusting.connect(&token);
-    let me = get(&mut client, "/v1/me", &token).json();
+    let me = client.get_as("/v1/me", &token).json();
     assert_eq!(me["id"], "alice@example.com");
     assert_eq!(me["scopes"], json!(["read", "admin"]));
     let unnamed = signer.token(&issuer.claims());
-    get(&mut client, "/v1/me", &unnamed).expect_error(401, "UNAUTHORIZED");
+    client
+        .get_as("/v1/me", &unnamed)
+        .expect_error(401, "UNAUTHORIZED");
 }
 
 #[test]
@@ -251,10 +246,12 @@ fn tokens_of_the_policy_count_beside_those_of_an_issuer() {
     let trusting = Trusting::start(&issuer, &[("HYPERCACHE_AUTH_TOKEN", "static")]);
     let token = signer.token(&issuer.claims());
     let mut client = trusting.connect(&token);
-    assert_eq!(get(&mut client, "/v1/me", &token).json()["id"], "alice");
-    let static_id = get(&mut client, "/v1/me", "static").json()["id"].clone();
+    assert_eq!(client.get_as("/v1/me", &token).json()["id"], "alice");
+    let static_id = client.get_as("/v1/me", "static").json()["id"].clone();
     assert_eq!(static_id, "default");
-    get(&mut client, "/v1/me", "wrong").expect_error(401, "UNAUTHORIZED");
+    client
+        .get_as("/v1/me", "wrong")
+        .expect_error(401, "UNAUTHORIZED");
 }
 
 #[test]
@@ -272,7 +269,7 @@ fn made_up_keys_cost_the_issuer_a_few_fetches() {
             json!(format!("made-up-{made_up}")),
         );
         let token = stranger.token_with(&header, &issuer.claims());
-        assert_eq!(get(&mut client, "/v1/me", &token).status, 401);
+        assert_eq!(client.get_as("/v1/me", &token).status, 401);
     }
     // One at the start, three at once, and one more for each ten seconds.
     assert!(
@@ -280,7 +277,7 @@ fn made_up_keys_cost_the_issuer_a_few_fetches() {
         "{:?}",
         issuer.asked()
     );
-    assert_eq!(get(&mut client, "/v1/me", &good).status, 200);
+    assert_eq!(client.get_as("/v1/me", &good).status, 200);
 }
 
 #[test]
@@ -290,12 +287,16 @@ fn authorities_that_change_are_taken_over() {
     let stranger = Issuer::start(&[]);
     let soon = ("HYPERCACHE_RELOAD_INTERVAL", "10ms");
     let trusting = Trusting::vouched_for_by(&issuer, &stranger.ca_pem, &[soon]);
-    until(|| trusting.node.has_logged("invalid peer certificate"));
+    until("a fetch fails", || {
+        trusting.node.has_logged("invalid peer certificate")
+    });
     let token = signer.token(&issuer.claims());
     let mut client = trusting.node.connect();
-    expect_later(&get(&mut client, "/v1/me", &token));
+    expect_later(&client.get_as("/v1/me", &token));
     trusting.folder.file("ca.pem", &issuer.ca_pem);
-    until(|| get(&mut client, "/v1/me", &token).status == 200);
+    until("it is accepted", || {
+        client.get_as("/v1/me", &token).status == 200
+    });
 }
 
 /// Another container of the same network. To Linux 0.0.0.0 is this machine, to the node it is a host
@@ -344,10 +345,7 @@ fn an_issuer_that_cannot_be_right_stops_the_start_with_one_line() {
         (&[(SETTING_CA, &junk)], SETTING_ISSUER),
     ];
     for (env, named) in cases {
-        let output = command(env).output().expect("the node runs");
-        assert!(!output.status.success(), "{env:?}");
-        let told = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(told.lines().count(), 1, "{env:?}: {told}");
+        let told = refusal(env);
         assert!(told.contains(named), "{env:?}: {told}");
     }
 }

@@ -11,7 +11,7 @@ use hypercache::namespace::Namespace;
 use serde_json::{Value, json};
 
 use crate::support::files::Folder;
-use crate::support::node::{Answer, Client, Node};
+use crate::support::node::{Answer, Client, Node, bearer};
 
 fn document() -> Value {
     serde_norway::from_str(OPENAPI_YAML).expect("the document is YAML")
@@ -301,7 +301,6 @@ impl Checker {
             let method = method.to_uppercase();
             let path = path.replace("{namespace}", "a");
             let target = path.replace("{key}", "k");
-            let bearer = |token| format!("Authorization: Bearer {token}\r\n");
             let good = bearer(good);
             let long = format!("{}?{}", path.replace("{key}", "k"), "x".repeat(8 << 10));
             let cases = [
@@ -561,7 +560,7 @@ fn real_answers_are_as_documented() {
         &client.request("DELETE", "/v1/cache/k", "", b""),
     );
     checker.check("listCacheKeys", &client.get("/v1/cache/keys"));
-    let peers = node.serving["peer"].as_str().unwrap();
+    let peers = node.address("peer");
     Client::connect(peers).post("/dist/drain", "");
     let drained = |target, body| node.connect().post(target, body);
     checker.check("batchPut", &drained("/v1/cache/batch/put", items));

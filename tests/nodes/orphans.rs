@@ -12,18 +12,15 @@
     reason = "a test may fail"
 )]
 
-use hypercache_test_support::{files, node, skip};
+use hypercache_test_support::{cases, files, node, until};
 
 use std::fs;
 use std::io::{BufRead, BufReader, PipeWriter, Write, pipe};
 use std::os::unix::fs::OpenOptionsExt;
-use std::panic::catch_unwind;
 use std::process::{Command, ExitCode, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use files::Folder;
-use node::{GUARD, Node};
+use node::Node;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// `unshare` ends with its child and tells its exit code; whoever kills `unshare`, or ends
@@ -43,52 +40,15 @@ const USER_NAMESPACE: &[&str] = &["--user", "--map-root-user"];
 const WITH_ORPHANS: &str =
     "(true &); exec 3<&0; (cat <&3 >&2 &); exec 3<&-; exec \"$0\" </dev/null";
 
-/// How often is looked at what is waited for.
-const POLL: Duration = Duration::from_millis(5);
-
-type Case = fn(&[&str]);
-
-const CASES: &[(&str, Case)] = &[
-    ("process_1_waits_for_orphans", process_1_waits_for_orphans),
-    ("process_1_ends_when_told_to", process_1_ends_when_told_to),
-    (
-        "process_1_ends_when_told_to_while_it_starts",
-        process_1_ends_when_told_to_while_it_starts,
-    ),
-    (
-        "process_1_is_not_ended_by_other_signals",
-        process_1_is_not_ended_by_other_signals,
-    ),
+const CASES: &[(&str, fn())] = cases![
+    process_1_waits_for_orphans,
+    process_1_ends_when_told_to,
+    process_1_ends_when_told_to_while_it_starts,
+    process_1_is_not_ended_by_other_signals,
 ];
 
 fn main() -> ExitCode {
-    if std::env::args().any(|argument| argument == "--list") {
-        CASES.iter().for_each(|(name, _)| println!("{name}: test"));
-        return ExitCode::SUCCESS;
-    }
-    let namespace = match namespace() {
-        Ok(namespace) => namespace,
-        Err(reason) => {
-            skip::skip("orphans", &reason);
-            return ExitCode::SUCCESS;
-        }
-    };
-    let mut failed = 0;
-    for (name, case) in CASES {
-        let result = match catch_unwind(|| case(&namespace)) {
-            Ok(()) => "ok",
-            Err(_) => {
-                failed += 1;
-                "FAILED"
-            }
-        };
-        println!("orphans: {name} ... {result}");
-    }
-    println!("orphans: {} run, {failed} failed", CASES.len());
-    match failed {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    }
+    cases::run("orphans", CASES, false, || namespace().map(drop))
 }
 
 /// The command that a namespace can be made with here, or what is missing.
@@ -119,9 +79,9 @@ struct Init {
 }
 
 impl Init {
-    fn start(namespace: &[&str]) -> Self {
+    fn start() -> Self {
         let (input, orphan) = pipe().unwrap();
-        let mut command = as_process_1(namespace, &[]);
+        let mut command = as_process_1(&[]);
         command.stdin(input);
         let outer = Node::spawn(command);
         Self {
@@ -137,7 +97,8 @@ impl Init {
 }
 
 /// The command of a node that will be process 1, with its own settings.
-fn as_process_1(namespace: &[&str], env: &[(&str, &str)]) -> Command {
+fn as_process_1(env: &[(&str, &str)]) -> Command {
+    let namespace = namespace().unwrap();
     let template = node::command(env);
     let mut command = Command::new(namespace[0]);
     command
@@ -179,36 +140,27 @@ fn children(parent: u32) -> Vec<u32> {
         .collect()
 }
 
-#[track_caller]
-fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < GUARD, "{what}");
-        thread::sleep(POLL);
-    }
-}
-
-fn process_1_waits_for_orphans(namespace: &[&str]) {
-    let mut init = Init::start(namespace);
+fn process_1_waits_for_orphans() {
+    let mut init = Init::start();
     // `true` ended before the node began; it is waited for without a further signal.
-    wait_until("the first is waited for", || init.adopted().len() == 1);
+    until("the first is waited for", || init.adopted().len() == 1);
     let mut orphan = init.orphan.take().unwrap();
     orphan.write_all(b"\n").unwrap();
     drop(orphan);
-    wait_until("the second is waited for", || init.adopted().is_empty());
+    until("the second is waited for", || init.adopted().is_empty());
     assert_eq!(init.outer.connect().get("/healthz").status, 200);
 }
 
-fn process_1_ends_when_told_to(namespace: &[&str]) {
+fn process_1_ends_when_told_to() {
     for signal in [Signal::TERM, Signal::INT] {
-        let mut init = Init::start(namespace);
+        let mut init = Init::start();
         kill_process(init.pid, signal).unwrap();
         assert_eq!(init.outer.wait().code(), Some(0), "{signal:?}");
     }
 }
 
 /// A signal that process 1 does not handle yet is not even pending for it: it would be lost.
-fn process_1_ends_when_told_to_while_it_starts(namespace: &[&str]) {
+fn process_1_ends_when_told_to_while_it_starts() {
     let folder = Folder::new();
     let token = folder.path("token");
     assert!(
@@ -218,11 +170,11 @@ fn process_1_ends_when_told_to_while_it_starts(namespace: &[&str]) {
             .unwrap()
             .success()
     );
-    let mut command = as_process_1(namespace, &[("HYPERCACHE_AUTH_TOKEN_FILE", &token)]);
+    let mut command = as_process_1(&[("HYPERCACHE_AUTH_TOKEN_FILE", &token)]);
     let mut outer = command.spawn().unwrap();
     // It opens as soon as the node reads it, which it then does until this is closed.
     let mut opened = None;
-    wait_until("the node reads its token", || {
+    until("the node reads its token", || {
         let mut options = fs::OpenOptions::new();
         options.write(true).custom_flags(libc::O_NONBLOCK);
         opened = options.open(&token).ok();
@@ -241,8 +193,8 @@ fn process_1_ends_when_told_to_while_it_starts(namespace: &[&str]) {
     assert_eq!(ended.code(), Some(128 + libc::SIGTERM));
 }
 
-fn process_1_is_not_ended_by_other_signals(namespace: &[&str]) {
-    let mut init = Init::start(namespace);
+fn process_1_is_not_ended_by_other_signals() {
+    let mut init = Init::start();
     for signal in [Signal::HUP, Signal::PIPE, Signal::CHILD] {
         kill_process(init.pid, signal).unwrap();
     }

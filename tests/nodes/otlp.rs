@@ -1,21 +1,18 @@
 //! Metrics and spans of real nodes, as a collector gets them.
 
 use std::collections::HashMap;
-use std::process::Output;
 
 use opentelemetry_proto::tonic::metrics::v1::metric::Data;
 use opentelemetry_proto::tonic::metrics::v1::number_data_point::Value;
 use opentelemetry_proto::tonic::metrics::v1::{AggregationTemporality, Metric};
 use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 
 use crate::support::certificates::Authority;
 use crate::support::cluster::{Cluster, until};
 use crate::support::collector::{Collector, attribute};
 use crate::support::files;
-use crate::support::node::{self, Client, Node, command};
+use crate::support::node::{self, Client, Node, check_config, command, metric_in};
 
 mod commands;
 mod transports;
@@ -85,26 +82,6 @@ fn sum(metrics: &[Metric], name: &str) -> i64 {
         .sum()
 }
 
-/// A field of `/dist/metrics`, and a series of `/metrics`, all labels together.
-fn field(node: &Node, name: &str) -> i64 {
-    let metrics = Client::connect(&node.mgmt).get("/dist/metrics").json();
-    metrics[name].as_i64().expect(name)
-}
-
-fn series(node: &Node, name: &str) -> u64 {
-    let text = Client::connect(&node.mgmt).get("/metrics").text();
-    let lines = text.lines().filter(|line| {
-        let rest = line.strip_prefix(name);
-        rest.is_some_and(|rest| rest.starts_with([' ', '{']))
-    });
-    let numbers = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
-    numbers.sum()
-}
-
-fn run(mut command: std::process::Command) -> Output {
-    command.output().expect("the program runs")
-}
-
 // Metrics.
 
 #[test]
@@ -120,7 +97,7 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
     // What cores count of the store and of the cluster is published one after the other.
     let metrics = collector.metrics_until("all writes are counted", |metrics| {
         sum(metrics, "hypercache.sets") == 7
-            && sum(metrics, "dist.write.attempts") == field(&node, "WriteAttempts")
+            && sum(metrics, "dist.write.attempts") == node.field("WriteAttempts") as i64
     });
     // The estimate has no series until there are enough reads.
     let all = hypercache::telemetry::table::METRICS.iter();
@@ -131,8 +108,11 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
         assert!(found.data.is_some());
     }
     assert_eq!(metrics.len(), expected.len(), "each once");
-    assert_eq!(sum(&metrics, "dist.write.acks"), field(&node, "WriteAcks"));
-    assert_eq!(series(&node, "hypercache_sets_total"), 7);
+    assert_eq!(
+        sum(&metrics, "dist.write.acks"),
+        node.field("WriteAcks") as i64
+    );
+    assert_eq!(node.metric("sets_total"), 7);
     for (name, unit) in [
         ("hypercache.requests", ""),
         ("hypercache.store", "By"),
@@ -195,7 +175,8 @@ fn durations_are_a_histogram_in_seconds_that_began_with_the_process() {
         let counts = durations(metrics).into_iter().map(|point| point.count);
         counts.sum::<u64>() == 5
     });
-    let started_s = series(&node, "process_start_time_seconds");
+    let scraped = node.metrics().replace("\nprocess_", "\nhypercache_");
+    let started_s = metric_in(&scraped, "start_time_seconds");
     for point in durations(&metrics) {
         assert_eq!(point.start_time_unix_nano, started_s * 1_000_000_000);
         assert!(point.time_unix_nano > point.start_time_unix_nano);
@@ -264,16 +245,7 @@ fn lists_may_be_on_several_lines() {
 #[test]
 fn a_collector_over_https_is_trusted_by_its_authority_only() {
     let authority = Authority::new("an authority");
-    let server = authority.server(&["127.0.0.1"]);
-    let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).unwrap();
-    let provider = std::sync::Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![server.der()], key)
-        .unwrap();
-    let collector = Collector::over_tls(config);
+    let collector = Collector::over_tls(authority.server_config(false));
     let folder = files::Folder::new();
     let path = folder.file("ca.pem", &authority.pem());
     let certificate = "OTEL_EXPORTER_OTLP_CERTIFICATE";
@@ -305,8 +277,7 @@ fn nothing_is_exported_unless_it_is_asked_for() {
         client.request("GET", "/v1/cache/k", &traceparent(true), b"");
         assert!(!node.has_logged("telemetry"), "{env:?}");
         // What is left to export would be exported now.
-        node.signal(libc::SIGTERM);
-        assert!(node.wait().success());
+        node.stop();
     }
     assert_eq!(collector.connections(), 0);
 }
@@ -319,16 +290,10 @@ fn a_request_is_a_part_of_the_callers_trace() {
     let mut client = node.connect();
     let value = vec![b'v'; 123];
     let sampled = traceparent(true);
-    assert_eq!(
-        client
-            .request("PUT", "/v1/cache/key", &sampled, &value)
-            .status,
-        200
-    );
-    assert_eq!(
-        client.request("GET", "/v1/cache/key", &sampled, b"").status,
-        200
-    );
+    client
+        .request("PUT", "/v1/cache/key", &sampled, &value)
+        .done();
+    client.request("GET", "/v1/cache/key", &sampled, b"").done();
     assert_eq!(
         client
             .request("GET", "/v1/cache/other", &sampled, b"")
@@ -336,10 +301,12 @@ fn a_request_is_a_part_of_the_callers_trace() {
         404
     );
     let batch = br#"{"keys":["key","other"]}"#;
-    let answer = client.request("POST", "/v1/cache/batch/get", &sampled, batch);
-    assert_eq!(answer.status, 200);
-    let answer = client.request("GET", "/v1/cache/keys", &sampled, b"");
-    assert_eq!(answer.status, 200);
+    client
+        .request("POST", "/v1/cache/batch/get", &sampled, batch)
+        .done();
+    client
+        .request("GET", "/v1/cache/keys", &sampled, b"")
+        .done();
     let spans = collector.spans_until("five spans arrive", |spans| spans.len() >= 5);
     assert_eq!(spans.len(), 5);
     for span in &spans {
@@ -393,12 +360,9 @@ fn pipelined_requests_are_told_apart() {
     let mut client = node.connect();
     for number in 1..=20 {
         let value = vec![b'v'; number];
-        assert_eq!(
-            client
-                .put(&format!("/v1/cache/{number:020}"), &value)
-                .status,
-            200
-        );
+        client
+            .put(&format!("/v1/cache/{number:020}"), &value)
+            .done();
     }
     let mut all = Vec::new();
     for number in 1..=20 {
@@ -488,8 +452,9 @@ fn a_trace_goes_from_the_caller_through_one_node_into_another() {
         let cluster = recording(2, &collector, &[("HYPERCACHE_CORES", cores)]);
         let mut client = cluster.connect(0);
         let headers = format!("{}X-Cache-Consistency: ALL\r\n", traceparent(true));
-        let answer = client.request("PUT", "/v1/cache/key", &headers, b"value");
-        assert_eq!(answer.status, 200);
+        client
+            .request("PUT", "/v1/cache/key", &headers, b"value")
+            .done();
         let spans = collector.spans_until("all three arrive", |spans| {
             spans.iter().any(|span| span.name.starts_with("PUT"))
                 && !named(spans, "peer.call").is_empty()
@@ -525,15 +490,14 @@ fn what_its_caller_does_not_record_is_recorded_nowhere() {
     let all = "X-Cache-Consistency: ALL\r\n";
     for headers in ["", &traceparent(false)] {
         let headers = format!("{headers}{all}");
-        let answer = client.request("PUT", "/v1/cache/key", &headers, b"value");
-        assert_eq!(answer.status, 200);
+        client
+            .request("PUT", "/v1/cache/key", &headers, b"value")
+            .done();
     }
     // The nodes send what they have recorded before they end.
     let mut cluster = cluster;
     for node in 0..2 {
-        let mut node = cluster.take(node);
-        node.signal(libc::SIGTERM);
-        assert!(node.wait().success());
+        cluster.stop(node);
     }
     assert_eq!(collector.spans(), []);
 }
@@ -605,9 +569,7 @@ fn no_byte_of_a_key_or_a_value_is_exported() {
     client.put(&unknown, VALUE).expect_error(400, "BAD_REQUEST");
     assert_eq!(client.request("DELETE", &path, all, b"").status, 200);
     for node in 0..2 {
-        let mut node = cluster.take(node);
-        node.signal(libc::SIGTERM);
-        assert!(node.wait().success());
+        cluster.stop(node);
     }
     let spans = collector.spans();
     assert!(named(&spans, "PUT /v1/cache/{key}").len() == 2, "{spans:?}");
@@ -631,12 +593,9 @@ fn what_a_core_does_by_itself_is_told() {
     let mut cluster = Cluster::start_with_spares(2, 1, &env(&endpoint, &settings));
     let mut client = cluster.connect(0);
     for number in 0..50 {
-        assert_eq!(
-            client
-                .put(&format!("/v1/cache/key-{number}"), b"value")
-                .status,
-            200
-        );
+        client
+            .put(&format!("/v1/cache/key-{number}"), b"value")
+            .done();
     }
     cluster.node(1).signal(libc::SIGSTOP);
     cluster.await_state(0, 1, "dead");
@@ -708,11 +667,11 @@ fn what_a_collector_cannot_take_now_is_sent_again() {
         assert_eq!(answers, [status, 200]);
         assert_eq!(received[0].body, received[1].body);
         until("both are counted", || {
-            series(&node, "hypercache_otlp_exports_total") == 1
-                && series(&node, "hypercache_otlp_export_failures_total") == 1
-                && series(&node, "hypercache_spans_exported_total") == 1
+            node.metric("otlp_exports_total") == 1
+                && node.metric("otlp_export_failures_total") == 1
+                && node.metric("spans_exported_total") == 1
         });
-        assert_eq!(series(&node, "hypercache_spans_dropped_total"), 0);
+        assert_eq!(node.metric("spans_dropped_total"), 0);
         assert!(node.has_logged_soon("telemetry export recovered"));
     }
 }
@@ -726,7 +685,7 @@ fn what_a_collector_does_not_want_is_given_up() {
     let mut client = node.connect();
     client.request("GET", "/v1/cache/k", &traceparent(true), b"");
     until("the span is given up", || {
-        series(&node, "hypercache_spans_dropped_total") == 1
+        node.metric("spans_dropped_total") == 1
     });
     client.request("GET", "/v1/cache/k", &traceparent(true), b"");
     let spans = collector.spans_until("the next is taken", |spans| !spans.is_empty());
@@ -743,12 +702,11 @@ fn a_part_that_is_rejected_is_counted_and_told_once() {
     for expected in 1..=2 {
         client.request("GET", "/v1/cache/k", &traceparent(true), b"");
         until("the span is counted", || {
-            series(&node, "hypercache_spans_dropped_total") == expected
+            node.metric("spans_dropped_total") == expected
         });
     }
-    assert_eq!(series(&node, "hypercache_spans_exported_total"), 0);
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    assert_eq!(node.metric("spans_exported_total"), 0);
+    node.stop();
     assert!(node.has_logged_soon("stopped"));
     assert_eq!(node.times_logged("too many for me"), 1);
 }
@@ -774,11 +732,10 @@ fn a_collector_that_never_answers_costs_spans_and_nothing_else() {
     }
     // Sixteen wait, and as many may be on their way.
     until("the others are counted", || {
-        series(&node, "hypercache_spans_dropped_total") >= 400 - 32
+        node.metric("spans_dropped_total") >= 400 - 32
     });
-    assert_eq!(series(&node, "hypercache_spans_exported_total"), 0);
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    assert_eq!(node.metric("spans_exported_total"), 0);
+    node.stop();
     assert!(node.has_logged_soon("final telemetry export timed out"));
 }
 
@@ -794,8 +751,7 @@ fn a_failure_is_told_when_it_changes() {
     let answers: Vec<u16> = received.iter().map(|one| one.answered).take(5).collect();
     assert_eq!(answers, [503, 503, 503, 500, 200]);
     assert!(node.has_logged_soon("telemetry export recovered"));
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert!(node.has_logged_soon("stopped"));
     assert_eq!(node.times_logged("telemetry export failed"), 2);
     assert_eq!(node.times_logged("HTTP status 503"), 1);
@@ -813,8 +769,7 @@ fn spans_that_wait_when_a_node_stops_are_sent() {
     let mut client = node.connect();
     client.request("GET", "/v1/cache/k", &traceparent(true), b"");
     drop(client);
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert_eq!(collector.spans().len(), 1);
 }
 
@@ -847,15 +802,7 @@ fn no_value_of_any_variable_stops_the_start() {
         .map(|variable| (variable.name, "no sense"))
         .collect();
     nonsense.extend(env(&endpoint, &[]));
-    assert!(
-        run({
-            let mut check = command(&nonsense);
-            check.arg("--check-config");
-            check
-        })
-        .status
-        .success()
-    );
+    assert!(check_config(&nonsense).0);
     let node = Node::start(&nonsense);
     assert!(node.has_logged("OTEL_TRACES_SAMPLER=no sense: expected always_on"));
     collector.metrics_until("metrics arrive all the same", |_| true);
@@ -878,8 +825,7 @@ fn what_the_headers_hold_is_not_told() {
         let answer = Client::connect(&node.mgmt).get(path);
         assert!(!answer.text().contains(SECRET), "{path}");
     }
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert!(node.has_logged_soon("stopped"));
     assert!(!node.has_logged(SECRET));
     assert!(
@@ -936,9 +882,7 @@ fn the_page_lists_every_variable_with_its_default_and_every_attribute() {
 
 #[test]
 fn the_help_says_that_they_are_read() {
-    let mut command = command(&[]);
-    command.arg("--help");
-    let output = run(command);
+    let output = command(&[]).arg("--help").output().unwrap();
     let help = String::from_utf8(output.stdout).unwrap();
     assert!(help.contains("OTEL_"), "{help}");
 }

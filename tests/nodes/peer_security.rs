@@ -1,19 +1,17 @@
 //! What nodes show each other, in clusters of real ones: certificates, tokens, and both
 //! replaced while clients write.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use rustls::pki_types::ServerName;
+use rustls::ClientConfig;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::support::certificates::{Authority, Identity, client_config};
-use crate::support::cluster::{API, Cluster, MANAGEMENT, PEERS, until};
+use crate::support::cluster::{Cluster, PEERS, until};
 use crate::support::files::Folder;
-use crate::support::node::{Client, GUARD, StopOnDrop};
+use crate::support::node::{Client, QUORUM, StopOnDrop, connect, request, tls};
 
 const NAME: &str = "node.test";
 const SOON: (&str, &str) = ("HYPERCACHE_RELOAD_INTERVAL", "10ms");
@@ -36,50 +34,22 @@ fn install(folder: &Folder, identity: &Identity) {
 }
 
 /// Asks a peer listener over TLS, showing what `config` has.
-fn health(address: &str, config: &Arc<ClientConfig>) -> io::Result<u16> {
-    let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(GUARD))?;
-    let name = ServerName::try_from(NAME).unwrap();
-    let session = ClientConnection::new(Arc::clone(config), name).unwrap();
-    let mut tls = StreamOwned::new(session, stream);
-    tls.write_all(b"GET /health HTTP/1.1\r\nHost: t\r\n\r\n")?;
-    let mut head = [0; 12];
-    tls.read_exact(&mut head)?;
-    Ok(std::str::from_utf8(&head[9..]).unwrap().parse().unwrap())
-}
-
 fn is_served(address: &str, config: &Arc<ClientConfig>) -> bool {
-    health(address, config).is_ok_and(|status| status == 200)
-}
-
-/// A counter of a node, over its cores.
-fn counted(cluster: &Cluster, node: usize, name: &str) -> u64 {
-    let text = Client::connect(&cluster.address(node, MANAGEMENT))
-        .get("/metrics")
-        .text();
-    let of_name = |line: &str| {
-        let rest = line.strip_prefix(name)?;
-        let (_, value) = rest.rsplit_once(' ')?;
-        value.parse::<u64>().ok()
-    };
-    text.lines().filter_map(of_name).sum()
+    let mut peer = Client::over(tls(connect(address), NAME, config));
+    let answer = peer.exchange(&request("GET", "/health", "", b""));
+    answer.is_ok_and(|answer| answer.status == 200)
 }
 
 /// Writes and reads at QUORUM through all nodes until told to stop; panics when one is
 /// refused. Says how often.
 fn write_until(cluster: &Cluster, stop: &AtomicBool, rounds: &AtomicU64) {
-    let mut clients: Vec<Client> = (0..3)
-        .map(|node| Client::connect(&cluster.address(node, API)))
-        .collect();
+    let mut clients: Vec<Client> = (0..3).map(|node| cluster.connect(node)).collect();
     let mut round = 0;
     while !stop.load(Ordering::Relaxed) {
         for client in &mut clients {
             let target = format!("/v1/cache/k{}", round % 100);
-            let quorum = "X-Cache-Consistency: QUORUM\r\n";
-            let put = client.request("PUT", &target, quorum, b"v");
-            assert_eq!(put.status, 200, "{put:?}");
-            let got = client.request("GET", &target, quorum, b"");
-            assert_eq!(got.status, 200, "{got:?}");
+            client.request("PUT", &target, QUORUM, b"v").done();
+            client.request("GET", &target, QUORUM, b"").done();
         }
         round += 1;
         rounds.store(round, Ordering::Relaxed);
@@ -140,10 +110,10 @@ fn nodes_know_each_other_by_certificates_and_nobody_else_is_served() {
     let foreign = Folder::new();
     install(&foreign, &other.node(&[NAME]));
     foreign.file("ca.pem", &format!("{}{}", authority.pem(), other.pem()));
-    let before = counted(&cluster, 0, "hypercache_handshakes_failed_total");
+    let before = cluster.node(0).metric("handshakes_failed_total");
     cluster.launch_with(3, &borrowed(&env(&foreign)));
     until("the stranger is refused", || {
-        counted(&cluster, 0, "hypercache_handshakes_failed_total") > before
+        cluster.node(0).metric("handshakes_failed_total") > before
     });
     let members = cluster.connect_management(0).get("/cluster/members").json();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);
@@ -171,7 +141,7 @@ fn without_a_name_of_the_cluster_a_node_is_expected_under_its_address() {
     elsewhere.file("ca.pem", &authority.pem());
     cluster.kill(1);
     cluster.launch_with(1, &borrowed(&env(&elsewhere)));
-    let handshakes = || counted(&cluster, 1, "hypercache_handshakes_failed_total");
+    let handshakes = || cluster.node(1).metric("handshakes_failed_total");
     until("the other hangs up", || handshakes() > 0);
 }
 
@@ -195,7 +165,7 @@ fn the_authority_of_nodes_is_replaced_while_clients_write() {
     };
     let reloads = |count: u64| {
         until("all nodes have seen it", || {
-            (0..3).all(|node| counted(&cluster, node, "hypercache_security_reloads_total") >= count)
+            (0..3).all(|node| cluster.node(node).metric("security_reloads_total") >= count)
         });
     };
     while_clients_write(&cluster, || {
@@ -220,10 +190,9 @@ fn the_token_of_peers_is_replaced_while_clients_write() {
     let file = folder.secret("token", "old\n");
     let cluster = Cluster::start(3, &[("HYPERCACHE_PEER_TOKEN_FILE", &file), SOON]);
     let admits = |token: &str| {
-        let headers = format!("Authorization: Bearer {token}\r\n");
         (0..3).all(|node| {
             let mut peer = Client::connect(&cluster.address(node, PEERS));
-            peer.request("GET", "/peer/v1/keys", &headers, b"").status == 200
+            peer.get_as("/peer/v1/keys", token).status == 200
         })
     };
     assert!(admits("old") && !admits("new"));
@@ -232,16 +201,13 @@ fn the_token_of_peers_is_replaced_while_clients_write() {
         until("all nodes take both", || admits("new"));
         folder.replace_secret("token", "new\nold\n");
         until("all nodes have seen it", || {
-            (0..3).all(|node| counted(&cluster, node, "hypercache_security_reloads_total") == 2)
+            (0..3).all(|node| cluster.node(node).metric("security_reloads_total") == 2)
         });
         folder.replace_secret("token", "new\n");
         until("the old one counts no more", || !admits("old"));
         assert!(admits("new"));
     });
-    assert_eq!(
-        counted(&cluster, 0, "hypercache_security_reload_failures_total"),
-        0
-    );
+    assert_eq!(cluster.node(0).metric("security_reload_failures_total"), 0);
 }
 
 #[test]
@@ -269,7 +235,7 @@ fn a_cluster_goes_over_to_tls_in_steps_whose_neighbours_speak_to_each_other() {
         cluster.settle();
         while_clients_write(&cluster, || {});
         let tls: u64 = (0..3)
-            .map(|node| counted(&cluster, node, "hypercache_handshakes_total"))
+            .map(|node| cluster.node(node).metric("handshakes_total"))
             .sum();
         assert_eq!(tls > 0, step[1] != "accept", "{step:?}");
     }
@@ -278,7 +244,7 @@ fn a_cluster_goes_over_to_tls_in_steps_whose_neighbours_speak_to_each_other() {
 #[test]
 fn a_node_lists_no_keys_in_place_of_another() {
     let node = crate::support::node::Node::start(&[]);
-    let mut peer = Client::connect(node.serving["peer"].as_str().unwrap());
+    let mut peer = node.connect_to("peer");
     let mut status = |id: &str| {
         let receiver = hypercache::clock::NodeHash::of(id);
         peer.get(&format!("/peer/v1/keys?receiver={receiver}"))

@@ -1,15 +1,11 @@
 //! Requests that a client sends together are answered as if each had waited for the one before. In a cluster a write waits for
 //! other nodes, and what is read behind it must not overtake it.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::Shutdown;
 
+use crate::redis::client::LISTENS;
 use crate::support::cluster::Cluster;
-use crate::support::node::{GUARD, request};
-
-/// Where the nodes listen.
-const REDIS: u16 = 16379;
-const MEMCACHED: u16 = 11211;
+use crate::support::node::{MEMCACHED, request};
 
 /// Two nodes of one core, each of which has all keys and answers reads alone.
 fn start() -> Cluster {
@@ -17,29 +13,15 @@ fn start() -> Cluster {
 }
 
 fn start_with(env: &[(&str, &str)]) -> Cluster {
-    let mut cluster = Cluster::prepare(2, env);
-    for node in 0..2 {
-        let redis = cluster.address(node, REDIS);
-        let memcached = cluster.address(node, MEMCACHED);
-        let env = [
-            ("HYPERCACHE_REDIS_ADDR", &*redis),
-            ("HYPERCACHE_MEMCACHED_ADDR", &*memcached),
-        ];
-        cluster.launch_with(node, &env);
-    }
-    cluster.settle();
-    cluster
+    Cluster::start(2, &[&[LISTENS, MEMCACHED], env].concat())
 }
 
 /// Sends all at once, and returns the answers as one line.
-fn ask(cluster: &Cluster, port: u16, requests: &[u8]) -> String {
-    let mut stream = TcpStream::connect(cluster.address(0, port)).unwrap();
-    stream.set_read_timeout(Some(GUARD)).unwrap();
-    stream.write_all(requests).unwrap();
-    stream.shutdown(Shutdown::Write).unwrap();
-    let mut answers = String::new();
-    stream.read_to_string(&mut answers).unwrap();
-    answers.replace("\r\n", " ")
+fn ask(cluster: &Cluster, listener: &str, requests: &[u8]) -> String {
+    let mut client = cluster.node(0).connect_to(listener);
+    client.send(requests);
+    client.stream.shutdown(Shutdown::Write).unwrap();
+    String::from_utf8_lossy(&client.rest().unwrap()).replace("\r\n", " ")
 }
 
 #[test]
@@ -48,13 +30,13 @@ fn a_read_sees_the_write_that_was_sent_before_it_over_every_protocol() {
     let redis = b"SET r 1\r\nGET r\r\nINCR r\r\nGET r\r\nSET r 7\r\nMGET r r\r\n\
                   MULTI\r\nSET r 8\r\nGET r\r\nINCR r\r\nGET r\r\nEXEC\r\n";
     assert_eq!(
-        ask(&cluster, REDIS, redis),
+        ask(&cluster, "redis", redis),
         "+OK $1 1 :2 $1 2 +OK *2 $1 7 $1 7 +OK +QUEUED +QUEUED +QUEUED +QUEUED *4 +OK $1 8 :9 $1 9 "
     );
     let memcached =
         b"set m 0 0 1\r\n1\r\nget m\r\nincr m 1\r\nget m\r\nadd n 0 0 1 noreply\r\nx\r\nget n\r\n";
     assert_eq!(
-        ask(&cluster, MEMCACHED, memcached),
+        ask(&cluster, "memcached", memcached),
         "STORED VALUE m 0 1 1 END 2 VALUE m 0 1 2 END VALUE n 0 1 x END "
     );
     let target = "/v1/cache/h";
@@ -84,9 +66,9 @@ fn each_listener_has_its_own_consistency_level() {
         ("HYPERCACHE_MEMCACHED_CONSISTENCY", "ONE"),
     ]);
     cluster.kill(1);
-    assert_eq!(ask(&cluster, MEMCACHED, b"ms k 1\r\nv\r\n"), "HD ");
+    assert_eq!(ask(&cluster, "memcached", b"ms k 1\r\nv\r\n"), "HD ");
     for read in ["GET k\r\n", "EXISTS k l\r\n"] {
-        let reply = ask(&cluster, REDIS, read.as_bytes());
+        let reply = ask(&cluster, "redis", read.as_bytes());
         assert!(reply.starts_with("-NOREPLICAS"), "{reply}");
     }
     let mut http = cluster.connect(0);

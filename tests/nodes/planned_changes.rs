@@ -7,8 +7,9 @@
 //! what it promises to find are `hypercache_perf::checked`. `./perf/rolling-restart` is the
 //! rolling restart with more keys and figures.
 
-use hypercache_perf::checked::{Clients, Kind, Report, Workload};
+use hypercache_perf::checked::{Clients, Kind, Report, Workload, quorum};
 
+use crate::support::clients::go_on;
 use crate::support::cluster::{API, Cluster, until};
 use crate::support::node::{GUARD, Node};
 
@@ -20,7 +21,7 @@ const FEW: usize = 3;
 const ENV: &[(&str, &str)] = &[("HYPERCACHE_CAPACITY", "0")];
 
 /// Requests that clients are to have asked in each state of the cluster.
-const STEP: u64 = 250;
+const STEP: usize = 250;
 
 /// Clients of the nodes that run.
 fn start(cluster: &Cluster, keys: usize) -> Clients {
@@ -33,13 +34,7 @@ fn start(cluster: &Cluster, keys: usize) -> Clients {
         seed: 7,
     };
     let running = cluster.running().count();
-    Clients::start(workload, &cluster.addresses(API), running).expect("all keys are stored")
-}
-
-/// Waits until the clients have asked for so much more.
-fn go_on(clients: &Clients) {
-    let enough = clients.requests() + STEP;
-    until("the clients go on", || clients.requests() >= enough);
+    quorum::start(workload, &cluster.addresses(API), running).expect("all keys are stored")
 }
 
 fn terminate(cluster: &mut Cluster, node: usize) -> Node {
@@ -52,13 +47,6 @@ fn await_end(mut leaver: Node) {
     until("the node has ended", || !leaver.is_running());
     let status = leaver.wait();
     assert!(status.success(), "{status}");
-}
-
-fn await_ready(cluster: &Cluster, node: usize) {
-    let mut management = cluster.connect_management(node);
-    until("the node is ready", || {
-        management.get("/health").status == 200
-    });
 }
 
 fn finish(clients: Clients) -> Report {
@@ -84,14 +72,14 @@ fn clients_do_not_notice_a_rolling_restart() {
     let mut cluster = Cluster::start(NODES, ENV);
     let clients = start(&cluster, 200_000);
     for node in 0..NODES {
-        go_on(&clients);
+        go_on(&clients, STEP);
         let leaver = terminate(&mut cluster, node);
         await_end(leaver);
-        go_on(&clients);
+        go_on(&clients, STEP);
         cluster.launch(node);
-        await_ready(&cluster, node);
+        cluster.node(node).await_ready();
     }
-    go_on(&clients);
+    go_on(&clients, STEP);
     finish_unnoticed(clients);
 }
 
@@ -103,23 +91,23 @@ fn nothing_is_lost_when_a_node_is_told_to_stop_while_another_is_dead() {
     let (dead, told) = (0, 1);
     let mut cluster = Cluster::start(NODES, ENV);
     let clients = start(&cluster, 20_000);
-    go_on(&clients);
+    go_on(&clients, STEP);
     cluster.kill(dead);
     clients.set_in_service(dead, false);
     for node in 1..NODES {
         cluster.await_state(node, dead, "dead");
     }
-    go_on(&clients);
+    go_on(&clients, STEP);
     let leaver = terminate(&mut cluster, told);
-    go_on(&clients);
+    go_on(&clients, STEP);
     cluster.launch(dead);
-    await_ready(&cluster, dead);
+    cluster.node(dead).await_ready();
     clients.set_in_service(dead, true);
     await_end(leaver);
-    go_on(&clients);
+    go_on(&clients, STEP);
     cluster.launch(told);
-    await_ready(&cluster, told);
-    go_on(&clients);
+    cluster.node(told).await_ready();
+    go_on(&clients, STEP);
     finish(clients);
 }
 
@@ -170,12 +158,12 @@ fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
     let clients = start(&cluster, GROWN_KEYS);
     let founded = await_settled(&cluster);
     for node in FEW..NODES {
-        go_on(&clients);
+        go_on(&clients, STEP);
         cluster.launch(node);
-        await_ready(&cluster, node);
+        cluster.node(node).await_ready();
         clients.set_in_service(node, true);
     }
-    go_on(&clients);
+    go_on(&clients, STEP);
     let grown = await_settled(&cluster);
     assert!(grown > founded, "{grown} after {founded}");
     assert_owners_run(&cluster);
@@ -187,7 +175,7 @@ fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
         let leaver = terminate(&mut cluster, node);
         await_end(leaver);
         clients.set_in_service(node, false);
-        go_on(&clients);
+        go_on(&clients, STEP);
     }
     let shrunk = await_settled(&cluster);
     assert!(shrunk > grown, "{shrunk} after {grown}");

@@ -9,7 +9,7 @@ use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::{Client, Node, command};
+use crate::support::node::{Node, command};
 
 const KEY: &str = "/v1/cache/a";
 
@@ -72,10 +72,6 @@ fn await_sleep(node: &Node) -> u64 {
     polling
 }
 
-fn redis(node: &Node) -> Client {
-    Client::connect(node.serving["redis"].as_str().unwrap())
-}
-
 #[test]
 fn cores_poll_after_reads_and_then_sleep() {
     for driver in DRIVERS {
@@ -97,7 +93,7 @@ fn polling_is_reported_apart_from_work() {
     let micros = |seconds: &str| (seconds.parse::<f64>().unwrap() * 1e6).round() as u64;
     // A scrape may overlap the moment in which the core publishes.
     until("busy and polling time add up", || {
-        let metrics = node.connect_management().get("/metrics").text();
+        let metrics = node.metrics();
         let [busy, polling, cpu] = ["busy", "polling", "cpu"].map(|name| {
             let series = format!("hypercache_core_{name}_seconds_total{{core=\"0\"}} ");
             let mut lines = metrics.lines();
@@ -106,7 +102,7 @@ fn polling_is_reported_apart_from_work() {
         assert!(metrics.contains("\nhypercache_busy_poll_seconds 0.02\n"));
         polling == polling_us && busy > 0 && busy + polling == cpu
     });
-    let mut redis = redis(&node);
+    let mut redis = node.connect_to("redis");
     redis.send("INFO cpu\r\n");
     let mut lines = std::iter::repeat_with(|| redis.line());
     let seconds =
@@ -126,7 +122,7 @@ fn idle_clusters_do_not_poll() {
         let frames = node.metric("peer_frames_total");
         until("replicas are compared", || {
             assert_eq!(node.connect().get("/healthz").status, 200);
-            let mut redis = redis(node);
+            let mut redis = node.connect_to("redis");
             redis.send("PING\r\nINFO\r\n");
             assert_eq!(redis.line().trim(), "+PONG");
             node.metric("peer_frames_total") > frames

@@ -5,14 +5,12 @@
 //! read here as runtimes read it: a call that this architecture does not have is passed over.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
 
-use rustls::pki_types::ServerName;
 use rustls::version::TLS13;
-use rustls::{ClientConnection, StreamOwned};
 use seccompiler::{BpfProgram, apply_filter, compile_from_json};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
@@ -20,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 use crate::support::certificates::{Authority, client_config};
 use crate::support::cluster::{Cluster, Loopback, Place, until};
 use crate::support::files::Folder;
-use crate::support::node::{self, Client, GUARD, Node};
+use crate::support::node::{self, Client, Node, bearer, connect, tls};
 
 const PROFILE: &str = include_str!("../../chart/hypercache/files/seccomp-io-uring.json");
 
@@ -273,18 +271,12 @@ fn a_confined_node_has_the_driver_that_it_would_have_and_serves_over_tls_until_i
         assert_eq!(node.serving["pinned"], true, "{}", node.serving);
 
         let config = client_config(&authority, None, &TLS13);
-        let stream = TcpStream::connect(&node.api).unwrap();
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        let name = ServerName::try_from("localhost").unwrap();
-        let session = ClientConnection::new(Arc::clone(&config), name).unwrap();
-        let mut client = Client::over(StreamOwned::new(session, stream));
+        let mut client = Client::over(tls(connect(&node.api), "localhost", &config));
         let value = vec![7; 1 << 20];
-        let bearer = |token: &str| format!("Authorization: Bearer {token}\r\n");
         let first = bearer("first");
         for number in 0..16 {
             let target = format!("/v1/cache/{number}");
-            let put = client.request("PUT", &target, &first, &value);
-            assert_eq!(put.status, 200, "{put:?}");
+            client.request("PUT", &target, &first, &value).done();
             assert!(client.request("GET", &target, &first, b"").body == value);
         }
         folder.file("token", "second");
@@ -299,8 +291,7 @@ fn a_confined_node_has_the_driver_that_it_would_have_and_serves_over_tls_until_i
         until("the collector is found to be gone", || {
             node.has_logged("Connection refused")
         });
-        node.signal(libc::SIGTERM);
-        assert_eq!(node.wait().code(), Some(0));
+        node.stop();
     }
 }
 
@@ -308,15 +299,15 @@ fn a_confined_node_has_the_driver_that_it_would_have_and_serves_over_tls_until_i
 fn a_cluster_forms_of_confined_nodes_and_replicates() {
     let cluster = Cluster::start_in(Arc::new(Confined(Loopback::claim())), 3, &[]);
     let all = "X-Cache-Consistency: ALL\r\n";
-    let put = cluster.connect(0).request("PUT", "/v1/cache/k", all, b"v");
-    assert_eq!(put.status, 200, "{put:?}");
+    cluster
+        .connect(0)
+        .request("PUT", "/v1/cache/k", all, b"v")
+        .done();
     for node in 0..3 {
         assert_eq!(cluster.connect(node).get("/v1/cache/k").text(), "v");
     }
     let mut cluster = cluster;
-    let mut leaving = cluster.take(2);
-    leaving.signal(libc::SIGTERM);
-    assert_eq!(leaving.wait().code(), Some(0));
+    cluster.stop(2);
 }
 
 #[test]
@@ -324,7 +315,7 @@ fn a_confined_node_runs_and_stops_scripts() {
     let mut command = node::command(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
     confine(&mut command);
     let node = Node::spawn(command);
-    let mut client = Client::connect(node.serving["redis"].as_str().unwrap());
+    let mut client = node.connect_to("redis");
     client.send("EVAL 'while true do pcall(error) end' 1 k\r\nEVAL 'return 1' 1 k\r\n");
     assert!(client.line().contains("HYPERCACHE_SCRIPT_CPU_LIMIT"));
     assert!(client.line().starts_with(":1"));

@@ -4,18 +4,10 @@ use std::fs;
 
 use crate::support::certificates::Authority;
 use crate::support::files::Folder;
-use crate::support::node::{Node, command};
+use crate::support::node::{Node, check_config, command};
 
 fn status_with(node: &Node, token: &str) -> u16 {
-    let header = format!("Authorization: Bearer {token}\r\n");
-    node.connect().request("GET", "/v1/me", &header, b"").status
-}
-
-/// Whether `--check-config` accepts the settings, and what it prints on stderr.
-fn checked(env: &[(&str, &str)]) -> (bool, String) {
-    let output = command(env).arg("--check-config").output().unwrap();
-    let printed = String::from_utf8(output.stderr).unwrap();
-    (output.status.success(), printed)
+    node.connect().get_as("/v1/me", token).status
 }
 
 #[test]
@@ -46,7 +38,7 @@ fn a_placeholder_in_a_policy_is_named_at_startup_and_does_not_log_in() {
 #[test]
 fn a_placeholder_as_the_only_token_stops_the_start() {
     for variable in ["HYPERCACHE_AUTH_TOKEN", "HYPERCACHE_PEER_TOKEN"] {
-        let (accepted, printed) = checked(&[(variable, "$(TOKEN)")]);
+        let (accepted, printed) = check_config(&[(variable, "$(TOKEN)")]);
         assert!(!accepted && printed.contains("placeholder"), "{printed}");
     }
 }
@@ -58,7 +50,7 @@ fn quotes_around_a_token_are_named_at_startup() {
     let node = Node::start(&env);
     assert!(node.has_logged(warning) && !node.has_logged("sesame"));
     assert_eq!(status_with(&node, "\"sesame\""), 200);
-    assert!(checked(&env).1.contains(warning));
+    assert!(check_config(&env).1.contains(warning));
 }
 
 #[test]
@@ -68,7 +60,7 @@ fn a_secret_in_place_of_its_path_is_not_printed() {
     let certificate = folder.file("tls.crt", &server.cert);
     let line = server.key.lines().nth(1).unwrap();
     for key in [&server.key, line] {
-        let (accepted, printed) = checked(&[
+        let (accepted, printed) = check_config(&[
             ("HYPERCACHE_API_TLS_CERT", &certificate),
             ("HYPERCACHE_API_TLS_KEY", key),
         ]);
@@ -80,7 +72,7 @@ fn a_secret_in_place_of_its_path_is_not_printed() {
         ("HYPERCACHE_PEER_TOKEN_FILE", "sesame"),
         ("HYPERCACHE_AUTH_CONFIG", "tokens: [{token: sesame}]"),
     ] {
-        let (accepted, printed) = checked(&[(variable, secret)]);
+        let (accepted, printed) = check_config(&[(variable, secret)]);
         assert!(!accepted && !printed.contains("sesame"), "{printed}");
     }
 }
@@ -169,7 +161,7 @@ fn refused_lists_name_the_entry_and_the_cause() {
         ("SEEDS", "a,b:7946", "in a, the port is missing"),
         ("SEEDS", "- a:7946\n- b\n", "in b, the port is missing"),
     ] {
-        let (accepted, printed) = checked(&[(&format!("HYPERCACHE_{name}"), list)]);
+        let (accepted, printed) = check_config(&[(&format!("HYPERCACHE_{name}"), list)]);
         assert!(!accepted && printed.contains(cause), "{list}: {printed}");
     }
 }

@@ -11,23 +11,15 @@ fn keeping(folder: &str) -> [(&str, &str); 1] {
     [("HYPERCACHE_SNAPSHOT_DIR", folder)]
 }
 
-fn stop(mut node: Node) {
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
-}
-
 /// Stops a node that has 1,000 items; returns its files.
 fn stopped_with_items(folder: &Folder) -> Vec<String> {
-    let node = Node::start(&keeping(&folder.path("")));
+    let mut node = Node::start(&keeping(&folder.path("")));
     let mut client = node.connect();
     for key in 0..1_000 {
-        assert_eq!(
-            client.put(&format!("/v1/cache/{key}"), b"value").status,
-            200
-        );
+        client.put(&format!("/v1/cache/{key}"), b"value").done();
     }
     drop(client);
-    stop(node);
+    node.stop();
     let files = [0, 1].map(|core| folder.path(&format!("test-node.{core}.snapshot")));
     files.to_vec()
 }
@@ -53,11 +45,13 @@ fn a_cluster_that_was_stopped_as_a_whole_comes_back_with_its_items() {
         ("lock?keep=true&ttl=1h", absent, b"mine"),
         ("deleted", "", b"1"),
     ] {
-        let put = client.request("PUT", &format!("/v1/cache/{target}"), headers, value);
-        assert_eq!(put.status, 200, "{put:?}");
+        client
+            .request("PUT", &format!("/v1/cache/{target}"), headers, value)
+            .done();
     }
-    let deleted = client.request("DELETE", "/v1/cache/deleted", "", b"");
-    assert_eq!(deleted.status, 200);
+    client
+        .request("DELETE", "/v1/cache/deleted", "", b"")
+        .done();
     drop(client);
 
     let nodes: Vec<Node> = (0..3).map(|node| cluster.take(node)).collect();
@@ -213,8 +207,7 @@ fn a_failed_save_is_an_error_at_the_stop_and_at_the_next_start() {
     let mut node = Node::start(&keeping(&dir));
     // A file cannot be written in place of a directory.
     fs::create_dir(folder.path("test-node.1.snapshot")).unwrap();
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert!(node.has_logged_soon("failed to write a complete snapshot"));
     assert_eq!(node.times_logged("ERROR"), 1);
     assert_eq!(

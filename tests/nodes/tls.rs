@@ -4,20 +4,16 @@
 use std::io;
 use std::net::TcpStream;
 use std::sync::Arc;
-use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hypercache_perf::servers::resident_bytes;
-use rustls::pki_types::ServerName;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::{ClientConfig, ClientConnection};
 
 use crate::support::certificates::{Authority, Identity, client_config};
 use crate::support::files::Folder;
-use crate::support::node::{self, Client, GUARD, Node, command};
-
-type Tls = StreamOwned<ClientConnection, TcpStream>;
+use crate::support::node::{self, Client, MEMCACHED, Node, Tls, handshake, refusal};
+use crate::support::until;
 
 /// Each core takes over what has changed in its own time: where one connection has seen it
 /// and the next must, they are to meet the same core.
@@ -88,41 +84,19 @@ const MUTUAL: &[&str] = &["CERT", "KEY", "CLIENT_CA"];
 
 /// Shakes hands; a server that demands a certificate refuses with the first read.
 fn connect(address: &str, config: &Arc<ClientConfig>) -> io::Result<Client<Tls>> {
-    let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(GUARD))?;
-    let name = ServerName::try_from("localhost").unwrap();
-    let session = ClientConnection::new(Arc::clone(config), name).unwrap();
-    let mut tls = StreamOwned::new(session, stream);
-    while tls.conn.is_handshaking() {
-        tls.conn.complete_io(&mut tls.sock)?;
-    }
-    Ok(Client::over(tls))
+    handshake(node::connect(address), config).map(Client::over)
 }
 
 /// Whether a whole exchange works: under TLS 1.3 a client only learns from its first
 /// answer that its certificate is not good.
 fn is_served(address: &str, config: &Arc<ClientConfig>) -> bool {
-    let Ok(mut client) = connect(address, config) else {
-        return false;
-    };
     let request = node::request("GET", "/healthz", "", b"");
-    let asked = io::Write::write_all(&mut client.stream, &request);
-    let mut answer = [0; 12];
-    asked
-        .and_then(|()| io::Read::read_exact(&mut client.stream, &mut answer))
-        .is_ok()
-}
-
-fn until(mut ask: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !ask() {
-        assert!(begun.elapsed() < GUARD, "it does not happen");
-    }
+    let answer = connect(address, config).and_then(|mut client| client.exchange(&request));
+    answer.is_ok()
 }
 
 fn id(client: &mut Client<Tls>, headers: &str) -> String {
-    let answer = client.request("GET", "/v1/me", headers, b"");
-    assert_eq!(answer.status, 200, "{answer:?}");
+    let answer = client.request("GET", "/v1/me", headers, b"").done();
     answer.json()["id"].as_str().unwrap().to_owned()
 }
 
@@ -161,10 +135,7 @@ fn clients_and_monitors_are_served_under_both_versions_and_nothing_in_the_clear(
 #[test]
 fn clients_of_redis_and_memcached_are_served_under_tls_and_not_in_the_clear() {
     let setup = Setup::new();
-    let addresses = [
-        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
-        ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
-    ];
+    let addresses = [("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"), MEMCACHED];
     let node = setup.start(&[("API", PAIR)], &addresses);
     // Unlike browsers, these clients do not name the protocol that they speak.
     let mut config = ClientConfig::clone(&setup.trusting());
@@ -179,7 +150,7 @@ fn clients_of_redis_and_memcached_are_served_under_tls_and_not_in_the_clear() {
             "STORED\r\nVALUE m 0 1\r\nv\r\nEND\r\n",
         ),
     ] {
-        let address = node.serving[protocol].as_str().unwrap();
+        let address = node.address(protocol);
         let mut plain = Client::connect(address);
         plain.send(put);
         let mut seen = Vec::new();
@@ -195,8 +166,7 @@ fn clients_of_redis_and_memcached_are_served_under_tls_and_not_in_the_clear() {
             "END\r\n"
         };
         let expected = format!("{missed}{replies}");
-        let mut seen = vec![0; expected.len()];
-        io::Read::read_exact(&mut client.stream, &mut seen).unwrap();
+        let seen = client.bytes(expected.len()).unwrap();
         assert_eq!(String::from_utf8(seen).unwrap(), expected);
     }
 }
@@ -209,7 +179,7 @@ fn clients_of_redis_and_memcached_are_known_by_their_certificates() {
     let env = [
         (POLICY, policy.as_str()),
         ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
-        ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
+        MEMCACHED,
     ];
     let node = setup.start(&[("API", MUTUAL)], &env);
     let showing = setup.showing(&setup.authority.client("batch"));
@@ -229,7 +199,7 @@ fn clients_of_redis_and_memcached_are_known_by_their_certificates() {
             "CLIENT_ERROR this identity lacks the scope write",
         ),
     ] {
-        let address = node.serving[protocol].as_str().unwrap();
+        let address = node.address(protocol);
         let mut client = connect(address, &showing).unwrap();
         client.send(format!("{get}\r\n{delete}\r\n"));
         assert_eq!([client.line(), client.line()], [miss, denied]);
@@ -358,7 +328,9 @@ fn a_new_certificate_is_shown_without_a_restart_and_a_broken_one_is_not() {
     assert_eq!(serial(&setup.trusting()), Some(first.clone()));
 
     setup.folder.file("key.pem", &next.key);
-    until(|| serial(&setup.trusting()) == Some(next.der()));
+    until("the new one is shown", || {
+        serial(&setup.trusting()) == Some(next.der())
+    });
     // Who is connected stays so, and a session from before is not resumed.
     assert_eq!(open.get("/healthz").status, 200);
     assert_eq!(serial(&old), Some(next.der()));
@@ -378,7 +350,7 @@ fn who_is_not_vouched_for_any_more_is_expelled_from_an_open_connection() {
     assert_eq!(id(&mut client, ""), "batch");
     let other = Authority::new("another");
     setup.folder.file("ca.pem", &other.pem());
-    until(|| {
+    until("it is expelled", || {
         let answer = client.get("/v1/me");
         if answer.status == 401 {
             assert!(answer.text().contains("no longer good"), "{answer:?}");
@@ -403,7 +375,7 @@ fn who_shows_a_certificate_is_served_until_it_ends() {
         .sign("any", &[], |params| params.not_after = soon.into());
     let mut client = connect(&node.api, &setup.showing(&short)).unwrap();
     assert_eq!(client.get("/v1/me").status, 200);
-    until(|| client.get("/v1/me").status == 401);
+    until("it has expired", || client.get("/v1/me").status == 401);
     client.expect_closed();
 }
 
@@ -432,13 +404,8 @@ fn files_that_cannot_be_used_stop_the_start_with_one_line() {
             }
         }
         let env: Vec<(&str, &str)> = env.iter().map(|(name, file)| (&**name, &**file)).collect();
-        for args in [&[][..], &["--check-config"]] {
-            let output = command(&env).args(args).output().unwrap();
-            assert!(!output.status.success(), "{env:?} starts");
-            let log = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!(log.lines().count(), 1, "{log}");
-            assert!(log.contains(&setting) && log.contains(named), "{log}");
-        }
+        let log = refusal(&env);
+        assert!(log.contains(&setting) && log.contains(named), "{log}");
     }
 }
 
@@ -446,11 +413,10 @@ fn files_that_cannot_be_used_stop_the_start_with_one_line() {
 fn handshakes_with_the_management_listener_are_counted() {
     let setup = Setup::new();
     let node = setup.start(&[("MGMT", PAIR)], &[]);
-    let mut stranger = TcpStream::connect(&node.mgmt).unwrap();
-    stranger.set_read_timeout(Some(GUARD)).unwrap();
-    io::Write::write_all(&mut stranger, b"GET / HTTP/1.1\r\n\r\n").unwrap();
+    let mut stranger = node.connect_management();
+    stranger.send("GET / HTTP/1.1\r\n\r\n");
     // An alert, or a reset that overtakes it: either way it is over then.
-    let _ = io::Read::read_to_end(&mut stranger, &mut Vec::new());
+    let _ = stranger.rest();
     let mut monitor = connect(&node.mgmt, &setup.trusting()).unwrap();
     let metrics = monitor.get("/metrics").text();
     for counted in [
@@ -464,7 +430,7 @@ fn handshakes_with_the_management_listener_are_counted() {
 #[test]
 #[ignore = "slow"]
 fn idle_connections_take_no_more_than_100_mib_for_10_000() {
-    const CONNECTIONS: u64 = 700;
+    const CONNECTIONS: usize = 700;
     let setup = Setup::new();
     let node = setup.start(
         &[("API", PAIR)],
@@ -473,15 +439,14 @@ fn idle_connections_take_no_more_than_100_mib_for_10_000() {
     let config = setup.trusting();
     let open = |_| {
         let mut client = connect(&node.api, &config).unwrap();
-        client.stream.sock.set_nodelay(true).unwrap();
         assert_eq!(client.get("/healthz").status, 200);
         client
     };
     // The first ones page in the code.
     let mut clients: Vec<_> = (0..50).map(open).collect();
-    let before = resident_bytes(node.pid()).unwrap();
+    let before = node.resident_bytes();
     clients.extend((0..CONNECTIONS).map(open));
-    let each = (resident_bytes(node.pid()).unwrap() - before) / CONNECTIONS;
+    let each = (node.resident_bytes() - before) / CONNECTIONS;
     assert!(each <= (100 << 20) / 10_000, "{each} bytes each");
 }
 

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::cluster::Cluster;
 use crate::support::files::Folder;
-use crate::support::node::{Client, Node};
+use crate::support::node::Node;
 
 const NOW: UnixMs = UnixMs(1000);
 
@@ -64,10 +64,7 @@ fn an_invalid_record_fails_alone() {
     );
     assert_eq!(statuses, [400; 9], "{answer}");
     assert_eq!(client.get("/v1/cache/bad").status, 404);
-    assert_eq!(
-        client.request("HEAD", "/v1/cache/good", "", b"").status,
-        200
-    );
+    client.request("HEAD", "/v1/cache/good", "", b"").done();
 }
 
 #[test]
@@ -90,7 +87,7 @@ fn an_export_needs_the_right_to_each_key() {
 #[test]
 fn a_scan_of_all_namespaces_leaves_out_scripts_and_what_was_invalidated() {
     let node = Node::start(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
-    let mut redis = Client::connect(node.serving["redis"].as_str().unwrap());
+    let mut redis = node.connect_to("redis");
     redis.send("*3\r\n$6\r\nSCRIPT\r\n$4\r\nLOAD\r\n$8\r\nreturn 1\r\n");
     assert_eq!(redis.line(), "$40");
     let mut client = node.connect();

@@ -2,9 +2,7 @@
 //! stays, and whoever started another one is told. And a node that comes back is no twin.
 
 use crate::support::cluster::{Cluster, Loopback, PEERS, Place, until};
-use crate::support::node::{Node, command};
-
-const ALL: &str = "X-Cache-Consistency: ALL\r\n";
+use crate::support::node::{ALL, Node, command};
 
 /// A process that is there answers within two of these, however busy the machine is.
 const PATIENT: &[(&str, &str)] = &[("HYPERCACHE_HEARTBEAT", "3s")];
@@ -46,10 +44,10 @@ fn a_process_under_the_id_of_a_member_ends_and_the_member_serves_on() {
                 .node(member)
                 .has_logged("another process uses the id of a member")
         );
-        let put = cluster
+        cluster
             .connect(member)
-            .request("PUT", "/v1/cache/key", ALL, b"value");
-        assert_eq!(put.status, 200, "{put:?}");
+            .request("PUT", "/v1/cache/key", ALL, b"value")
+            .done();
         // The member's place was never another's.
         assert_eq!(
             cluster
@@ -97,17 +95,15 @@ fn of_three_processes_that_start_under_one_id_one_stays() {
 #[test]
 fn a_node_that_was_killed_is_taken_back_at_once_wherever_it_starts() {
     let mut cluster = start();
-    cluster.kill(1);
-    cluster.launch(1);
-    cluster.settle();
+    cluster.restart(1);
     cluster.kill(1);
     launch_under_id_of(&mut cluster, 1);
     let mut management = cluster.connect_management(FOURTH);
     until("it is ready", || management.get("/health").status == 200);
-    let put = cluster
+    cluster
         .connect(0)
-        .request("PUT", "/v1/cache/key", ALL, b"value");
-    assert_eq!(put.status, 200, "{put:?}");
+        .request("PUT", "/v1/cache/key", ALL, b"value")
+        .done();
     for member in [0, 2] {
         assert_eq!(
             cluster.metric(member, "NodesDead"),
@@ -130,8 +126,8 @@ fn one_that_hung_while_another_process_took_its_place_ends() {
     let hung = cluster.take(0);
     hung.signal(libc::SIGCONT);
     expect_refusal(hung, "node-0", &cluster.address(FOURTH, PEERS));
-    let put = cluster
+    cluster
         .connect(1)
-        .request("PUT", "/v1/cache/key", ALL, b"value");
-    assert_eq!(put.status, 200, "{put:?}");
+        .request("PUT", "/v1/cache/key", ALL, b"value")
+        .done();
 }

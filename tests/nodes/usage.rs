@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::redis::client::{Client as Redis, LISTENS, request};
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{Client, Node, key_on};
+use crate::support::node::{MEMCACHED, Node, key_on};
 
 const QUOTA: &str = "HYPERCACHE_NAMESPACE_QUOTA";
 
@@ -88,7 +88,7 @@ fn each_namespace_has_its_own_items_hits_and_misses() {
     until("a copy was read", || node.metric("hot_copy_hits_total") > 0);
     let bytes = namespace(&node, "shop")["bytes"].as_u64().unwrap();
     assert!((2_000..2_400).contains(&bytes), "{bytes}");
-    let metrics = node.connect_management().get("/metrics").text();
+    let metrics = node.metrics();
     for series in [
         format!("hypercache_namespace_size_bytes{{cache_namespace=\"shop\"}} {bytes}\n"),
         "hypercache_namespace_hits_total{cache_namespace=\"shop\"} 1000\n".to_owned(),
@@ -158,8 +158,8 @@ fn http_misses_and_unmet_conditions_are_no_errors() {
 
 #[test]
 fn memcached_requests_count_by_what_they_do() {
-    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
-    let mut client = Client::connect(node.serving["memcached"].as_str().unwrap());
+    let node = Node::start(&[MEMCACHED]);
+    let mut client = node.connect_to("memcached");
     client.send("set k 0 0 1\r\nx\r\nincr k 1\r\nget none\r\nmg none\r\nslabs\r\nmn\r\n");
     while client.line() != "MN" {}
     let expected = json!({

@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -17,9 +17,8 @@ use hypercache::runtime::{
 };
 use hypercache::tls::{ClientAuth, Handshakes, ServerTls, TlsStream, accept, server_config};
 use hypercache_test_support::allocations;
-use rustls::pki_types::ServerName;
+use hypercache_test_support::node::{self, connect};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 /// Connections of the test of idle ones.
 const CONNECTIONS: usize = 100;
@@ -67,15 +66,6 @@ async fn accept_one(
     accept(stream, tls, handshakes, &watch).await.unwrap()
 }
 
-fn connect(
-    config: &Arc<ClientConfig>,
-    address: SocketAddr,
-) -> StreamOwned<ClientConnection, TcpStream> {
-    let name = ServerName::try_from("localhost").unwrap();
-    let connection = ClientConnection::new(Arc::clone(config), name).unwrap();
-    StreamOwned::new(connection, TcpStream::connect(address).unwrap())
-}
-
 #[test]
 #[ignore = "slow"]
 fn an_idle_connection_holds_no_buffer_of_its_own() {
@@ -90,7 +80,8 @@ fn an_idle_connection_holds_no_buffer_of_its_own() {
                 let clients = thread::spawn(move || {
                     let mut clients = Vec::new();
                     for _ in 0..CONNECTIONS {
-                        let mut client = connect(&config, address);
+                        let mut client =
+                            node::tls(connect(&address.to_string()), "localhost", &config);
                         let mut large = vec![1; 20_000];
                         client.write_all(&large).unwrap();
                         client.read_exact(&mut large).unwrap();
@@ -155,7 +146,7 @@ fn an_answer_that_is_not_taken_is_not_encrypted_ahead() {
             let (listener, address) = listener();
             let (go_on, may_go_on) = mpsc::channel::<()>();
             let client = thread::spawn(move || {
-                let mut client = connect(&config, address);
+                let mut client = node::tls(connect(&address.to_string()), "localhost", &config);
                 client.write_all(b"?").unwrap();
                 let mut first = [0];
                 client.read_exact(&mut first).unwrap();

@@ -13,16 +13,13 @@ use hypercache::runtime::{
 };
 use hypercache::tls::handshake::HandshakeCounts;
 use hypercache::tls::{HandshakeError, Handshakes, ServerTls, TlsStream, accept};
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned};
+use rustls::{ClientConfig, HandshakeKind};
 
-use hypercache_test_support::GUARD;
+use hypercache_test_support::node::{Tls, connect, handshake};
+use hypercache_test_support::{GUARD, soon};
 
 /// How long a handshake may take, by the clock that the test moves.
 pub const HANDSHAKE_MS: u64 = 1000;
-
-/// A client's connection.
-pub type Client = StreamOwned<ClientConnection, TcpStream>;
 
 /// What a server does with a connection.
 pub type Serve = fn(TlsStream, Watch) -> std::pin::Pin<Box<dyn Future<Output = ()>>>;
@@ -116,28 +113,17 @@ impl Server {
     }
 
     fn wait_until(&self, condition: impl Fn() -> bool) {
-        let begun = std::time::Instant::now();
-        while !condition() {
-            assert!(begun.elapsed() < GUARD, "{:?}", self.counts());
-            thread::sleep(Duration::from_millis(1));
-        }
+        assert!(soon(condition), "{:?}", self.counts());
     }
 
     /// A connection whose handshake is done on this side.
-    pub fn connect(&self, config: &Arc<ClientConfig>) -> io::Result<Client> {
-        let mut client = client(config, self.tcp());
-        while client.conn.is_handshaking() {
-            client.conn.complete_io(&mut client.sock)?;
-        }
-        Ok(client)
+    pub fn connect(&self, config: &Arc<ClientConfig>) -> io::Result<Tls> {
+        handshake(self.tcp(), config)
     }
 
     /// A connection without TLS.
     pub fn tcp(&self) -> TcpStream {
-        let stream = TcpStream::connect(self.address).unwrap();
-        stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        stream
+        connect(&self.address.to_string())
     }
 }
 
@@ -233,13 +219,6 @@ pub fn echo(mut stream: TlsStream, _: Watch) -> std::pin::Pin<Box<dyn Future<Out
             buffer = bytes;
         }
     })
-}
-
-/// A client's endpoint on a connection.
-pub fn client(config: &Arc<ClientConfig>, stream: TcpStream) -> Client {
-    let name = ServerName::try_from("localhost").unwrap();
-    let connection = ClientConnection::new(Arc::clone(config), name).unwrap();
-    StreamOwned::new(connection, stream)
 }
 
 /// Sends `bytes` and takes them back.

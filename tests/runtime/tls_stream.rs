@@ -19,7 +19,8 @@ use rustls::{ClientConfig, ProtocolVersion};
 
 use crate::certificates::{Authority, Identity, client_config};
 use crate::support::choices;
-use crate::tls_server::{HANDSHAKE_MS, Server, client, echo, expect_echo};
+use crate::tls_server::{HANDSHAKE_MS, Server, echo, expect_echo};
+use hypercache_test_support::node;
 
 /// An authority and a server of it.
 fn authority_and_server() -> (Authority, ServerTls) {
@@ -131,7 +132,7 @@ fn it_works_one_byte_at_a_time() {
     let (authority, tls) = authority_and_server();
     on_each_driver_and_version(&authority, None, |choice, config| {
         let server = Server::start(choice, &tls, echo);
-        let crate::tls_server::Client { conn, sock, .. } = client(config, server.tcp());
+        let node::Tls { conn, sock, .. } = node::tls(server.tcp(), "localhost", config);
         let mut client = rustls::StreamOwned::new(conn, Dribble(sock));
         expect_echo(&mut client, &pattern(100));
         expect_echo(&mut client, &pattern(5000));
@@ -357,7 +358,8 @@ fn a_handshake_of_too_many_records_is_given_up() {
     let (authority, tls) = authority_and_server();
     for choice in choices() {
         let server = Server::start(choice, &tls, echo);
-        let mut client = client(&client_config(&authority, None, &TLS13), server.tcp());
+        let config = client_config(&authority, None, &TLS13);
+        let mut client = node::tls(server.tcp(), "localhost", &config);
         let mut hello = Vec::new();
         client.conn.write_tls(&mut hello).unwrap();
         let mut tcp = client.sock;
@@ -373,8 +375,8 @@ fn a_handshake_of_too_many_records_is_given_up() {
 }
 
 /// A client that sends its first message and no more.
-fn half(config: &Arc<ClientConfig>, server: &Server) -> crate::tls_server::Client {
-    let mut half = client(config, server.tcp());
+fn half(config: &Arc<ClientConfig>, server: &Server) -> node::Tls {
+    let mut half = node::tls(server.tcp(), "localhost", config);
     half.conn.write_tls(&mut half.sock).unwrap();
     half
 }

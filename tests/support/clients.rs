@@ -1,21 +1,18 @@
 //! Concurrent clients of a cluster, which record what they did and saw.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread::ScopedJoinHandle;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use hypercache_data::clock::Version;
-use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
-use serde_json::Value;
+use hypercache_perf::checked::{Client, Clients, Workload};
 
-use super::cluster::{Cluster, until};
+use super::cluster::Cluster;
 use super::history::{self, Done, Kind, Request};
-use super::node::{self, StopOnDrop};
+use super::node::{self, ALL};
+use super::{eventually, until};
 
 /// Clients that read, write and delete a few keys through all nodes, at QUORUM.
 #[derive(Clone, Copy)]
@@ -26,39 +23,27 @@ pub struct Load {
 
 impl Load {
     /// What the clients did and saw while `disturb` ran.
-    pub fn record(
-        self,
-        addresses: &[String],
-        disturb: impl FnOnce(&Running<'_, '_>),
-    ) -> Vec<Request> {
-        let start = Instant::now();
-        let progress = &Progress {
-            finished: AtomicUsize::new(0),
-            avoided: AtomicUsize::new(NOBODY),
-            stop: AtomicBool::new(false),
+    pub fn record(self, addresses: &[String], disturb: impl FnOnce(&Clients)) -> Vec<Request> {
+        let workload = Workload {
+            keys: self.keys,
+            written: self.keys,
+            clients: self.clients,
+            requests_per_second: u32::MAX,
+            patience: Duration::from_secs(2),
+            seed: 0,
         };
-        std::thread::scope(|scope| {
-            let drives = (0..self.clients).map(|client| Drive {
-                client,
-                keys: self.keys,
-                addresses,
-                start,
-                progress,
+        let (mut load, clients) = Clients::new(workload, addresses.len(), addresses.len());
+        let (start, (record, histories)) = (Instant::now(), mpsc::channel());
+        for client in clients {
+            let (addresses, record) = (addresses.to_vec(), record.clone());
+            load.spawn(move || {
+                let history = run(client, &addresses, start);
+                record.send(history).map_err(std::io::Error::other)
             });
-            let clients: Vec<_> = drives
-                .map(|drive| scope.spawn(move || drive.run()))
-                .collect();
-            let stop = StopOnDrop(&progress.stop);
-            disturb(&Running {
-                clients: &clients,
-                progress,
-            });
-            drop(stop);
-            clients
-                .into_iter()
-                .flat_map(|client| client.join().unwrap())
-                .collect()
-        })
+        }
+        disturb(&load);
+        load.finish().expect("no client panics");
+        histories.try_iter().flatten().collect()
     }
 
     /// Checks the history against what the cluster, undisturbed again, holds in the end.
@@ -75,184 +60,79 @@ impl Load {
                 .collect();
             history::quorum_reads(&of_key).unwrap_or_else(|broken| panic!("{broken}"));
             let reader = &mut cluster.connect(key % cluster.count());
-            let target = format!("/v1/cache/key-{key}");
-            let mut value = None;
             // Connections may still wait to send again what was lost on them.
-            until("all owners are read", || {
-                let last = reader.request("GET", &target, "X-Cache-Consistency: ALL\r\n", b"");
-                value = (last.status == 200).then_some(last.body);
-                last.status != 503
-            });
+            let read = || reader.at(ALL, "GET", &format!("key-{key}"), b"");
+            let last = eventually(read, |last| last.status != 503);
+            let value = (last.status == 200).then_some(last.body);
             history::ends_with(&of_key, value.as_deref(), u64::MAX)
                 .unwrap_or_else(|broken| panic!("{broken}"));
         }
     }
 }
 
-/// Clients under way.
-pub struct Running<'scope, 'a> {
-    clients: &'a [ScopedJoinHandle<'scope, Vec<Request>>],
-    progress: &'a Progress,
+/// Waits until so many more requests have been answered or failed.
+pub fn go_on(clients: &Clients, count: usize) {
+    let enough = clients.requests() + count;
+    until("the clients go on", || {
+        assert!(!clients.has_failed(), "a client saw what it must never see");
+        clients.requests() >= enough
+    });
 }
 
-impl Running<'_, '_> {
-    /// Waits until so many more requests have been answered or failed.
-    pub fn finish(&self, count: usize) {
-        let finished = &self.progress.finished;
-        let until = finished.load(Ordering::Relaxed) + count;
-        while finished.load(Ordering::Relaxed) < until {
-            let failed = self.clients.iter().any(|client| client.is_finished());
-            assert!(!failed, "a client saw what it must never see");
+/// Sends one request after the other until the load is over.
+fn run(mut client: Client, addresses: &[String], start: Instant) -> Vec<Request> {
+    let mut history = Vec::new();
+    let micros = |at: Instant| (at - start).as_micros() as u64;
+    while client.goes_on() {
+        let key = client.random.below(client.workload.keys);
+        let kind = match client.random.below(10) {
+            0..4 => Kind::Put(format!("client-{}-{}", client.number, history.len()).into_bytes()),
+            4 => Kind::Delete,
+            _ => Kind::Get,
+        };
+        let (node, started) = (client.choose(None), Instant::now());
+        let done = ask(&mut client, &addresses[node], &kind, key);
+        if done == Done::Failed {
+            // Not to spin on a node that is gone.
             std::thread::sleep(Duration::from_millis(1));
         }
+        history.push(Request {
+            key,
+            started: micros(started),
+            ended: micros(Instant::now()),
+            consistency: Consistency::Quorum,
+            kind,
+            time_ahead_ms: 0,
+            expiry: None,
+            result: Some(done),
+        });
+        client.count(started);
     }
-
-    /// Sends new requests to the other nodes.
-    pub fn avoid(&self, node: usize) {
-        self.progress.avoided.store(node, Ordering::Relaxed);
-    }
-
-    /// Sends requests to all nodes again.
-    pub fn avoid_nobody(&self) {
-        self.avoid(NOBODY);
-    }
+    history
 }
 
-/// What clients and the test tell each other.
-struct Progress {
-    /// Requests that are over.
-    finished: AtomicUsize,
-    /// The node that gets no requests.
-    avoided: AtomicUsize,
-    stop: AtomicBool,
-}
-
-/// In the place of a node.
-const NOBODY: usize = usize::MAX;
-
-/// One client's part.
-struct Drive<'a> {
-    client: usize,
-    keys: usize,
-    addresses: &'a [String],
-    start: Instant,
-    progress: &'a Progress,
-}
-
-impl Drive<'_> {
-    /// Sends one request after the other until told to stop.
-    fn run(self) -> Vec<Request> {
-        let mut rng = Rng::new(self.client as u64);
-        let mut connections: Vec<Client> = self
-            .addresses
-            .iter()
-            .map(|address| Client {
-                address: address.clone(),
-                stream: None,
-            })
-            .collect();
-        let mut history = Vec::new();
-        let now = || self.start.elapsed().as_micros() as u64;
-        while !self.progress.stop.load(Ordering::Relaxed) {
-            let key = rng.below(self.keys);
-            let kind = match rng.below(10) {
-                0..4 => Kind::Put(format!("client-{}-{}", self.client, history.len()).into_bytes()),
-                4 => Kind::Delete,
-                _ => Kind::Get,
-            };
-            let node = rng.below(connections.len());
-            if node == self.progress.avoided.load(Ordering::Relaxed) {
-                continue;
-            }
-            let started = now();
-            let done = connections[node].request(&kind, key);
-            if done == Done::Failed {
-                // Not to spin on a node that is gone.
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            history.push(Request {
-                key,
-                started,
-                ended: now(),
-                consistency: Consistency::Quorum,
-                kind,
-                time_ahead_ms: 0,
-                expiry: None,
-                result: Some(done),
-            });
-            self.progress.finished.fetch_add(1, Ordering::Relaxed);
+/// Takes every failure of the connection as an answer.
+fn ask(client: &mut Client, address: &str, kind: &Kind, key: usize) -> Done {
+    let (method, body) = match kind {
+        Kind::Get => ("GET", &[][..]),
+        Kind::Put(value) => ("PUT", value.as_slice()),
+        Kind::Delete => ("DELETE", &[][..]),
+    };
+    let headers = "X-Cache-Consistency: QUORUM\r\nAccept: application/json\r\n";
+    let request = node::request(method, &format!("/v1/cache/key-{key}"), headers, body);
+    let Ok(Ok(answer)) = client.talk(address, |open| open.exchange(&request)) else {
+        return Done::Failed;
+    };
+    match (kind, answer.status) {
+        (Kind::Get, 200) => {
+            let item = answer.json();
+            let version = Version::new(item["version"].as_u64().unwrap()).unwrap();
+            let value = BASE64_STANDARD.decode(item["value"].as_str().unwrap());
+            Done::Found(value.unwrap(), version)
         }
-        history
-    }
-}
-
-/// A client that takes every failure as an answer.
-struct Client {
-    address: String,
-    stream: Option<TcpStream>,
-}
-
-impl Client {
-    fn request(&mut self, kind: &Kind, key: usize) -> Done {
-        let done = self.exchange(kind, key);
-        if done.is_err() {
-            self.stream = None;
-        }
-        done.unwrap_or(Done::Failed)
-    }
-
-    fn exchange(&mut self, kind: &Kind, key: usize) -> io::Result<Done> {
-        let stream = match &mut self.stream {
-            Some(stream) => stream,
-            None => {
-                let stream = TcpStream::connect(&self.address)?;
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(Duration::from_secs(2)))?;
-                self.stream.insert(stream)
-            }
-        };
-        let (method, body) = match kind {
-            Kind::Get => ("GET", &[][..]),
-            Kind::Put(value) => ("PUT", value.as_slice()),
-            Kind::Delete => ("DELETE", &[][..]),
-        };
-        let headers = "X-Cache-Consistency: QUORUM\r\nAccept: application/json\r\n";
-        let target = format!("/v1/cache/key-{key}");
-        stream.write_all(&node::request(method, &target, headers, body))?;
-        let (status, head, body) = answer(stream)?;
-        Ok(match (kind, status) {
-            (Kind::Get, 200) => {
-                let item: Value = serde_json::from_slice(&body).unwrap();
-                let version = Version::new(item["version"].as_u64().unwrap()).unwrap();
-                let value = BASE64_STANDARD.decode(item["value"].as_str().unwrap());
-                Done::Found(value.unwrap(), version)
-            }
-            (Kind::Get, 404) => Done::Missing,
-            (_, 200) => Done::Written(None),
-            (_, 503) => Done::Failed,
-            _ => panic!("{kind:?}: {head}"),
-        })
-    }
-}
-
-fn answer(stream: &mut TcpStream) -> io::Result<(u16, String, Vec<u8>)> {
-    let mut bytes = Vec::new();
-    let mut chunk = [0; 4096];
-    loop {
-        if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
-            let head = String::from_utf8_lossy(&bytes[..at]).into_owned();
-            let length = head
-                .lines()
-                .find_map(|line| line.strip_prefix("Content-Length: "))
-                .map_or(0, |length| length.parse().unwrap());
-            if bytes.len() >= at + 4 + length {
-                let status = head[9..12].parse().unwrap();
-                return Ok((status, head, bytes.split_off(at + 4)));
-            }
-        }
-        match stream.read(&mut chunk)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => bytes.extend_from_slice(&chunk[..count]),
-        }
+        (Kind::Get, 404) => Done::Missing,
+        (_, 200) => Done::Written(None),
+        (_, 503) => Done::Failed,
+        _ => panic!("{kind:?}: {}", answer.head),
     }
 }

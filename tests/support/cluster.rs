@@ -5,14 +5,15 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
-use hypercache_perf::servers::claim_network;
+use hypercache_perf::servers::{PORTS, claim_network};
 
 use super::node::{Client, GUARD, Node, command};
+pub use super::until;
 
 /// Where clients, management and peers are served.
-pub const API: u16 = 18080;
-pub const MANAGEMENT: u16 = 18081;
-pub const PEERS: u16 = 17946;
+pub const API: u16 = PORTS[0];
+pub const MANAGEMENT: u16 = PORTS[1];
+pub const PEERS: u16 = PORTS[2];
 
 /// How the tests pace a cluster: members are found dead in about a second, and what
 /// is awaited never comes by way of a timeout.
@@ -172,6 +173,19 @@ impl Cluster {
         self.take(node).kill();
     }
 
+    /// Has a node leave, and waits until it has.
+    #[track_caller]
+    pub fn stop(&mut self, node: usize) {
+        self.take(node).stop();
+    }
+
+    /// Has a node crash and come back empty, and waits until all are ready.
+    pub fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.launch(node);
+        self.settle();
+    }
+
     pub fn connect(&self, node: usize) -> Client {
         Client::connect(&self.address(node, API))
     }
@@ -191,10 +205,7 @@ impl Cluster {
             });
         }
         for node in running {
-            let mut management = self.connect_management(node);
-            until("the node is ready", || {
-                management.get("/health").status == 200
-            });
+            self.node(node).await_ready();
         }
     }
 
@@ -244,8 +255,7 @@ impl Cluster {
 
     /// One of the fields of a node's `/dist/metrics`.
     pub fn metric(&self, node: usize, name: &str) -> u64 {
-        let metrics = self.connect_management(node).get("/dist/metrics").json();
-        metrics[name].as_u64().expect("a number")
+        self.node(node).field(name)
     }
 }
 
@@ -256,15 +266,6 @@ fn state(members: &serde_json::Value, node: usize) -> Option<&str> {
         .iter()
         .find(|member| member["ID"] == id)?;
     member["State"].as_str()
-}
-
-/// Waits until something holds that comes about by itself.
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < GUARD, "in vain: {what}");
-        std::thread::sleep(std::time::Duration::from_millis(5));
-    }
 }
 
 /// Loopback addresses that no other test has.

@@ -8,6 +8,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use hypercache_perf::connection::Connection;
+use hypercache_perf::http;
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceRequest;
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -19,7 +21,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
 use rustls::ServerConfig;
 
-use super::opened::opened;
+use super::opened::{opened, requested};
 
 mod grpc;
 pub use crate::GUARD;
@@ -36,10 +38,7 @@ pub struct Received {
 
 impl Received {
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.head.lines().find_map(|line| {
-            let (field, value) = line.split_once(':')?;
-            field.eq_ignore_ascii_case(name).then_some(value.trim())
-        })
+        http::header(&self.head, name)
     }
 
     fn is_of(&self, http_path: &str, grpc_service: &str) -> bool {
@@ -289,8 +288,9 @@ impl Shared {
         });
     }
 
-    fn answer_all(&self, mut stream: impl Read + Write) {
-        while let Some(mut request) = read(&mut stream) {
+    fn answer_all(&self, stream: impl Read + Write) {
+        let mut client = Connection::over(stream);
+        while let Some(mut request) = read(&mut client) {
             let mut state = self.state();
             if state.hangs {
                 state.received.push(request);
@@ -320,8 +320,8 @@ impl Shared {
                  Content-Length: {}\r\n{headers}\r\n",
                 body.len()
             );
-            let written = stream.write_all(&[head.as_bytes(), &body].concat());
-            if written.and_then(|()| stream.flush()).is_err() {
+            let written = client.stream.write_all(&[head.as_bytes(), &body].concat());
+            if written.and_then(|()| client.stream.flush()).is_err() {
                 return;
             }
         }
@@ -329,34 +329,16 @@ impl Shared {
 }
 
 /// Reads one request; nothing at the end of the stream.
-fn read(stream: &mut impl Read) -> Option<Received> {
-    let mut bytes = Vec::new();
-    let mut chunk = [0; 65536];
-    let head_len = loop {
-        if let Some(at) = bytes.windows(4).position(|part| part == b"\r\n\r\n") {
-            break at + 4;
-        }
-        match stream.read(&mut chunk) {
-            Ok(count @ 1..) => bytes.extend_from_slice(&chunk[..count]),
-            _ => return None,
-        }
-    };
-    let head = String::from_utf8(bytes[..head_len].to_vec()).expect("text");
-    let path = head.split(' ').nth(1).expect("a path").to_owned();
+fn read(client: &mut Connection<impl Read + Write>) -> Option<Received> {
+    let (path, head) = requested(client)?;
     let mut request = Received {
         path,
         head,
-        body: bytes[head_len..].to_vec(),
+        body: Vec::new(),
         answered: 0,
     };
     let length = request.header("Content-Length").expect("a length");
-    let length: usize = length.parse().expect("a number");
-    while request.body.len() < length {
-        match stream.read(&mut chunk) {
-            Ok(count @ 1..) => request.body.extend_from_slice(&chunk[..count]),
-            _ => return None,
-        }
-    }
+    request.body = client.bytes(length.parse().expect("a number")).ok()?;
     if request.header("Content-Encoding") == Some("gzip") {
         request.body = gunzip(&request.body);
     }

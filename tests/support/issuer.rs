@@ -17,13 +17,12 @@ use aws_lc_rs::signature::{
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use hypercache_perf::connection::Connection;
 use rustls::ServerConfig;
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 
 use super::certificates::Authority;
-use super::opened::opened;
+use super::opened::{opened, requested};
 pub use crate::GUARD;
 
 /// Whom the issuer's tokens are for, unless a test says otherwise.
@@ -283,7 +282,7 @@ impl Issuer {
     pub fn with_path(path: &str, https: bool, signers: &[&Signer]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address");
-        let (tls, ca_pem) = server_config();
+        let authority = Authority::new("an authority");
         let scheme = if https { "https" } else { "http" };
         let url = format!("{scheme}://{address}{path}");
         let base = url.trim_end_matches('/');
@@ -302,7 +301,7 @@ impl Issuer {
                 ended: false,
             }),
             changed: Condvar::new(),
-            tls: https.then_some(tls),
+            tls: https.then(|| Arc::new(authority.server_config(false))),
         });
         let thread = std::thread::spawn({
             let shared = Arc::clone(&shared);
@@ -310,7 +309,7 @@ impl Issuer {
         });
         Self {
             url,
-            ca_pem,
+            ca_pem: authority.pem(),
             address,
             shared,
             thread: Some(thread),
@@ -410,7 +409,7 @@ impl Shared {
 
     /// Answers one request. What the caller does not want to read is not our concern.
     fn answer(&self, mut stream: impl Read + Write) {
-        let Some((path, head)) = requested(&mut stream) else {
+        let Some((path, head)) = requested(&mut Connection::over(&mut stream)) else {
             return;
         };
         let moved = path.starts_with("/moved/");
@@ -482,20 +481,6 @@ impl Shared {
     }
 }
 
-/// Reads a request's head; its path, and all of it.
-pub fn requested(stream: &mut impl Read) -> Option<(String, String)> {
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        let mut byte = [0];
-        if head.len() > 16 << 10 || stream.read(&mut byte).ok()? == 0 {
-            return None;
-        }
-        head.push(byte[0]);
-    }
-    let head = String::from_utf8(head).ok()?;
-    Some((head.split(' ').nth(1)?.to_owned(), head))
-}
-
 fn write_answer(stream: &mut impl Write, status: &str, body: &str) -> std::io::Result<()> {
     let length = body.len();
     let head = format!(
@@ -504,19 +489,4 @@ fn write_answer(stream: &mut impl Write, status: &str, body: &str) -> std::io::R
     );
     stream.write_all(head.as_bytes())?;
     stream.write_all(body.as_bytes())
-}
-
-/// A certificate for 127.0.0.1 and the authority that vouches for it, in PEM.
-fn server_config() -> (Arc<ServerConfig>, String) {
-    let authority = Authority::new("an authority");
-    let server = authority.server(&["127.0.0.1", "localhost"]);
-    let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).expect("a key");
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("versions")
-        .with_no_client_auth()
-        .with_single_cert(vec![server.der()], key)
-        .expect("a certificate and its key");
-    (Arc::new(config), authority.pem())
 }

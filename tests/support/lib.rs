@@ -10,6 +10,7 @@
 )]
 
 pub mod allocations;
+pub mod cases;
 pub mod configs;
 pub mod history;
 pub mod skip;
@@ -36,5 +37,35 @@ pub mod opened;
 #[cfg(feature = "nodes")]
 pub use hypercache_perf::{certificates, files, wall_clocks};
 
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+
 /// How long a test waits for what should come at once, even on a slow and busy machine.
-pub const GUARD: std::time::Duration = std::time::Duration::from_secs(120);
+pub const GUARD: Duration = Duration::from_secs(120);
+
+/// Whether something comes to hold within [`GUARD`].
+pub fn soon(mut holds: impl FnMut() -> bool) -> bool {
+    let start = Instant::now();
+    while !holds() {
+        if start.elapsed() > GUARD {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    true
+}
+
+/// Waits until something holds that comes about by itself.
+#[track_caller]
+pub fn until(what: &str, holds: impl FnMut() -> bool) {
+    assert!(soon(holds), "in vain: {what}");
+}
+
+/// Asks until an answer is as wanted, and returns it.
+#[track_caller]
+pub fn eventually<T: Debug>(mut ask: impl FnMut() -> T, wanted: impl Fn(&T) -> bool) -> T {
+    let mut last = None;
+    let came = soon(|| wanted(last.insert(ask())));
+    assert!(came, "in vain: it is still {last:?}");
+    last.expect("it was asked")
+}

@@ -1,21 +1,35 @@
 //! Starts real nodes and speaks HTTP to them byte by byte.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::ops::{Deref, DerefMut};
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use hypercache_data::hash::{CoreCount, KeyHash};
-use hypercache_perf::http;
+use hypercache_perf::connection::Connection;
 pub use hypercache_perf::http::{Answer, request};
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use hypercache_perf::servers::{Process, confine, resident_bytes, samples_of};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use socket2::{Domain, Socket, Type};
 
 pub use crate::GUARD;
+use crate::{soon, until};
+
+pub const ONE: &str = "X-Cache-Consistency: ONE\r\n";
+pub const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
+pub const ALL: &str = "X-Cache-Consistency: ALL\r\n";
+
+/// The setting that opens memcached's listener.
+pub const MEMCACHED: (&str, &str) = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
+
+/// The header that shows a token.
+pub fn bearer(token: &str) -> String {
+    format!("Authorization: Bearer {token}\r\n")
+}
 
 /// Tells threads of a scope to stop, also when what it is held for fails: or the scope
 /// would wait for them forever, and nobody would learn what has failed.
@@ -29,7 +43,7 @@ impl Drop for StopOnDrop<'_> {
 
 /// A running node; killed when dropped.
 pub struct Node {
-    child: Child,
+    process: Process,
     /// What it has logged so far, taken at once so that it never waits for a reader.
     logs: Arc<Mutex<String>>,
     log_reader: Option<std::thread::JoinHandle<()>>,
@@ -64,14 +78,32 @@ pub fn command_of(program: &str, env: &[(&str, &str)]) -> Command {
         .envs(env.iter().copied())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    // SAFETY: prctl is async-signal-safe and touches nothing of this process.
-    unsafe {
-        command.pre_exec(|| {
-            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-            Ok(())
-        });
-    }
+    confine(&mut command, None);
     command
+}
+
+/// Whether `--check-config` accepts the settings, and what it prints on stderr.
+pub fn check_config(env: &[(&str, &str)]) -> (bool, String) {
+    let output = command(env).arg("--check-config").output().unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
+    (output.status.success(), printed)
+}
+
+/// The line with which these settings are refused, both at the start and by `--check-config`.
+pub fn refusal(env: &[(&str, &str)]) -> String {
+    let output = command(env).output().unwrap();
+    let line = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success(), "{env:?} starts");
+    assert_eq!(line.lines().count(), 1, "{line}");
+    assert_eq!(check_config(env), (false, line.clone()));
+    line
+}
+
+/// The sum of a metric's samples, by its name without prefix.
+pub fn metric_in(metrics: &str, name: &str) -> u64 {
+    let samples = samples_of(metrics, name);
+    assert!(!samples.is_empty(), "there is no metric {name}");
+    samples.iter().map(|(_, value)| value).sum::<f64>() as u64
 }
 
 /// A key that this core owns on a node of two.
@@ -124,7 +156,7 @@ impl Node {
                     }
                 });
                 return Ok(Self {
-                    child,
+                    process: Process(child),
                     logs,
                     log_reader: Some(log_reader),
                     api,
@@ -143,18 +175,37 @@ impl Node {
         Client::connect(&self.mgmt)
     }
 
+    /// Where a listener is: `api`, `mgmt`, `peer`, `redis`, `redis_cluster` or `memcached`.
+    pub fn address(&self, listener: &str) -> &str {
+        self.serving[listener].as_str().expect("it listens")
+    }
+
+    pub fn connect_to(&self, listener: &str) -> Client {
+        Client::connect(self.address(listener))
+    }
+
+    pub fn await_ready(&self) {
+        let mut management = self.connect_management();
+        until("it is ready", || management.get("/health").status == 200);
+    }
+
+    pub fn metrics(&self) -> String {
+        self.connect_management().get("/metrics").text()
+    }
+
     /// A metric of all cores together, by its name without prefix.
     pub fn metric(&self, name: &str) -> u64 {
-        let metrics = self.connect_management().get("/metrics").text();
-        let name = format!("hypercache_{name}");
-        let of_it = |line: &&str| {
-            let rest = line.strip_prefix(name.as_str());
-            rest.is_some_and(|rest| rest.starts_with(['{', ' ']))
-        };
-        let value = |line: &str| line.rsplit_once(' ')?.1.parse::<f64>().ok();
-        let values: Vec<f64> = metrics.lines().filter(of_it).filter_map(value).collect();
-        assert!(!values.is_empty(), "there is no metric {name}");
-        values.iter().sum::<f64>() as u64
+        metric_in(&self.metrics(), name)
+    }
+
+    /// One of the fields of `/dist/metrics`.
+    pub fn field(&self, name: &str) -> u64 {
+        let metrics = self.connect_management().get("/dist/metrics").json();
+        metrics[name].as_u64().expect(name)
+    }
+
+    pub fn resident_bytes(&self) -> usize {
+        resident_bytes(self.pid()).expect("it runs") as usize
     }
 
     /// A connection served by the core with this number, chosen by its source port.
@@ -170,27 +221,33 @@ impl Node {
     /// Sends a signal. A node that is told to stop has stopped when this returns: it takes
     /// a moment until all its threads have.
     pub fn signal(&self, signal: i32) {
-        let pid = self.child.id() as i32;
-        // SAFETY: plain system call on our own child, which was not waited for yet.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
-        if signal == libc::SIGSTOP {
-            let pid = WaitId::Pid(Pid::from_raw(pid).expect("a process id"));
+        let signal = Signal::from_named_raw(signal).expect("a signal");
+        self.process.signal(signal).expect("the node is there");
+        if signal == Signal::STOP {
+            let pid = WaitId::Pid(Pid::from_child(&self.process.0));
             waitid(pid, WaitIdOptions::STOPPED).expect("the node stops");
         }
     }
 
+    /// Tells the node to end, and waits until it has, without an error.
+    #[track_caller]
+    pub fn stop(&mut self) {
+        self.signal(libc::SIGTERM);
+        let status = self.wait();
+        assert!(status.success(), "{status}");
+    }
+
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.0.id()
     }
 
     pub fn wait(&mut self) -> ExitStatus {
-        self.child.wait().expect("the node ends")
+        self.process.0.wait().expect("the node ends")
     }
 
     /// Ends the node as a crash would, if it still runs.
     pub fn kill(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process.kill();
         if let Some(reader) = self.log_reader.take() {
             let _ = reader.join();
         }
@@ -209,19 +266,12 @@ impl Node {
 
     /// Waits until it has logged this text; its logs arrive a moment after what they tell.
     pub fn has_logged_soon(&self, text: &str) -> bool {
-        let begun = std::time::Instant::now();
-        while !self.has_logged(text) {
-            if begun.elapsed() > GUARD {
-                return false;
-            }
-            std::thread::sleep(std::time::Duration::from_millis(5));
-        }
-        true
+        soon(|| self.has_logged(text))
     }
 
     /// Whether the process is still there.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("its state is known").is_none()
+        self.process.0.try_wait().expect("it is known").is_none()
     }
 }
 
@@ -234,6 +284,29 @@ impl Drop for Node {
             eprintln!("the node at {} logged:\n{logs}", self.api);
         }
     }
+}
+
+/// A bare connection on which nothing waits for ever.
+pub fn connect(address: &str) -> TcpStream {
+    Client::connect(address).0.stream
+}
+
+pub type Tls = StreamOwned<ClientConnection, TcpStream>;
+
+/// TLS to a server of this name. It shakes hands when it is first used.
+pub fn tls(stream: TcpStream, name: &str, config: &Arc<ClientConfig>) -> Tls {
+    let name = name.to_owned().try_into().expect("a name");
+    let session = ClientConnection::new(Arc::clone(config), name);
+    StreamOwned::new(session.expect("a session"), stream)
+}
+
+/// The same, with its handshake done on this side.
+pub fn handshake(stream: TcpStream, config: &Arc<ClientConfig>) -> io::Result<Tls> {
+    let mut tls = tls(stream, "localhost", config);
+    while tls.conn.is_handshaking() {
+        tls.conn.complete_io(&mut tls.sock)?;
+    }
+    Ok(tls)
 }
 
 /// A connection from a source port by which clients choose their core.
@@ -268,10 +341,10 @@ fn connect_from(address: &str, is_wanted: impl Fn(usize) -> bool) -> TcpStream {
 }
 
 /// One connection, in the clear if not otherwise said. What it cannot do fails the test.
-pub struct Client<S = TcpStream>(http::Client<S>);
+pub struct Client<S = TcpStream>(Connection<S>);
 
 impl<S> Deref for Client<S> {
-    type Target = http::Client<S>;
+    type Target = Connection<S>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -286,14 +359,14 @@ impl<S> DerefMut for Client<S> {
 
 impl Client {
     pub fn connect(address: &str) -> Self {
-        Self(http::Client::connect(address, GUARD).expect("the node accepts"))
+        Self(Connection::connect(address, GUARD).expect("the node accepts"))
     }
 }
 
 impl<S: Read + Write> Client<S> {
     /// Speaks over what was connected otherwise.
     pub fn over(stream: S) -> Self {
-        Self(http::Client::over(stream))
+        Self(Connection::over(stream))
     }
 
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
@@ -308,6 +381,15 @@ impl<S: Read + Write> Client<S> {
 
     pub fn get(&mut self, target: &str) -> Answer {
         self.request("GET", target, "", b"")
+    }
+
+    pub fn get_as(&mut self, target: &str, token: &str) -> Answer {
+        self.request("GET", target, &bearer(token), b"")
+    }
+
+    /// A request about a key of the default namespace.
+    pub fn at(&mut self, consistency: &str, method: &str, key: &str, body: &[u8]) -> Answer {
+        self.request(method, &format!("/v1/cache/{key}"), consistency, body)
     }
 
     pub fn put(&mut self, target: &str, body: &[u8]) -> Answer {

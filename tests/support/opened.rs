@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hypercache_perf::connection::Connection;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 /// Something to read from and to write to.
@@ -29,4 +30,10 @@ pub fn opened(
             Box::new(StreamOwned::new(connection, stream))
         }
     }
+}
+
+/// Reads a request's head; its target, and all of it. `None` if the client has gone.
+pub fn requested(client: &mut Connection<impl Duplex>) -> Option<(String, String)> {
+    let head = client.read_until("\r\n\r\n").ok()?? + "\r\n\r\n";
+    Some((head.split(' ').nth(1)?.to_owned(), head))
 }

@@ -9,11 +9,12 @@ use std::io::{self, ErrorKind, Write};
 use std::time::{Duration, Instant};
 
 use hypercache_perf::chance::{Random, Zipf};
+use hypercache_perf::connection::Connection;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::latencies::{Latencies, TIMEOUT};
 use crate::faults::{FAULTY, KEYS, VALUE_BYTES, key};
-use crate::resp::{Connection, Value, request};
+use crate::resp::{Value, parse, request};
 use crate::slots::{Slots, slot};
 
 /// Connections to each server. A request waits behind another only if all of them are busy.
@@ -202,7 +203,7 @@ impl Client {
                 self.send(Part {
                     request: None,
                     slot: 0,
-                    bytes: request(&["CLUSTER", "SLOTS"]),
+                    bytes: request(["CLUSTER", "SLOTS"]),
                 });
             }
             while let Some((_, part)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
@@ -217,7 +218,7 @@ impl Client {
             // Valkey Cluster refuses an MGET across slots, so cluster clients ask for each key.
             (Routing::BySlot(_), Command::Mget) => {
                 let keys = words[1..].iter();
-                Vec::from_iter(keys.map(|key| (slot(key), request(&["GET", key]))))
+                Vec::from_iter(keys.map(|key| (slot(key), request(["GET", key]))))
             }
             _ => vec![(slot(&words[1]), request(&words))],
         };
@@ -379,8 +380,10 @@ impl Link {
     fn read(&mut self) -> io::Result<Vec<(Part, Value)>> {
         let mut replies = Vec::new();
         if let Some(connection) = &mut self.connection {
-            connection.receive()?;
-            while let Some(reply) = connection.next_reply()? {
+            if !connection.receive()? {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            while let Some(reply) = connection.take(parse)? {
                 replies.extend(self.awaited.pop_front().map(|part| (part, reply)));
             }
         }
@@ -400,20 +403,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
+            for mut client in listener.incoming().flatten().map(Connection::over) {
                 let answer = answer.clone();
                 thread::spawn(move || {
-                    let (mut received, mut chunk) = (Vec::new(), [0; 4096]);
-                    while let Ok(count @ 1..) = io::Read::read(&mut stream, &mut chunk) {
-                        received.extend_from_slice(&chunk[..count]);
-                        while let Some((words, length)) = crate::resp::parse(&received).unwrap() {
-                            received.drain(..length);
-                            let Value::Text(name) = &words.elements()[0] else {
-                                return;
-                            };
-                            let Some(reply) = answer(name) else { return };
-                            let _ = stream.write_all(reply.as_bytes());
-                        }
+                    while let Ok(words) = client.reply()
+                        && let Some(reply) = answer(&words.elements()[0].to_string())
+                    {
+                        let _ = client.stream.write_all(reply.as_bytes());
                     }
                 });
             }

@@ -10,12 +10,13 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use hypercache_perf::connection::Connection;
 use hypercache_perf::{in_parallel, joined};
 
 use crate::cases::{name_of, seconds};
 use crate::faults::{Fault, FullCluster, System};
 use crate::report::{Rounds, Table, Targets, figure};
-use crate::resp::{Connection, Value, request};
+use crate::resp::{Value, request};
 use crate::valkey_cluster;
 use client::{Client, Command, Mix, Report, Routing, Schedule};
 use latencies::Latencies;

@@ -15,9 +15,7 @@ use crate::redis::client::{Client as Redis, LISTENS};
 use crate::redis::collections::{assert_samples, write_samples};
 use crate::support::cluster::{API, Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{Client, Node};
-
-const MEMCACHED: (&str, &str) = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
+use crate::support::node::{Client, MEMCACHED, Node};
 
 fn copy(source: &str, destination: &str, more: &[&str]) -> Ran {
     run(&[&["copy", "--json", source, destination], more].concat())
@@ -43,7 +41,7 @@ fn count(client: &mut Client) -> Value {
 }
 
 fn memcached(node: &Node, request: &str) -> String {
-    let mut client = Client::connect(node.serving["memcached"].as_str().unwrap());
+    let mut client = node.connect_to("memcached");
     client.send(request);
     client.line()
 }
@@ -496,13 +494,10 @@ fn a_copy_between_clusters_survives_the_loss_of_a_node_at_each_end() {
     let (mut source, mut destination) = (Cluster::start(4, &[]), Cluster::start(3, &[]));
     fill(&mut source.connect(0), KEYS);
     for key in 0..50 {
-        assert_eq!(
-            source
-                .connect(0)
-                .put(&format!("/v1/ns/n{key}/cache/k"), b"v")
-                .status,
-            200
-        );
+        source
+            .connect(0)
+            .put(&format!("/v1/ns/n{key}/cache/k"), b"v")
+            .done();
     }
     let [from, to] =
         [&source, &destination].map(|cluster| format!("http://{}", cluster.address(0, API)));

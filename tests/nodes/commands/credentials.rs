@@ -139,7 +139,7 @@ fn health_needs_no_option_however_the_local_node_uses_tls() {
     ];
     for count in [3, 5, 8] {
         let node = Node::start(&settings[..count]);
-        let peer = node.serving["peer"].as_str().unwrap();
+        let peer = node.address("peer");
         let addresses = [
             ("HYPERCACHE_MGMT_ADDR", &*node.mgmt),
             ("HYPERCACHE_DIST_ADDR", peer),

@@ -129,7 +129,7 @@ fn a_miss_names_its_namespace() {
 #[test]
 fn wrong_urls_name_the_cause() {
     let node = Node::start(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
-    let redis = node.serving["redis"].as_str().unwrap();
+    let redis = node.address("redis");
     for (url, code, cause) in [
         (format!("https://{}", node.api), 3, "does it need http://?"),
         (redis.to_owned(), 3, "a port of Redis"),

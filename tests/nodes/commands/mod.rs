@@ -14,7 +14,6 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::support::cluster::until;
 use crate::support::node::Node;
 
 /// The command with no variables but these.
@@ -31,7 +30,7 @@ fn command(arguments: &[impl AsRef<OsStr>], env: &[(&str, &str)]) -> Command {
     command
 }
 
-fn run(arguments: &[&str]) -> Ran {
+pub fn run(arguments: &[&str]) -> Ran {
     run_with(arguments, &[], b"")
 }
 
@@ -48,13 +47,11 @@ fn run_with(arguments: &[impl AsRef<OsStr>], env: &[(&str, &str)], input: &[u8])
 /// Starts a node and waits until it is ready.
 fn ready(env: &[(&str, &str)]) -> Node {
     let node = Node::start(env);
-    until("the node is ready", || {
-        node.connect_management().get("/health").status == 200
-    });
+    node.await_ready();
     node
 }
 
-fn url(node: &Node) -> String {
+pub fn url(node: &Node) -> String {
     format!("http://{}", node.api)
 }
 
@@ -72,11 +69,11 @@ fn closed_port() -> (socket2::Socket, String) {
 }
 
 #[derive(Debug)]
-struct Ran(Output);
+pub struct Ran(Output);
 
 impl Ran {
     #[track_caller]
-    fn exits(self, code: i32) -> Self {
+    pub fn exits(self, code: i32) -> Self {
         assert_eq!(
             self.0.status.code(),
             Some(code),
@@ -93,7 +90,7 @@ impl Ran {
         self
     }
 
-    fn out(&self) -> String {
+    pub fn out(&self) -> String {
         String::from_utf8_lossy(&self.0.stdout).into()
     }
 
@@ -101,7 +98,7 @@ impl Ran {
         String::from_utf8_lossy(&self.0.stderr).into()
     }
 
-    fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_slice(&self.0.stdout).unwrap_or_else(|_| panic!("{self:?}"))
     }
 }

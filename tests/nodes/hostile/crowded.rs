@@ -4,8 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use super::neighbours::{
-    MIB, Neighbours, Peak, connect, metric, read_to_end, resident, send_what_goes, show, status_of,
-    wait_for_metric,
+    MIB, Neighbours, Peak, connect, read_to_end, send_what_goes, show, status_of, wait_for_metric,
 };
 use crate::support::node::{Client, GUARD, Node, request};
 
@@ -40,7 +39,7 @@ fn bodies_that_together_exceed_the_limit(framing: &str, first: &[u8], part: &[u8
     const CLIENTS: usize = 64;
     let node = node(&[]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let peak = Peak::of(&node, "buffer_taken_bytes");
     let mut clients: Vec<TcpStream> = Vec::new();
     for _ in 0..CLIENTS {
@@ -136,7 +135,7 @@ fn small_requests_are_served_while_large_ones_have_taken_all_they_may() {
             break;
         }
         clients.push(client);
-        if metric(&node, "requests_crowded_total") > 0 {
+        if node.metric("requests_crowded_total") > 0 {
             break;
         }
     }
@@ -148,8 +147,9 @@ fn small_requests_are_served_while_large_ones_have_taken_all_they_may() {
         assert_eq!(small.put("/v1/cache/small", &value).status, 200, "{size}");
         assert_eq!(small.get("/v1/cache/small").body, value);
     }
-    let answer = small.post("/v1/cache/batch/get", "{\"keys\":[\"small\"]}");
-    assert_eq!(answer.status, 200, "{answer:?}");
+    small
+        .post("/v1/cache/batch/get", "{\"keys\":[\"small\"]}")
+        .done();
     drop(clients);
     wait_for_metric(&node, "buffered_bytes", |bytes| bytes < MIB as u64);
     assert_eq!(
@@ -173,7 +173,7 @@ fn batch_answers_that_nobody_reads_together_stay_within_the_limit() {
     }
     drop(client);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let peak = Peak::of(&node, "buffer_taken_bytes");
     let keys: Vec<String> = (0..400).map(|number| format!("\"k{number}\"")).collect();
     // 6.4 MB of values, 8.5 MB as base64.
@@ -206,7 +206,7 @@ fn batch_answers_that_nobody_reads_together_stay_within_the_limit() {
     show("resident, grown by at most", highest.saturating_sub(before));
     assert!(whole > 0 && refused > 0);
     assert!(
-        metric(&node, "copies_refused_total") > 0,
+        node.metric("copies_refused_total") > 0,
         "none got all at once"
     );
     assert!(buffered as usize <= LIMIT + 32 * MIB, "{buffered}");
@@ -221,7 +221,7 @@ fn batch_answers_that_nobody_reads_together_stay_within_the_limit() {
 fn values_that_are_replaced_while_nobody_takes_them_count_and_come_back() {
     let node = node(&[]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let peak = Peak::of(&node, "buffer_taken_bytes");
     let mut writer = node.connect();
     let mut stuck = Vec::new();
@@ -278,12 +278,12 @@ fn connections_that_were_busy_once_keep_no_room_for_it() {
     };
     // What the first few take is there for all.
     let mut idle: Vec<Client> = (0..10).map(|_| visit()).collect();
-    let before = resident(&node);
+    let before = node.resident_bytes();
     idle.extend((10..CLIENTS).map(|_| visit()));
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     println!("that is {} bytes for each connection", grown / CLIENTS);
-    let kept = metric(&node, "buffered_bytes") as usize;
+    let kept = node.metric("buffered_bytes") as usize;
     show("kept for next requests", kept);
     assert!(kept <= 65 * MIB, "a quarter of the limit: {kept}");
     assert!(grown < 128 * MIB, "{grown}");
@@ -301,8 +301,8 @@ fn one_connection_holds_no_more_than_it_says() {
     }
     drop(client);
     let neighbours = Neighbours::of(&node);
-    let limit = metric(&node, "connection_buffer_max_bytes");
-    assert!(limit < metric(&node, "buffer_limit_bytes"));
+    let limit = node.metric("connection_buffer_max_bytes");
+    assert!(limit < node.metric("buffer_limit_bytes"));
     let peak = Peak::of(&node, "buffer_taken_bytes");
     // 45 MB of values, 60 MB as base64: hardly below what is refused as too large.
     let keys: Vec<String> = (0..2800).map(|number| format!("\"k{number}\"")).collect();
@@ -331,13 +331,10 @@ fn pipelines_of_values_that_other_cores_copy_are_answered_in_order_within_little
     let mut client = node.connect();
     for number in 0..64 {
         let value = [b"v", number.to_string().as_bytes(), &[b'-'; 16_000]].concat();
-        assert_eq!(
-            client.put(&format!("/v1/cache/k{number}"), &value).status,
-            200
-        );
+        client.put(&format!("/v1/cache/k{number}"), &value).done();
     }
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let ask = |number| request("GET", &format!("/v1/cache/k{}", number % 64), "", b"");
     let flood: Vec<u8> = (0..REQUESTS).flat_map(ask).collect();
     let mut client = node.connect();
@@ -357,9 +354,9 @@ fn pipelines_of_values_that_other_cores_copy_are_answered_in_order_within_little
     }
     writing.join().unwrap();
     println!("{refused} of {REQUESTS} refused");
-    let counted = metric(&node, "copies_refused_total");
+    let counted = node.metric("copies_refused_total");
     assert_eq!(counted > 0, refused > 0, "{counted}, {refused}");
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     assert!(grown < LIMIT + SLACK, "{grown}");
     neighbours.were_served();

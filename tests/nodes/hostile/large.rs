@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::thread;
 
-use super::neighbours::{MIB, Neighbours, metric, resident, show, wait_for_metric};
+use super::neighbours::{MIB, Neighbours, show, wait_for_metric};
 use crate::support::node::{Client, Node, request};
 
 /// A request with a field that is no plain header.
@@ -15,7 +15,7 @@ fn chunked(body: &str) -> String {
 fn whatever_is_too_large_to_be_a_request_is_refused_at_once_and_counted() {
     let node = Node::start(&[]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let get = |rest: &str| format!("GET {rest}");
     let long = |bytes: usize| "x".repeat(bytes);
     let cases = [
@@ -68,9 +68,9 @@ fn whatever_is_too_large_to_be_a_request_is_refused_at_once_and_counted() {
         assert_eq!(answer.header("Connection"), Some("close"), "{shown:?}");
         client.expect_closed();
     }
-    let refused = metric(&node, "requests_refused_total") as usize;
+    let refused = node.metric("requests_refused_total") as usize;
     assert_eq!(refused, cases.len());
-    assert!(resident(&node) < before + 32 * MIB);
+    assert!(node.resident_bytes() < before + 32 * MIB);
     neighbours.were_served();
 }
 
@@ -82,7 +82,7 @@ fn whatever_is_too_large_to_be_served_is_refused_and_the_connection_goes_on() {
         ("HYPERCACHE_BATCH_LIMIT", "1000"),
     ]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let mut client = node.connect();
     let key = "k".repeat(1025);
     client
@@ -105,8 +105,7 @@ fn whatever_is_too_large_to_be_served_is_refused_and_the_connection_goes_on() {
         .expect_error(413, "TOO_LARGE");
 
     let long = format!("{{\"keys\":[\"{}\",\"k\"]}}", "k".repeat(4_000_000));
-    let answer = client.post("/v1/cache/batch/get", &long);
-    assert_eq!(answer.status, 200);
+    let answer = client.post("/v1/cache/batch/get", &long).done();
     assert_eq!(answer.json()["results"][0]["code"], "BAD_REQUEST");
     let large = "v".repeat(MIB + 1);
     let items = format!(
@@ -125,7 +124,7 @@ fn whatever_is_too_large_to_be_served_is_refused_and_the_connection_goes_on() {
     let query = "*".repeat(8000);
     let listing = client.get(&format!("/v1/cache/keys?q={query}"));
     assert!([200, 400].contains(&listing.status), "{listing:?}");
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     assert!(grown < 256 * MIB, "{grown}");
     neighbours.were_served();
@@ -139,13 +138,10 @@ fn ten_thousand_requests_in_one_write_are_answered_in_order() {
     let mut client = node.connect();
     for number in 0..100 {
         let key = format!("/v1/cache/k{number}");
-        assert_eq!(
-            client.put(&key, format!("v{number}").as_bytes()).status,
-            200
-        );
+        client.put(&key, format!("v{number}").as_bytes()).done();
     }
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let flood: Vec<u8> = (0..REQUESTS)
         .flat_map(|number| request("GET", &format!("/v1/cache/k{}", number % 100), "", b""))
         .collect();
@@ -159,8 +155,8 @@ fn ten_thousand_requests_in_one_write_are_answered_in_order() {
         );
     }
     writing.join().unwrap();
-    assert!(metric(&node, "requests_total") as usize >= REQUESTS);
-    assert!(resident(&node) < before + 32 * MIB);
+    assert!(node.metric("requests_total") as usize >= REQUESTS);
+    assert!(node.resident_bytes() < before + 32 * MIB);
     neighbours.were_served();
 }
 
@@ -169,7 +165,7 @@ fn json_that_nests_a_hundred_thousand_levels_deep_is_refused() {
     const LEVELS: usize = 100_000;
     let node = Node::start(&[]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let mut client = node.connect();
     let (open, close) = ("[".repeat(LEVELS), "]".repeat(LEVELS));
     let objects = format!("{}1{}", "{\"a\":".repeat(LEVELS), "}".repeat(LEVELS));
@@ -195,8 +191,8 @@ fn json_that_nests_a_hundred_thousand_levels_deep_is_refused() {
     // Brackets that are text are no levels.
     let text = format!("{{\"keys\":[\"{}\"]}}", "[".repeat(1000));
     assert_eq!(client.post("/v1/cache/batch/get", &text).status, 200);
-    assert!(resident(&node) < before + 64 * MIB);
-    assert!(metric(&node, "requests_total") >= 9);
+    assert!(node.resident_bytes() < before + 64 * MIB);
+    assert!(node.metric("requests_total") >= 9);
     neighbours.were_served();
 }
 
@@ -234,7 +230,7 @@ fn text_that_is_none_is_refused_where_text_is_asked_for_and_kept_where_bytes_are
         answer.expect_error(400, "BAD_REQUEST");
     }
     // As they are they stand in no target and in no field.
-    let before = metric(&node, "requests_refused_total");
+    let before = node.metric("requests_refused_total");
     for raw in [
         &b"GET /v1/cache/a\0b HTTP/1.1\r\nHost: x\r\n\r\n"[..],
         b"GET /v1/cache/a HTTP/1.1\r\nHost: x\r\nX: a\0b\r\n\r\n",
@@ -246,7 +242,7 @@ fn text_that_is_none_is_refused_where_text_is_asked_for_and_kept_where_bytes_are
         client.answer().expect_error(400, "BAD_REQUEST");
         client.expect_closed();
     }
-    assert_eq!(metric(&node, "requests_refused_total"), before + 4);
+    assert_eq!(node.metric("requests_refused_total"), before + 4);
     let mut client: Client = node.connect();
     client.send(b"GET /v1/cache/\xff\xfe HTTP/1.1\r\nHost: x\r\n\r\n");
     let status = client.answer().status;

@@ -3,25 +3,16 @@
 use std::io::Write;
 use std::net::TcpStream;
 
-use super::neighbours::{metric, read_to_end, wait_for_metric};
-use crate::support::node::{Client, GUARD, Node, command};
+use super::neighbours::{read_to_end, wait_for_metric};
+use crate::support::node::{Client, Node, command, connect};
 
 /// Connections that ask for nothing.
 fn idle(address: &str, count: usize) -> Vec<TcpStream> {
-    let connect = |_| {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        stream
-    };
-    (0..count).map(connect).collect()
+    (0..count).map(|_| connect(address)).collect()
 }
 
 fn patient(more: &[(&str, &str)]) -> Node {
     Node::start(&[&[("HYPERCACHE_IDLE_TIMEOUT", "10m")], more].concat())
-}
-
-fn peer(node: &Node) -> &str {
-    node.serving["peer"].as_str().unwrap()
 }
 
 #[test]
@@ -30,10 +21,10 @@ fn idle_strangers_do_not_keep_a_kubelet_from_the_management_listener() {
     let mut strangers = idle(&node.mgmt, 300);
     let mut kubelet = Client::connect(&node.mgmt);
     assert!([200, 503].contains(&kubelet.get("/health").status));
-    let displaced = metric(&node, "management_connections_displaced_total");
+    let displaced = node.metric("management_connections_displaced_total");
     // One more for the kubelet, and one for whoever asked for the metric.
     assert_eq!(displaced, 300 + 2 - 256);
-    assert_eq!(metric(&node, "management_connections_refused_total"), 0);
+    assert_eq!(node.metric("management_connections_refused_total"), 0);
     // The first that came have gone, the last have not.
     for stranger in &mut strangers[..46] {
         assert!(read_to_end(stranger).is_empty());
@@ -49,13 +40,13 @@ fn idle_strangers_do_not_keep_a_kubelet_from_the_management_listener() {
 fn idle_strangers_do_not_keep_peers_from_their_listener() {
     // One core, so that all connections are its.
     let node = patient(&[("HYPERCACHE_CORES", "1")]);
-    let strangers = idle(peer(&node), 1024 + 100);
-    let mut other = Client::connect(peer(&node));
+    let strangers = idle(node.address("peer"), 1024 + 100);
+    let mut other = node.connect_to("peer");
     assert!([200, 503].contains(&other.get("/health").status));
     wait_for_metric(&node, "peer_connections_displaced_total", |count| {
         count == 101
     });
-    assert_eq!(metric(&node, "peer_connections_refused_total"), 0);
+    assert_eq!(node.metric("peer_connections_refused_total"), 0);
     assert!(!node.has_logged("over the limit"));
     drop(strangers);
 }
@@ -93,7 +84,7 @@ fn no_answer_to_head_has_a_body_whatever_is_wrong() {
         ("HYPERCACHE_READ_TIMEOUT", "300ms"),
     ]);
     let token = "Authorization: Bearer peers\r\n";
-    let mut client = Client::connect(peer(&node));
+    let mut client = node.connect_to("peer");
     for (target, headers, status) in [
         ("/peer/v1/keys", "", 401),
         ("/nowhere", token, 404),
@@ -108,7 +99,7 @@ fn no_answer_to_head_has_a_body_whatever_is_wrong() {
         );
     }
     let long = "x".repeat(9000);
-    for address in [&node.api, &node.mgmt, peer(&node)] {
+    for address in [&node.api, &node.mgmt, node.address("peer")] {
         for (request, status) in [
             (format!("HEAD /{long} HTTP/1.1\r\nHost: t\r\n\r\n"), 414),
             (

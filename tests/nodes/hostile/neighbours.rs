@@ -13,9 +13,11 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
 
-use crate::support::node::{Client, GUARD, Node};
+use hypercache_perf::servers::resident_bytes;
+
+use crate::support::eventually;
+use crate::support::node::{Client, Node, metric_in};
 
 pub const MIB: usize = 1 << 20;
 
@@ -37,8 +39,7 @@ impl Neighbours {
                 let mut served = 0;
                 while !stop.load(Ordering::Relaxed) {
                     let value = format!("value {served}");
-                    let put = client.put(&key, value.as_bytes());
-                    assert_eq!(put.status, 200, "{put:?}");
+                    client.put(&key, value.as_bytes()).done();
                     let got = client.get(&key);
                     assert_eq!(got.text(), value, "{got:?}");
                     served += 1;
@@ -60,34 +61,12 @@ impl Neighbours {
     }
 }
 
-/// The sum of a metric over all cores; counters with their `_total`.
-pub fn metric(node: &Node, name: &str) -> u64 {
-    let text = Client::connect(&node.mgmt).get("/metrics").text();
-    sum(&text, name)
-}
-
-fn sum(text: &str, name: &str) -> u64 {
-    let samples = text.lines().filter_map(|line| {
-        let rest = line.strip_prefix("hypercache_")?.strip_prefix(name)?;
-        (rest.starts_with(['{', ' '])).then(|| rest.rsplit(' ').next().unwrap())
-    });
-    let numbers: Vec<u64> = samples.map(|number| number.parse().unwrap()).collect();
-    assert!(!numbers.is_empty(), "there is no metric {name}");
-    numbers.iter().sum()
-}
-
 /// Waits until a metric is so, asking again and again; what it is then.
+#[track_caller]
 pub fn wait_for_metric(node: &Node, name: &str, so: impl Fn(u64) -> bool) -> u64 {
-    let begun = Instant::now();
-    let mut client = Client::connect(&node.mgmt);
-    loop {
-        let value = sum(&client.get("/metrics").text(), name);
-        if so(value) {
-            return value;
-        }
-        assert!(begun.elapsed() < GUARD, "{name} stays {value}");
-        thread::yield_now();
-    }
+    let mut client = node.connect_management();
+    let value = || metric_in(&client.get("/metrics").text(), name);
+    eventually(value, |&value| so(value))
 }
 
 /// What a metric was at most while something was done.
@@ -106,8 +85,8 @@ impl Peak {
         let thread = thread::spawn(move || {
             let (mut highest, mut resident) = (0, 0);
             while !stopped.load(Ordering::Relaxed) {
-                highest = highest.max(sum(&client.get("/metrics").text(), name));
-                resident = resident.max(resident_bytes(pid));
+                highest = highest.max(metric_in(&client.get("/metrics").text(), name));
+                resident = resident.max(resident_bytes(pid).unwrap() as usize);
             }
             (highest, resident)
         });
@@ -121,19 +100,6 @@ impl Peak {
     }
 }
 
-/// Memory of a process that is in RAM.
-pub fn resident_bytes(pid: u32) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.expect("a size").trim().trim_end_matches(" kB");
-    kib.parse::<usize>().expect("a number") << 10
-}
-
-/// Memory of the node that is in RAM.
-pub fn resident(node: &Node) -> usize {
-    resident_bytes(node.pid())
-}
-
 /// A figure for whoever reads the test's output.
 pub fn show(what: &str, bytes: usize) {
     println!("{what}: {:.1} MiB", bytes as f64 / MIB as f64);
@@ -141,10 +107,7 @@ pub fn show(what: &str, bytes: usize) {
 
 /// A connection that this test keeps and does not read from by itself.
 pub fn connect(node: &Node) -> TcpStream {
-    let stream = TcpStream::connect(&node.api).expect("the node accepts");
-    stream.set_read_timeout(Some(GUARD)).unwrap();
-    stream.set_write_timeout(Some(GUARD)).unwrap();
-    stream
+    crate::support::node::connect(&node.api)
 }
 
 /// Writes as much as is taken, without caring what becomes of the connection.
@@ -155,15 +118,11 @@ pub fn send_what_goes(stream: &mut TcpStream, bytes: &[u8]) -> bool {
 /// What comes until the connection ends or is reset.
 pub fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     let mut all = Vec::new();
-    let mut chunk = [0; 4096];
-    loop {
-        match stream.read(&mut chunk) {
-            Ok(0) => return all,
-            Ok(count) => all.extend_from_slice(&chunk[..count]),
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return all,
-            Err(error) => panic!("neither answered nor closed: {error}"),
-        }
+    if let Err(error) = stream.read_to_end(&mut all) {
+        let is_reset = error.kind() == std::io::ErrorKind::ConnectionReset;
+        assert!(is_reset, "neither answered nor closed: {error}");
     }
+    all
 }
 
 /// The status of the first answer in these bytes.

@@ -6,10 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::neighbours::{
-    MIB, Neighbours, Peak, connect, metric, read_to_end, resident, send_what_goes, show, status_of,
-    wait_for_metric,
+    MIB, Neighbours, Peak, connect, read_to_end, send_what_goes, show, status_of, wait_for_metric,
 };
-use crate::support::node::{Node, request};
+use crate::support::node::{MEMCACHED, Node, request};
 
 /// Sends one byte again and again until the node has had enough.
 fn dribble(mut stream: TcpStream, byte: u8) -> thread::JoinHandle<()> {
@@ -62,7 +61,7 @@ fn whoever_dribbles_a_request_for_ever_is_cut_by_the_deadline_of_the_whole_reque
     }
     let expired = wait_for_metric(&node, "connections_expired_request_total", |cut| cut >= 7);
     assert!(expired <= 9, "{expired}");
-    assert!(metric(&node, "connections_expired_total") >= expired);
+    assert!(node.metric("connections_expired_total") >= expired);
     neighbours.were_served();
 }
 
@@ -78,7 +77,7 @@ fn clients_that_never_read_large_answers_are_cut_and_the_memory_is_bounded() {
     let value = vec![b'B'; MIB];
     assert_eq!(node.connect().put("/v1/cache/big", &value).status, 200);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let peak = Peak::of(&node, "buffer_taken_bytes");
     // By turns the bytes themselves, which are the store's, and JSON, which is not.
     let asks: Vec<Vec<u8>> = ["", "Accept: application/json\r\n"]
@@ -108,15 +107,15 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     let node = Node::start(&[
         ("HYPERCACHE_WRITE_TIMEOUT", "2s"),
         ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
-        ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
+        MEMCACHED,
     ]);
     node.connect().put("/v1/cache/k", &[b'v'; 10_000]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let peak = Peak::of(&node, "buffer_taken_bytes");
     let floods: Vec<_> = (0..50)
         .map(|number| {
-            let listener = |name| TcpStream::connect(node.serving[name].as_str().unwrap()).unwrap();
+            let listener = |name| TcpStream::connect(node.address(name)).unwrap();
             let (mut stream, get) = match number % 3 {
                 0 => (connect(&node), request("GET", "/v1/cache/k", "", b"")),
                 1 => (listener("redis"), b"GET k\r\n".to_vec()),
@@ -137,7 +136,7 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     let (buffered, _) = peak.end();
     assert!(buffered as usize <= (128 + 32) * MIB, "{buffered}");
     wait_for_metric(&node, "buffered_bytes", |bytes| bytes == 0);
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     assert!(grown < 64 * MIB, "{grown}");
     neighbours.were_served();
@@ -153,7 +152,7 @@ fn ten_thousand_idle_connections_cost_little_and_are_closed_when_their_time_is_o
     let room = descriptors.current.unwrap_or(u64::MAX).saturating_sub(2000);
     let node = Node::start(&[("HYPERCACHE_IDLE_TIMEOUT", "20s")]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let ask = request("GET", "/healthz", "", b"");
     let mut idle: Vec<TcpStream> = Vec::new();
     let begun = Instant::now();
@@ -175,7 +174,7 @@ fn ten_thousand_idle_connections_cost_little_and_are_closed_when_their_time_is_o
     }
     let open = |open| open as usize >= count;
     wait_for_metric(&node, "connections_open", open);
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     println!("that is {} bytes for each connection", grown / count);
     assert!(grown < 100 * MIB, "{grown}");

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 
-use super::neighbours::{
-    MIB, Neighbours, connect, metric, read_to_end, resident, show, status_of, wait_for_metric,
-};
+use super::neighbours::{MIB, Neighbours, connect, read_to_end, show, status_of, wait_for_metric};
 use crate::support::node::{Node, request};
 
 /// Connections of one thread of a storm. Closed in order each would occupy a port for a
@@ -31,7 +29,7 @@ fn a_storm_of_connections_that_come_and_go_keeps_nobody_else_waiting() {
         ("HYPERCACHE_IDLE_TIMEOUT", "2s"),
     ]);
     let neighbours = Neighbours::of(&node);
-    let before = resident(&node);
+    let before = node.resident_bytes();
     let at_once: fn(TcpStream) = reset;
     let in_the_middle: fn(TcpStream) = |mut stream| {
         let _ = stream.write_all(b"PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nContent-Le");
@@ -73,11 +71,11 @@ fn a_storm_of_connections_that_come_and_go_keeps_nobody_else_waiting() {
             "nothing was asked"
         );
     }
-    let accepted = metric(&node, "connections_accepted_total") as usize;
+    let accepted = node.metric("connections_accepted_total") as usize;
     assert!(accepted > STORM, "{accepted}");
     wait_for_metric(&node, "connections_open", |open| open <= 2);
     wait_for_metric(&node, "buffered_bytes", |bytes| bytes == 0);
-    let grown = resident(&node).saturating_sub(before);
+    let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
     assert!(grown < 64 * MIB, "{grown}");
     neighbours.were_served();
@@ -113,7 +111,7 @@ fn whoever_comes_when_there_is_no_room_is_told_when_to_come_again_and_counted() 
         }
     }
     assert_eq!(told, COME);
-    let refused = metric(&node, "connections_refused_total") as usize;
+    let refused = node.metric("connections_refused_total") as usize;
     assert!(refused >= COME, "{refused}");
     drop(held);
     neighbours.were_served();

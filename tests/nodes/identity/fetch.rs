@@ -11,6 +11,7 @@ use hypercache::auth::oidc::{self, Config, Fetcher, KeySet, Refusal, Verified};
 use hypercache::telemetry::counters::SecurityCounters;
 use serde_json::json;
 
+use crate::support::eventually;
 use crate::support::issuer;
 use crate::support::issuer::{AUDIENCE, GUARD, Issuer, Mood, Signer, now_unix_s};
 
@@ -67,20 +68,13 @@ impl Fetching {
     }
 
     fn wait_until(&self, so: impl Fn(&Counts) -> bool) -> Counts {
-        let started = Instant::now();
-        loop {
-            let counts = Counts {
-                fetches: self.counters.oidc_fetches.get(),
-                failures: self.counters.oidc_fetch_failures.get(),
-                keys: self.counters.oidc_keys.get(),
-                last_success_unix_s: self.counters.oidc_fetched_s.get(),
-            };
-            if so(&counts) {
-                return counts;
-            }
-            assert!(started.elapsed() < GUARD, "still {counts:?}");
-            thread::sleep(Duration::from_millis(1));
-        }
+        let counts = || Counts {
+            fetches: self.counters.oidc_fetches.get(),
+            failures: self.counters.oidc_fetch_failures.get(),
+            keys: self.counters.oidc_keys.get(),
+            last_success_unix_s: self.counters.oidc_fetched_s.get(),
+        };
+        eventually(counts, so)
     }
 
     fn published_nothing(&self) -> bool {

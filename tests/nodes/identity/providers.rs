@@ -4,12 +4,14 @@ use std::io::Write;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc;
 
+use hypercache_perf::connection::Connection;
 use serde_json::{Value, json};
 
 use crate::support::cluster::until;
 use crate::support::files::Folder;
-use crate::support::issuer::{AUDIENCE, Issuer, Mood, Signer, requested};
-use crate::support::node::{Answer, Node, command};
+use crate::support::issuer::{AUDIENCE, Issuer, Mood, Signer};
+use crate::support::node::{Answer, Node, check_config};
+use crate::support::opened::requested;
 
 struct Provider {
     signer: Signer,
@@ -165,7 +167,7 @@ fn start_proxy(status: u16) -> (String, mpsc::Receiver<String>) {
     let (seen, heads) = mpsc::channel();
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let (target, head) = requested(&mut client).unwrap();
+            let (target, head) = requested(&mut Connection::over(&mut client)).unwrap();
             let _ = seen.send(head);
             let answer = format!("HTTP/1.1 {status} Proxy\r\n\r\n");
             client.write_all(answer.as_bytes()).unwrap();
@@ -236,11 +238,7 @@ fn settings_that_cannot_work_stop_the_start() {
             "HYPERCACHE_OIDC_ALLOW_HTTP",
         ),
     ] {
-        let output = command(&[env, &[setting]].concat())
-            .arg("--check-config")
-            .output()
-            .unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains(named), "{said}");
+        let (accepted, said) = check_config(&[env, &[setting]].concat());
+        assert!(!accepted && said.contains(named), "{said}");
     }
 }

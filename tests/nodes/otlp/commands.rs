@@ -3,24 +3,24 @@
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 
 use super::*;
+use crate::support::node::MEMCACHED;
 
 const EVERYTHING: &[(&str, &str)] = &[
     NO_METRICS,
     (SAMPLER, "always_on"),
     ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
-    ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0"),
+    MEMCACHED,
 ];
 
 /// Sends requests, reads up to the reply `last`, stops the node and returns the spans of commands.
 fn spans_of(protocol: &str, more: &[(&str, &str)], requests: &str, last: &str) -> Vec<Span> {
     let collector = Collector::start();
     let mut node = Node::start(&env(&collector.endpoint(), &[EVERYTHING, more].concat()));
-    let mut client = Client::connect(node.serving[protocol].as_str().unwrap());
+    let mut client = node.connect_to(protocol);
     client.send(requests);
     while !client.line().starts_with(last) {}
     drop(client);
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     let bytes = collector.bytes();
     assert!(
         !bytes.windows(6).any(|part| part == b"secret"),
@@ -111,7 +111,7 @@ fn each_key_of_a_memcached_command_has_one_span() {
 fn the_call_to_a_peer_is_a_part_of_a_redis_command() {
     let collector = Collector::start();
     let cluster = Cluster::start(2, &env(&collector.endpoint(), EVERYTHING));
-    let mut client = Client::connect(cluster.node(0).serving["redis"].as_str().unwrap());
+    let mut client = cluster.node(0).connect_to("redis");
     client.send("SET k v\r\n");
     assert_eq!(client.line(), "+OK");
     collector.spans_until("the call arrives", |spans| {

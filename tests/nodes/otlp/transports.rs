@@ -1,9 +1,5 @@
 //! gRPC, gzip, client certificates and deltas.
 
-use std::sync::Arc;
-
-use rustls::server::WebPkiClientVerifier;
-
 use super::*;
 use crate::support::collector::{Received, metrics_of};
 
@@ -65,13 +61,10 @@ fn spans_over_grpc_are_sent_again_only_if_that_may_help() {
     collector.answer_next(UNAVAILABLE, "");
     let off = [GRPC, NO_METRICS, (SAMPLER, "parentbased_always_off")];
     let node = Node::start(&env(&collector.endpoint(), &off));
-    for counter in [
-        "hypercache_spans_dropped_total",
-        "hypercache_spans_exported_total",
-    ] {
+    for counter in ["spans_dropped_total", "spans_exported_total"] {
         node.connect()
             .request("GET", "/v1/cache/k", &traceparent(true), b"");
-        until(counter, || series(&node, counter) == 1);
+        until(counter, || node.metric(counter) == 1);
     }
     let answers: Vec<u16> = collector
         .received()
@@ -82,30 +75,18 @@ fn spans_over_grpc_are_sent_again_only_if_that_may_help() {
     assert!(node.has_logged_soon("Unauthenticated"));
 }
 
-/// TLS that lets in only the clients of this authority.
-fn mutual_tls(authority: &Authority) -> rustls::ServerConfig {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut roots = rustls::RootCertStore::empty();
-    roots
-        .add(PemObject::from_pem_slice(authority.pem().as_bytes()).unwrap())
-        .unwrap();
-    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
-    let server = authority.server(&["127.0.0.1"]);
-    let key = PrivateKeyDer::from_pem_slice(server.key.as_bytes()).unwrap();
-    rustls::ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_client_cert_verifier(clients.build().unwrap())
-        .with_single_cert(vec![server.der()], key)
-        .unwrap()
-}
-
 #[test]
 fn a_client_certificate_is_shown_and_renewed_without_a_restart() {
     let authority = Authority::new("an authority");
     for (collector, protocol) in [
-        (Collector::over_tls(mutual_tls(&authority)), "http/protobuf"),
-        (Collector::over_grpc(Some(mutual_tls(&authority))), "grpc"),
+        (
+            Collector::over_tls(authority.server_config(true)),
+            "http/protobuf",
+        ),
+        (
+            Collector::over_grpc(Some(authority.server_config(true))),
+            "grpc",
+        ),
     ] {
         let folder = files::Folder::new();
         let install = |signer: &Authority| {
@@ -171,7 +152,6 @@ fn deltas_add_up_to_the_total_although_exports_fail() {
             totals(received).0 >= round.into()
         });
     }
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert_eq!(totals(&collector.received()), (3, 3));
 }

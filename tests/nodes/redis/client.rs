@@ -1,10 +1,13 @@
 //! A Redis client that shows each reply as one line.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use hypercache_perf::resp;
+pub use hypercache_perf::resp::request;
+
 use crate::support::cluster::Cluster;
-use crate::support::node::{GUARD, Node};
+use crate::support::node::{self, Node};
 
 pub const LISTENS: (&str, &str) = ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0");
 
@@ -13,36 +16,25 @@ pub fn cluster() -> Cluster {
     Cluster::start(3, &[LISTENS])
 }
 
-/// Encodes a request as clients do.
-pub fn request(args: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<u8> {
-    let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
-    let args: Vec<String> = args.into_iter().map(|text| bulk(text.as_ref())).collect();
-    format!("*{}\r\n{}", args.len(), args.concat()).into_bytes()
-}
-
-pub struct Client<S = TcpStream>(pub BufReader<S>);
+pub struct Client<S = TcpStream>(pub node::Client<S>);
 
 impl Client {
     pub fn of(node: &Node) -> Self {
-        Self::at(node.serving["redis"].as_str().unwrap())
+        Self::at(node.address("redis"))
     }
 
     pub fn at(address: &str) -> Self {
-        let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(GUARD)).unwrap();
-        stream.set_write_timeout(Some(GUARD)).unwrap();
-        stream.set_nodelay(true).unwrap();
-        Self::over(stream)
+        Self(node::Client::connect(address))
     }
 }
 
 impl<S: Read + Write> Client<S> {
     pub fn over(stream: S) -> Self {
-        Self(BufReader::new(stream))
+        Self(node::Client::over(stream))
     }
 
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.0.get_mut().write_all(bytes.as_ref()).unwrap();
+        self.0.send(bytes);
     }
 
     /// Sends a request as people type it, and reads its reply.
@@ -74,30 +66,7 @@ impl<S: Read + Write> Client<S> {
     /// The next reply: errors begin with `-`, pushes with `>`, and arrays are in brackets. `None` if the node has
     /// closed the connection.
     pub fn try_reply(&mut self) -> Option<String> {
-        let mut line = String::new();
-        if self.0.read_line(&mut line).unwrap() == 0 {
-            return None;
-        }
-        let line = line.trim_end();
-        Some(match line.split_at(1) {
-            ("$" | "*", "-1") => "nil".to_owned(),
-            ("$", length) => {
-                let mut bytes = vec![0; length.parse::<usize>().unwrap() + 2];
-                self.0.read_exact(&mut bytes).unwrap();
-                bytes.truncate(bytes.len() - 2);
-                String::from_utf8(bytes).unwrap()
-            }
-            ("*", count) => self.items(count.parse().unwrap()),
-            (">", count) => format!(">{}", self.items(count.parse().unwrap())),
-            ("%", count) => self.items(2 * count.parse::<usize>().unwrap()),
-            ("_", _) => "nil".to_owned(),
-            ("-", _) => line.to_owned(),
-            (_, rest) => rest.to_owned(),
-        })
-    }
-
-    fn items(&mut self, count: usize) -> String {
-        let items: Vec<String> = (0..count).map(|_| self.reply()).collect();
-        format!("[{}]", items.join(" "))
+        let reply = self.0.read(resp::parse).unwrap();
+        reply.map(|reply| reply.to_string())
     }
 }

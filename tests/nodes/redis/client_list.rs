@@ -30,7 +30,7 @@ fn ids(admin: &mut Client, filter: &str) -> Vec<String> {
 }
 
 fn address(client: &Client) -> String {
-    client.0.get_ref().local_addr().unwrap().to_string()
+    client.0.stream.local_addr().unwrap().to_string()
 }
 
 /// So many connections that each core has some, with their ids.
@@ -81,7 +81,7 @@ fn a_line_shows_what_its_connection_did() {
     let line = line_of(&mut admin, &id);
     for (field, value) in [
         ("addr", &*address(&client)),
-        ("laddr", node.serving["redis"].as_str().unwrap()),
+        ("laddr", node.address("redis")),
         ("name", "worker-1"),
         ("lib-name", "redis-py"),
         ("lib-ver", "5.0"),

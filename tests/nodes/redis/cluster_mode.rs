@@ -6,6 +6,7 @@ use hypercache::slot::{SLOT_COUNT, slot_of};
 
 use super::client::{Client, LISTENS};
 use crate::support::cluster::{Cluster, until};
+use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{Node, command};
 
@@ -14,7 +15,7 @@ const SEED: (&str, &str) = ("HYPERCACHE_REDIS_CLUSTER_ADDR", "127.0.0.1:0");
 const TWO_CORES: (&str, &str) = ("HYPERCACHE_CORES", "2");
 
 fn seed(node: &Node) -> Client {
-    Client::at(node.serving["redis_cluster"].as_str().unwrap())
+    Client::at(node.address("redis_cluster"))
 }
 
 /// Each node has the cluster port 17000 at its own address.
@@ -50,12 +51,7 @@ impl Map {
 
     /// Waits until a node announces so many shards.
     fn with_shards(node: &Node, count: usize) -> Self {
-        let mut map = Self::of(node);
-        until("the map has its shards", || {
-            map = Self::of(node);
-            map.shards().len() == count
-        });
-        map
+        eventually(|| Self::of(node), |map| map.shards().len() == count)
     }
 
     fn shards(&self) -> BTreeSet<&str> {
@@ -92,12 +88,7 @@ fn routed(cluster: &Cluster, route: &str) -> u64 {
 
 /// Repeats a request that is served meanwhile until it is redirected, and returns the redirect.
 fn until_moved(client: &mut Client, request: &str) -> String {
-    let mut reply = String::new();
-    until("the client is redirected", || {
-        reply = client.ask(request);
-        reply.starts_with('-')
-    });
-    reply
+    eventually(|| client.ask(request), |reply| reply.starts_with('-'))
 }
 
 #[test]
@@ -345,7 +336,7 @@ fn command_tells_where_keys_are() {
 fn without_slots_there_is_one_shard() {
     let host = ("HYPERCACHE_REDIS_ADVERTISE_HOST", "cache.example");
     let node = Node::start(&[SEED, host]);
-    let port = node.serving["redis_cluster"].as_str().unwrap();
+    let port = node.address("redis_cluster");
     let shard = port.replace("127.0.0.1", host.1);
     assert_eq!(Map::of(&node), Map([(SLOT_COUNT - 1, shard)].into()));
     assert_eq!(seed(&node).ask("SET a 1"), "OK");
@@ -354,7 +345,7 @@ fn without_slots_there_is_one_shard() {
 #[test]
 fn sentinel_names_the_plain_port() {
     let node = Node::start(&[LISTENS]);
-    let address = node.serving["redis"].as_str().unwrap();
+    let address = node.address("redis");
     let (host, port) = address.split_once(':').unwrap();
     let mut client = Client::of(&node);
     let named = client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME any");
@@ -388,8 +379,7 @@ fn a_snapshot_of_the_other_placement_stops_the_start() {
         let env = |placement| [(SLOTS.0, placement), ("HYPERCACHE_SNAPSHOT_DIR", &*dir)];
         let mut node = Node::start(&env(written));
         assert_eq!(node.connect().put("/v1/cache/k", b"v").status, 200);
-        node.signal(libc::SIGTERM);
-        assert!(node.wait().success());
+        node.stop();
         let refusal = Node::try_spawn(command(&env(other))).err().unwrap();
         let way_out = format!("start with HYPERCACHE_PLACEMENT={written}");
         assert!(refusal.contains(&way_out), "{refusal}");

@@ -6,7 +6,7 @@ use std::thread;
 use super::client::{Client, LISTENS, cluster, request};
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{self, Node};
+use crate::support::node::{MEMCACHED, Node};
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
@@ -75,9 +75,7 @@ fn collections_are_repaired_until_every_node_has_been_replaced() {
     let mut cluster = cluster();
     write_samples(&mut Client::of(cluster.node(0)));
     for node in 0..3 {
-        cluster.kill(node);
-        cluster.launch(node);
-        cluster.settle();
+        cluster.restart(node);
     }
     (0..3).for_each(|node| assert_samples(&mut Client::of(cluster.node(node))));
 }
@@ -89,8 +87,7 @@ fn a_snapshot_keeps_types_and_expiries() {
     let mut node = Node::start(&settings);
     write_samples(&mut Client::of(&node));
     assert_eq!(Client::of(&node).ask("EXPIRE zset 3600"), "1");
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
 
     let node = Node::start(&settings);
     let mut client = Client::of(&node);
@@ -120,7 +117,7 @@ fn a_write_beyond_the_size_limit_changes_nothing() {
 
 #[test]
 fn other_protocols_neither_read_nor_extend_a_collection() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let node = Node::start(&[LISTENS, MEMCACHED]);
     let (mut redis, mut http) = (Client::of(&node), node.connect());
     write_samples(&mut redis);
     assert_eq!(http.get("/v1/cache/set").status, 409);
@@ -136,13 +133,10 @@ fn other_protocols_neither_read_nor_extend_a_collection() {
         .json();
     assert_eq!(batch["results"][0]["code"], "CONFLICT", "{batch}");
     assert_eq!(http.request("HEAD", "/v1/cache/set", "", b"").status, 200);
-    assert_eq!(
-        http.request("PATCH", "/v1/cache/set?ttl=1h", "", b"")
-            .status,
-        200
-    );
+    http.request("PATCH", "/v1/cache/set?ttl=1h", "", b"")
+        .done();
 
-    let mut memcached = node::Client::connect(node.serving["memcached"].as_str().unwrap());
+    let mut memcached = node.connect_to("memcached");
     for (request, reply) in [
         ("get set", "END"),
         ("gat 3600 set", "END"),

@@ -1,6 +1,6 @@
 //! Slow links, long pipelines, idle connections and drains, as default clients meet them.
 
-use std::io::{BufRead, Read, Write};
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
@@ -9,15 +9,11 @@ use socket2::{Domain, Socket, Type};
 
 use super::client::{Client, LISTENS, request};
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::{self, GUARD, Node};
+use crate::support::node::{self, GUARD, MEMCACHED, Node};
 
 /// A slow link moves this much in each [`PACE`]: 1 MB per second.
 const PIECE: usize = 10_000;
 const PACE: Duration = Duration::from_millis(10);
-
-fn address(node: &Node, listener: &str) -> SocketAddr {
-    node.serving[listener].as_str().unwrap().parse().unwrap()
-}
 
 #[test]
 fn a_steady_upload_outlasts_the_read_timeout() {
@@ -47,7 +43,8 @@ fn a_steady_download_outlasts_the_write_timeout() {
     );
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(32 << 10).unwrap();
-    socket.connect(&address(&node, "redis").into()).unwrap();
+    let address: SocketAddr = node.address("redis").parse().unwrap();
+    socket.connect(&address.into()).unwrap();
     let mut stream = TcpStream::from(socket);
     stream.set_read_timeout(Some(GUARD)).unwrap();
     // More than the kernel buffers, so that the node's write lasts for all of the slow part.
@@ -87,14 +84,12 @@ fn a_pipeline_that_is_written_before_any_reply_is_read_is_answered() {
 
 #[test]
 fn a_memcached_pipeline_that_is_written_before_any_reply_is_read_is_answered() {
-    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
-    let mut stream = TcpStream::connect(address(&node, "memcached")).unwrap();
-    stream.set_read_timeout(Some(GUARD)).unwrap();
+    let node = Node::start(&[MEMCACHED]);
+    let mut client = node.connect_to("memcached");
     let value = "x".repeat(100_000);
     let requests = format!("set k 0 0 100000\r\n{value}\r\nget k\r\n").repeat(PAIRS) + "quit\r\n";
-    stream.write_all(requests.as_bytes()).unwrap();
-    let mut replies = String::new();
-    stream.read_to_string(&mut replies).unwrap();
+    client.send(requests);
+    let replies = String::from_utf8(client.rest().unwrap()).unwrap();
     assert!(replies == format!("STORED\r\nVALUE k 0 100000\r\n{value}\r\nEND\r\n").repeat(PAIRS));
 }
 
@@ -123,7 +118,7 @@ fn the_kernel_probes_an_idle_redis_connection() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
     assert_eq!(client.ask("CONFIG GET timeout"), "[timeout 0]");
-    let stream = client.0.get_ref();
+    let stream = &client.0.stream;
     let ports = [stream.peer_addr(), stream.local_addr()]
         .map(|end| format!(":{:04X}", end.unwrap().port()));
     until("the keepalive timer of the node's end runs", || {
@@ -140,11 +135,10 @@ fn the_kernel_probes_an_idle_redis_connection() {
 #[test]
 #[ignore = "slow"]
 fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
-    let memcached = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
-    let open = Node::start(&[LISTENS, memcached]);
+    let open = Node::start(&[LISTENS, MEMCACHED]);
     let guarded = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_TOKEN", "a-token-for-this-test")]);
     let mut unused = Client::of(&open);
-    let mut memcached = TcpStream::connect(address(&open, "memcached")).unwrap();
+    let mut memcached = open.connect_to("memcached");
     let mut member = Client::of(&guarded);
     assert_eq!(member.ask("AUTH a-token-for-this-test"), "OK");
 
@@ -155,39 +149,33 @@ fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
 
     assert_eq!(unused.ask("PING"), "PONG");
     assert_eq!(member.ask("PING"), "PONG");
-    memcached.write_all(b"mn\r\n").unwrap();
-    assert_eq!(memcached.read(&mut [0; 4]).unwrap(), 4);
+    memcached.send(b"mn\r\n");
+    assert_eq!(memcached.line(), "MN");
 }
 
 fn drain(node: &Node) {
-    let peers = node.serving["peer"].as_str().unwrap();
-    assert_eq!(
-        node::Client::connect(peers).post("/dist/drain", "").status,
-        200
-    );
+    node.connect_to("peer").post("/dist/drain", "").done();
 }
 
 #[test]
 fn a_draining_node_applies_a_write_and_then_closes_the_connection() {
-    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
+    let cluster = Cluster::start(3, &[LISTENS, MEMCACHED]);
     let node = cluster.node(0);
     let mut clients = [(); 3].map(|()| Client::of(node));
     clients
         .iter_mut()
         .for_each(|client| assert_eq!(client.ask("SELECT 1"), "OK"));
-    let mut memcached = TcpStream::connect(address(node, "memcached")).unwrap();
-    memcached.write_all(b"mn\r\n").unwrap();
-    memcached.read_exact(&mut [0; 4]).unwrap();
+    let mut memcached = node.connect_to("memcached");
+    memcached.send(b"mn\r\n");
+    assert_eq!(memcached.line(), "MN");
     drain(node);
 
     for (client, request) in clients.iter_mut().zip(["FLUSHDB", "SET a 1", "SET b 2 NX"]) {
         assert_eq!(client.ask(request), "OK");
         assert_eq!(client.try_reply(), None);
     }
-    memcached.write_all(b"add c 0 0 1\r\n3\r\n").unwrap();
-    let mut reply = String::new();
-    memcached.read_to_string(&mut reply).unwrap();
-    assert_eq!(reply, "STORED\r\n");
+    memcached.send(b"add c 0 0 1\r\n3\r\n");
+    assert_eq!(memcached.rest().unwrap(), b"STORED\r\n");
     assert_eq!(cluster.connect(0).put("/v1/cache/d", b"4").status, 503);
 
     let mut other = Client::of(cluster.node(1));
@@ -217,15 +205,13 @@ fn a_client_that_connects_to_a_draining_node_is_served_beyond_its_handshake() {
 
 #[test]
 fn a_draining_node_keeps_a_client_that_would_not_notice_a_close() {
-    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
-    let mut memcached = TcpStream::connect(address(&node, "memcached")).unwrap();
-    memcached.write_all(b"mn\r\n").unwrap();
-    memcached.read_exact(&mut [0; 4]).unwrap();
+    let node = Node::start(&[MEMCACHED]);
+    let mut memcached = node.connect_to("memcached");
+    memcached.send(b"mn\r\n");
+    assert_eq!(memcached.line(), "MN");
     drain(&node);
     for key in ["a", "b"] {
-        memcached
-            .write_all(format!("set {key} 0 0 1 noreply\r\n1\r\n").as_bytes())
-            .unwrap();
+        memcached.send(format!("set {key} 0 0 1 noreply\r\n1\r\n"));
         until("it is stored", || {
             node.connect().get(&format!("/v1/cache/{key}")).status == 200
         });
@@ -245,21 +231,14 @@ fn clients_that_never_pause_do_not_hold_up_a_drain() {
         thread::spawn(move || {
             let mut last = "0".to_owned();
             // An error or the end of the stream: the node has stopped.
-            while client
-                .0
-                .get_mut()
-                .write_all(format!("INCR n{key}\r\n").as_bytes())
-                .is_ok()
-                && client.0.fill_buf().is_ok_and(|bytes| !bytes.is_empty())
-            {
-                last = client.reply();
+            while let Ok(replies) = client.0.ask_all(&[request(["INCR", &format!("n{key}")])]) {
+                last = replies[0].to_string();
             }
             last
         })
     });
     let counters: Vec<_> = counters.collect();
-    node.signal(libc::SIGTERM);
-    assert!(node.wait().success());
+    node.stop();
     assert!(!node.has_logged("drain timed out"));
     let mut other = Client::of(cluster.node(2));
     for (key, counter) in counters.into_iter().enumerate() {

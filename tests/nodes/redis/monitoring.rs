@@ -4,7 +4,7 @@
 use super::client::{Client, LISTENS, request};
 use crate::support::cluster::until;
 use crate::support::files::Folder;
-use crate::support::node::{self, Node};
+use crate::support::node::{MEMCACHED, Node};
 
 fn field(client: &mut Client, name: &str) -> Option<String> {
     let info = client.ask("INFO all");
@@ -152,8 +152,8 @@ fn info_has_a_line_for_each_database_with_items() {
 
 #[test]
 fn the_first_request_of_a_monitor_sees_its_own_connection_and_bytes() {
-    let node = Node::start(&[("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
-    let mut client = node::Client::connect(node.serving["memcached"].as_str().unwrap());
+    let node = Node::start(&[MEMCACHED]);
+    let mut client = node.connect_to("memcached");
     client.send("stats\r\n");
     let lines = std::iter::repeat_with(|| client.line()).take_while(|line| line != "END");
     let lines = Vec::from_iter(lines);

@@ -1,18 +1,15 @@
 //! Pub/sub on one node with two cores, and in a cluster.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Write;
 use std::thread;
 
-use rustls::pki_types::ServerName;
 use rustls::version::TLS13;
-use rustls::{ClientConnection, StreamOwned};
 
 use super::client::{Client, LISTENS, request};
 use crate::support::certificates::{Authority, client_config};
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{GUARD, Node};
+use crate::support::node::{Node, connect, tls};
 
 /// Publishers wait for every node, so that counts are exact on a busy machine.
 const PATIENT: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "10m");
@@ -26,9 +23,7 @@ fn subscribed(node: &Node, command: &str, name: &str) -> Client {
 
 /// Reads whatever is left, up to the end of the connection.
 fn drain(mut client: Client) -> usize {
-    let mut rest = Vec::new();
-    client.0.read_to_end(&mut rest).unwrap();
-    rest.len()
+    client.0.rest().unwrap().len()
 }
 
 #[test]
@@ -177,16 +172,13 @@ fn a_subscriber_under_tls_gets_messages_after_a_record_without_data() {
         ),
     ]);
     let [mut subscriber, mut publisher] = [(); 2].map(|()| {
-        let socket = TcpStream::connect(node.serving["redis"].as_str().unwrap()).unwrap();
-        socket.set_read_timeout(Some(GUARD)).unwrap();
-        let name = ServerName::try_from("localhost").unwrap();
-        let session = ClientConnection::new(client_config(&authority, None, &TLS13), name);
-        Client::over(StreamOwned::new(session.unwrap(), socket))
+        let config = client_config(&authority, None, &TLS13);
+        Client::over(tls(connect(node.address("redis")), "localhost", &config))
     });
     assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c 1]");
     for text in ["small".to_owned(), "x".repeat(300_000)] {
-        subscriber.0.get_mut().conn.refresh_traffic_keys().unwrap();
-        subscriber.0.get_mut().flush().unwrap();
+        subscriber.0.stream.conn.refresh_traffic_keys().unwrap();
+        subscriber.0.stream.flush().unwrap();
         publisher.send(request(["PUBLISH", "c", &text]));
         assert_eq!(publisher.reply(), "1");
         assert_eq!(subscriber.reply(), format!("[message c {text}]"));

@@ -1,13 +1,10 @@
 //! CLIENT TRACKING. tests/clients/messaging has real clients, on nodes that fail.
 
-use std::io::Write;
-use std::net::TcpStream;
-
 use super::client::{Client, LISTENS, request};
 use super::pubsub::await_write_timeout;
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::Node;
+use crate::support::node::{MEMCACHED, Node};
 
 fn tracking(node: &Node, options: &str) -> Client {
     let mut client = Client::of(node);
@@ -191,7 +188,7 @@ fn a_paused_client_gets_its_invalidations_later() {
     assert_eq!(writer.reply(), "OK");
     assert_eq!(client.ask("GET k"), "nil");
     client.send(request(["MGET"].into_iter().chain(["page"; 16])));
-    client.0.get_ref().peek(&mut [0]).unwrap();
+    client.0.stream.peek(&mut [0]).unwrap();
     assert_eq!(writer.ask("SET k new"), "OK");
     await_write_timeout(&node);
     assert!(client.reply().len() > 16 << 20);
@@ -225,8 +222,7 @@ fn follow(client: &mut Client, key: &str, value: &str) {
 
 #[test]
 fn a_node_without_a_replica_hears_of_writes_in_every_protocol_and_of_tags() {
-    let memcached = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
-    let cluster = Cluster::start(4, &[LISTENS, memcached, ("HYPERCACHE_CORES", "2")]);
+    let cluster = Cluster::start(4, &[LISTENS, MEMCACHED, ("HYPERCACHE_CORES", "2")]);
     let owners = cluster.owners("k");
     let other = (0..4).find(|node| !owners.contains(node)).unwrap();
     let mut client = tracking(cluster.node(other), "");
@@ -234,15 +230,12 @@ fn a_node_without_a_replica_hears_of_writes_in_every_protocol_and_of_tags() {
 
     Client::of(cluster.node(owners[0])).ask("SET k redis");
     follow(&mut client, "k", "redis");
-    let address = cluster.node(owners[1]).serving["memcached"].as_str();
-    let mut memcached = TcpStream::connect(address.unwrap()).unwrap();
-    memcached
-        .write_all(b"set k 0 0 9\r\nmemcached\r\n")
-        .unwrap();
+    let mut memcached = cluster.node(owners[1]).connect_to("memcached");
+    memcached.send("set k 0 0 9\r\nmemcached\r\n");
     follow(&mut client, "k", "memcached");
     let mut http = cluster.connect(owners[2]);
-    let tagged = http.request("PUT", "/v1/cache/k", "X-Cache-Tags: t\r\n", b"http");
-    assert_eq!(tagged.status, 200);
+    http.request("PUT", "/v1/cache/k", "X-Cache-Tags: t\r\n", b"http")
+        .done();
     follow(&mut client, "k", "http");
     assert_eq!(http.post("/v1/invalidate", r#"{"tags":["t"]}"#).status, 200);
     follow(&mut client, "k", "nil");

@@ -69,7 +69,7 @@ fn exec_runs_to_its_end_when_the_client_has_gone() {
     lines.push("GETSET last 1".to_owned());
     client.queue(&lines);
     client.send("EXEC\r\n");
-    client.0.get_ref().shutdown(Shutdown::Both).unwrap();
+    client.0.stream.shutdown(Shutdown::Both).unwrap();
     drop(client);
 
     let mut reader = Client::of(cluster.node(0));
