@@ -4,6 +4,7 @@ use hypercache_perf::servers::samples_of;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{API, Cluster, PEERS, until};
+use crate::support::eventually;
 use crate::support::node::{self, ALL, Client, ONE, QUORUM};
 
 #[test]
@@ -123,25 +124,39 @@ fn the_copies_of_a_key_are_in_different_zones() {
 #[test]
 fn cross_zone_bytes_count_only_other_zones() {
     const VALUE_BYTES: u64 = 400_000;
-    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_CORES", "1")]);
-    for (node, zone) in ["a", "a", "b"].into_iter().enumerate() {
+    // Nothing sends a value twice: a key's only owner has no replica to compare with, and without
+    // a timeout there is no hint.
+    let env = [
+        ("HYPERCACHE_REPLICATION", "1"),
+        ("HYPERCACHE_PEER_TIMEOUT", "10m"),
+        ("HYPERCACHE_HEARTBEAT", "3s"),
+    ];
+    let zones = ["a", "a", "b"];
+    let mut cluster = Cluster::prepare(3, &env);
+    for (node, zone) in zones.into_iter().enumerate() {
         cluster.launch_with(node, &[("HYPERCACHE_ZONE", zone)]);
     }
     cluster.settle();
-    let node = cluster.node(0);
-    let crossed = || node.metric("peer_cross_zone_bytes_total");
-    until("the zones are known", || crossed() > 0);
-    let before = crossed();
-    let (value, all) = (
-        vec![7; VALUE_BYTES as usize],
-        "X-Cache-Consistency: ALL\r\n",
-    );
-    let put = node.connect().request("PUT", "/v1/cache/k", all, &value);
-    assert_eq!(put.status, 200);
-    until("both copies are counted", || {
-        node.metric("dist_peer_sent_bytes_total") > 2 * VALUE_BYTES
+    let (node, mut client) = (cluster.node(0), cluster.connect(0));
+    let partitions = || node.connect_management().get("/cluster/partitions").json();
+    eventually(partitions, |seen| seen["zones"] == json!(zones));
+    let [near, far] = [1, 2].map(|owner| {
+        let mut keys = (0..).map(|number| format!("k{number}"));
+        keys.find(|key| cluster.owners(key) == [owner]).unwrap()
     });
-    // Anti-entropy adds less than a value.
+    let crossed = || node.metric("peer_cross_zone_bytes_total");
+    until("the core knows the zones too", || {
+        client.at(ONE, "GET", &far, b"");
+        crossed() > 0
+    });
+    let before = crossed();
+    for (key, bytes) in [(near, 2 * VALUE_BYTES), (far, VALUE_BYTES)] {
+        client.at(ALL, "PUT", &key, &vec![7; bytes as usize]).done();
+    }
+    until("both values are counted", || {
+        node.metric("dist_peer_sent_bytes_total") > 3 * VALUE_BYTES
+            && crossed() > before + VALUE_BYTES
+    });
     assert_eq!((crossed() - before) / VALUE_BYTES, 1);
 }
 
