@@ -1,13 +1,10 @@
 """A cluster as applications meet it: default settings, behind one address that sends each connection to the next node."""
 
 import os
-import socket
-import subprocess
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from nodes import API, GUARD_S, MANAGEMENT, MEMCACHED, REDIS, SETTINGS, Cluster, dies_with_us
+from nodes import API, MANAGEMENT, MEMCACHED, REDIS, SETTINGS, Cluster, listens, running, until
 
 PORTS = {"API": API, "REDIS": REDIS, "MEMCACHED": MEMCACHED}
 # The last byte of the proxy's address. It listens on the same ports as the nodes.
@@ -31,13 +28,6 @@ defaults
 """
 
 
-def wait_until(is_so, what):
-    deadline = time.monotonic() + GUARD_S
-    while not is_so():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.05)
-
-
 @contextmanager
 def behind_proxy(binary, work, nodes, **settings):
     """Yields the cluster. `cluster.address(PROXY, port)` is the proxy, which skips unready nodes as a Service does."""
@@ -48,19 +38,9 @@ def behind_proxy(binary, work, nodes, **settings):
             lines += [f"server n{n} {cluster.address(n, port)} check port {MANAGEMENT} fall 2" for n in cluster.processes]
         configuration = Path(work) / f"{cluster.network}-haproxy.cfg"
         configuration.write_text("\n".join(lines) + "\n")
-        with subprocess.Popen(["haproxy", "-q", "-f", configuration], preexec_fn=dies_with_us) as proxy:
-            try:
-                for port in PORTS.values():
-                    wait_until(lambda port=port: listens(cluster.address(PROXY, port)), "HAProxy listens")
-                yield cluster
-            finally:
-                proxy.kill()
-
-
-def listens(address):
-    host, port = address.split(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) == 0
+        with running(["haproxy", "-q", "-f", configuration]):
+            until("HAProxy listens", lambda: all(listens(cluster.address(PROXY, port)) for port in PORTS.values()))
+            yield cluster
 
 
 def environment(cluster):

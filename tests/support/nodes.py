@@ -1,12 +1,12 @@
 """Real nodes to look at: clusters on loopback addresses of their own, killed when done with."""
 
+import contextlib
 import ctypes
 import http.client
 import os
 import signal
 import socket
 import subprocess
-import threading
 import time
 from pathlib import Path
 
@@ -31,6 +31,32 @@ SETTINGS = {
 def dies_with_us():
     """Has the kernel end a child when this process is gone, however it goes."""
     LIBC.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+@contextlib.contextmanager
+def running(command, **options):
+    """A process that is killed at the end of the block."""
+    with subprocess.Popen(command, preexec_fn=dies_with_us, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def listens(address):
+    host, port = address.split(":")
+    with socket.socket() as probe:
+        return probe.connect_ex((host, int(port))) == 0
+
+
+@contextlib.contextmanager
+def redis_server(program, address, work, *options):
+    """Redis or Valkey, once it listens."""
+    host, port = address.split(":")
+    command = [program, "--bind", host, "--port", port, "--save", "", "--protected-mode", "no", *options]
+    with running(command, cwd=work, stdout=subprocess.DEVNULL) as process:
+        until(f"{program} listens", lambda: listens(address))
+        yield process
 
 
 def claim_network():
@@ -81,7 +107,7 @@ class Cluster:
     def page(self, number=1):
         return f"http://{self.address(number, MANAGEMENT)}/"
 
-    def start(self, number):
+    def environment(self, number):
         seeds = (f"n{seed}@{self.address(seed, PEERS)}" for seed in range(1, len(self.cores) + 1))
         environment = SETTINGS | self.settings | {
             "HYPERCACHE_NODE_ID": f"n{number}",
@@ -95,10 +121,13 @@ class Cluster:
         }
         if self.redis_cluster:
             environment["HYPERCACHE_REDIS_CLUSTER_ADDR"] = self.address(number, REDIS_CLUSTER)
+        return environment
+
+    def start(self, number):
         with open(self.log(number), "ab") as log:
             self.processes[number] = subprocess.Popen(
                 [self.binary],
-                env=environment,
+                env=self.environment(number),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -147,13 +176,13 @@ class Cluster:
         raise AssertionError(f"n{number} did not become ready: {self.log(number).read_text()[-2000:]}")
 
 
-def until(holds, what):
-    """Waits until something holds. Returns how many seconds that took."""
-    began = time.monotonic()
-    while not holds():
-        assert time.monotonic() < began + GUARD_S, f"waited in vain until {what}"
-        time.sleep(0.05)
-    return time.monotonic() - began
+def until(what, holds):
+    """Asks until the answer is true, and returns it."""
+    deadline = time.monotonic() + GUARD_S
+    while not (answer := holds()):
+        assert time.monotonic() < deadline, f"in vain: {what}"
+        time.sleep(0.02)
+    return answer
 
 
 def until_known(ask, unsure):
@@ -166,35 +195,3 @@ def until_known(ask, unsure):
         except unsure as error:
             if "owners" not in str(error) or time.monotonic() > deadline:
                 raise
-
-
-class Traffic:
-    """Puts keys and gets them, and others that are not there, until it is stopped."""
-
-    def __init__(self, address):
-        self.address = address
-        self.ends = threading.Event()
-        self.thread = threading.Thread(target=self.run, daemon=True)
-
-    def __enter__(self):
-        self.thread.start()
-        return self
-
-    def __exit__(self, *_):
-        self.ends.set()
-        self.thread.join()
-
-    def run(self):
-        connection = http.client.HTTPConnection(self.address, timeout=10)
-        turn = 0
-        while not self.ends.is_set():
-            turn += 1
-            key = f"/v1/cache/k{turn % 500}"
-            try:
-                for method, path in (("PUT", key), ("GET", key), ("GET", key), ("GET", f"/v1/cache/none{turn}")):
-                    connection.request(method, path, body=b"value" if method == "PUT" else None)
-                    connection.getresponse().read()
-            except (OSError, http.client.HTTPException):
-                connection.close()
-            # Enough to be seen, and most of the machine is left to the page.
-            self.ends.wait(0.01)

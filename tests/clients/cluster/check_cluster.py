@@ -75,12 +75,11 @@ class SecureCluster(unittest.TestCase):
 
     @classmethod
     def await_map(cls, numbers):
-        """Waits until each of these nodes announces the cores of all of them, and no others."""
+        """Waits until each of these nodes announces the cores of all of them, and no others. Returns the seconds."""
         shards = {(cls.host(number), REDIS_CLUSTER + 1 + core) for number in numbers for core in range(2)}
-        return until(
-            lambda: all({entry[2:] for entry in cls.slots(number)} == shards for number in numbers),
-            f"the map has the nodes {list(numbers)}",
-        )
+        began = time.monotonic()
+        until(f"the map has {list(numbers)}", lambda: all({entry[2:] for entry in cls.slots(number)} == shards for number in numbers))
+        return time.monotonic() - began
 
     def http(self, connection, method, path, body=None):
         try:
@@ -192,7 +191,7 @@ class Commands(SecureCluster):
             for value in ("old", "new"):
                 self.redis(2, REDIS).mset(dict.fromkeys(KEYS, value))
                 for key in KEYS:
-                    until(lambda key=key, hit=[value, "true"]: client("cached", key) == hit, f"{key} is cached as {value}")
+                    until(f"{key} is cached as {value}", lambda key=key, hit=[value, "true"]: client("cached", key) == hit)
 
 
 class WithoutRouting(unittest.TestCase):
@@ -346,13 +345,13 @@ class Faults(SecureCluster):
 
         def fault():
             began = time.monotonic()
-            until(lambda: all(application.recovery_s(began) for application in recommended), "clients are served")
+            until("clients are served", lambda: all(application.recovery_s(began) for application in recommended))
             how()
             began = time.monotonic()
             try:
                 print(f"n{victim} left the map after {self.await_map(others):.1f} s")
-                until(lambda: all(application.recovery_s(began) for application in recommended), "clients recover")
-                until(lambda: time.monotonic() > began + self.ABSENCE_S, "the absence is over")
+                until("clients recover", lambda: all(application.recovery_s(began) for application in recommended))
+                until("the absence is over", lambda: time.monotonic() > began + self.ABSENCE_S)
             finally:
                 for application in self.applications:
                     after = application.recovery_s(began)

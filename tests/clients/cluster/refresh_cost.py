@@ -13,7 +13,7 @@ from contextlib import ExitStack
 
 import redis
 from drivers import NAMES, Driver
-from nodes import LIBC, REDIS, REDIS_CLUSTER, Cluster, claim_network, dies_with_us, until
+from nodes import LIBC, REDIS, REDIS_CLUSTER, Cluster, claim_network, redis_server, until
 
 ROUNDS = 5
 PRIMARIES = 12
@@ -33,24 +33,18 @@ def valkey(stack, work, replicas):
     for address in addresses:
         host = address.split(":")[0]
         options = (
-            f"--bind {host} --bind-source-addr {host} --port {REDIS} --cluster-enabled yes --cluster-node-timeout 60000"
-            f" --cluster-config-file {host}.conf --dbfilename {host}.rdb --protected-mode no --repl-diskless-sync-delay 0"
+            f"--bind-source-addr {host} --cluster-enabled yes --cluster-node-timeout 60000"
+            f" --cluster-config-file {host}.conf --dbfilename {host}.rdb --repl-diskless-sync-delay 0"
         )
-        command = ["valkey-server", *options.split(), "--save", ""]
-        server = subprocess.Popen(command, cwd=work, stdout=subprocess.DEVNULL, preexec_fn=dies_with_us)
-        stack.enter_context(server)
-        stack.callback(server.kill)
+        stack.enter_context(redis_server("valkey-server", address, work, *options.split()))
     servers = [stack.enter_context(connect(address)) for address in addresses]
-    # The client waits for a server that does not listen yet.
-    for server in servers:
-        server.ping()
     create = ["valkey-cli", "--cluster", "create", *addresses, "--cluster-replicas", str(replicas), "--cluster-yes"]
     subprocess.run(create, check=True, stdout=subprocess.DEVNULL)
     # A replica is announced once it has replicated something.
     for server in servers[:PRIMARIES]:
         server.flushall()
     for server in servers:
-        until(lambda server=server: len(announced(server)) == len(servers), "Valkey announces all its servers")
+        until("Valkey announces all its servers", lambda server=server: len(announced(server)) == len(servers))
     return addresses[0], servers
 
 
@@ -64,7 +58,7 @@ def hypercache(stack, work, nodes, cores):
     cluster = stack.enter_context(Cluster(os.environ["NODE"], work, [cores] * nodes, redis_cluster=True, **settings))
     for number in cluster.processes:
         with connect(cluster.address(number, REDIS_CLUSTER)) as seed:
-            until(lambda: len({host for host, _ in announced(seed)}) == nodes, "all nodes are announced")
+            until("all nodes are announced", lambda: len({host for host, _ in announced(seed)}) == nodes)
     servers = [stack.enter_context(connect(cluster.address(number, REDIS))) for number in cluster.processes]
     return cluster.address(1, REDIS_CLUSTER), servers
 

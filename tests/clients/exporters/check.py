@@ -8,19 +8,8 @@ import time
 import unittest
 import urllib.request
 
-GUARD_SECONDS = 60
-
-
-def exchange(address, request, end):
-    host, port = address.split(":")
-    with socket.create_connection((host, int(port)), GUARD_SECONDS) as connection:
-        connection.sendall(request.encode())
-        reply = b""
-        while not reply.endswith(end.encode()):
-            received = connection.recv(4096)
-            assert received, reply
-            reply += received
-    return reply.decode()
+from nodes import GUARD_S, running
+from protocols import Redis, ask_memcached
 
 
 @contextlib.contextmanager
@@ -30,7 +19,7 @@ def exporter(*command):
         address = f"127.0.0.1:{free.getsockname()[1]}"
 
     def scrape(is_current):
-        deadline, series = time.monotonic() + GUARD_SECONDS, None
+        deadline, series = time.monotonic() + GUARD_S, None
         while time.monotonic() < deadline:
             with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/metrics") as page:
                 lines = [line for line in page.read().decode().splitlines() if not line.startswith("#")]
@@ -40,11 +29,8 @@ def exporter(*command):
             time.sleep(0.05)
         raise AssertionError(f"the exporter still reports {series}")
 
-    with subprocess.Popen([*command, f"--web.listen-address={address}"], stderr=subprocess.DEVNULL) as process:
-        try:
-            yield scrape
-        finally:
-            process.kill()
+    with running([*command, f"--web.listen-address={address}"], stderr=subprocess.DEVNULL):
+        yield scrape
 
 
 class Exporters(unittest.TestCase):
@@ -55,8 +41,9 @@ class Exporters(unittest.TestCase):
 
     def test_redis_exporter(self):
         node = os.environ["REDIS"].split()[0]
-        requests = ["FLUSHALL", "SET a 1 EX 600", "SET b 1", "GET a", "GET b", "GET c", "NO", "PING", ""]
-        exchange(node, "\r\n".join(requests), "+PONG\r\n")
+        requests = ["FLUSHALL", "SET a 1 EX 600", "SET b 1", "GET a", "GET b", "GET c", "NO"]
+        with Redis(node) as client:
+            client.pipeline([request.split() for request in requests])
         with exporter("prometheus-redis-exporter", f"--redis.addr=redis://{node}", "--export-client-list") as scrape:
             series = scrape(lambda series: series.get('redis_db_keys_expiring{db="db0"}') == 1)
         exact = {
@@ -82,9 +69,9 @@ class Exporters(unittest.TestCase):
 
     def test_memcached_exporter(self):
         node = os.environ["MEMCACHED"].split()[1]
-        cas = exchange(node, "set m 0 0 1\r\n1\r\ngets m\r\n", "END\r\n").splitlines()[1].split()[-1]
+        cas = ask_memcached(node, "set m 0 0 1\r\n1\r\ngets m")[1].split()[-1]
         swaps = "".join(f"cas {key} 0 0 1 {cas}\r\n2\r\n" for key in ["m", "m", "m", "none"])
-        exchange(node, swaps + "incr m 1\r\ndelete m\r\ndelete m\r\nmn\r\n", "MN\r\n")
+        ask_memcached(node, swaps + "incr m 1\r\ndelete m\r\ndelete m")
         with exporter("memcached_exporter", f"--memcached.address={node}") as scrape:
             series = scrape(lambda series: "memcached_up" in series)
         counts = {("cas", "hit"): 1, ("cas", "badval"): 2, ("cas", "miss"): 1}

@@ -12,15 +12,14 @@ import itertools
 import json
 import os
 import re
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
-import urllib.request
 
-from nodes import GUARD_S, MANAGEMENT, MEMCACHED
-from service import PROXY, behind_proxy, environment, wait_until
+from nodes import MANAGEMENT, MEMCACHED, until
+from protocols import ask_http, connect, send
+from service import PROXY, behind_proxy, environment
 
 NODES = 5
 MEMORY_LIMIT = "16MiB"
@@ -32,11 +31,9 @@ numbers = itertools.count()
 
 
 def ask(node, path):
-    request = urllib.request.Request(f"http://{cluster.address(node, MANAGEMENT)}{path}")
-    if TOKEN:
-        request.add_header("Authorization", f"Bearer {TOKEN}")
-    with urllib.request.urlopen(request, timeout=GUARD_S) as response:
-        return response.read().decode()
+    response = ask_http(cluster.address(node, MANAGEMENT), "GET", path, None, TOKEN and {"Authorization": f"Bearer {TOKEN}"})
+    assert response.status == 200, response.body
+    return response.body.decode()
 
 
 def evictions():
@@ -46,15 +43,14 @@ def evictions():
 
 def write(count):
     """Writes values that nobody reads."""
-    host, port = cluster.address(PROXY, MEMCACHED).split(":")
-    with socket.create_connection((host, int(port)), GUARD_S) as connection, connection.makefile("rb") as replies:
+    with connect(cluster.address(PROXY, MEMCACHED)) as stream:
         if TOKEN:
-            connection.sendall(f"set login 0 0 {len(TOKEN)}\r\n{TOKEN}\r\n".encode())
-            replies.readline()
+            send(stream, f"set login 0 0 {len(TOKEN)}\r\n{TOKEN}\r\n".encode())
+            stream.readline()
         keys = itertools.islice(numbers, count)
-        connection.sendall(b"".join(b"set filler:%d 0 0 %d\r\n%s\r\n" % (key, len(VALUE), VALUE) for key in keys))
+        send(stream, b"".join(b"set filler:%d 0 0 %d\r\n%s\r\n" % (key, len(VALUE), VALUE) for key in keys))
         for _ in range(count):
-            replies.readline()
+            stream.readline()
 
 
 def is_full():
@@ -82,7 +78,7 @@ class Crash(http.server.BaseHTTPRequestHandler):
             return not any(it["ID"] == f"n{victim}" and it["State"] != "dead" for it in members)
 
         cluster.kill(victim)
-        wait_until(is_given_up, f"n{victim} is given up")
+        until(f"n{victim} is given up", is_given_up)
         cluster.start(victim)
         cluster.await_ready(victim)
         before[victim - 1] = 0
@@ -100,7 +96,7 @@ with (
     behind_proxy(node, work, NODES, HYPERCACHE_MEMORY_LIMIT=MEMORY_LIMIT, **settings) as cluster,
     http.server.HTTPServer(("127.0.0.1", 0), Crash) as crashes,
 ):
-    wait_until(is_full, "every node evicts")
+    until("every node evicts", is_full)
     before, done = evictions(), threading.Event()
     for background in (churn, crashes.serve_forever):
         threading.Thread(target=background, daemon=True).start()

@@ -7,14 +7,13 @@ import os
 import random
 import socket
 import struct
-import subprocess
 import tempfile
 import time
 import unittest
 from collections import namedtuple
 
-from nodes import GUARD_S, MEMCACHED, dies_with_us
-from service import PROXY, behind_proxy, listens, wait_until
+from nodes import GUARD_S, MEMCACHED, listens, running, until
+from service import PROXY, behind_proxy
 
 HEADER = struct.Struct(">BBHBBHIIQ")
 GETS, GATS, TOUCH = [0x00, 0x09, 0x0C, 0x0D], [0x1D, 0x1E, 0x23, 0x24], 0x1C
@@ -34,9 +33,8 @@ def setUpModule():
     cluster = unittest.enterModuleContext(behind_proxy(os.environ["NODE"], work, 3))
     ours, theirs = cluster.address(PROXY, MEMCACHED), cluster.address(PROXY + 1, MEMCACHED)
     command = ["memcached", "--listen", theirs, *(["--user", "root"] if os.geteuid() == 0 else [])]
-    memcached = unittest.enterModuleContext(subprocess.Popen(command, preexec_fn=dies_with_us))
-    unittest.addModuleCleanup(memcached.kill)
-    wait_until(lambda: listens(theirs), "memcached listens")
+    unittest.enterModuleContext(running(command))
+    until("memcached listens", lambda: listens(theirs))
 
 
 class Connection:

@@ -3,10 +3,8 @@
 Each client is a program that answers a key on its standard input with a line: the value, read through its cache.
 """
 
-import http.client
 import os
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,7 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import redis
-from nodes import API, GUARD_S, MEMCACHED, REDIS, Cluster, dies_with_us
+from nodes import API, GUARD_S, MEMCACHED, REDIS, Cluster, running
+from protocols import ask_http, ask_memcached
 
 KEPT = os.environ["KEPT"]
 READERS = {
@@ -41,15 +40,8 @@ class Tracking(unittest.TestCase):
         cls.values = count(1)
         cls.readers = {}
         for name, command in READERS.items():
-            reader = subprocess.Popen(
-                [*command, *cls.cluster.address(1, REDIS).split(":")],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                text=True,
-                preexec_fn=dies_with_us,
-            )
-            cls.readers[name] = cls.enterClassContext(reader)
-            cls.addClassCleanup(reader.kill)
+            command = [*command, *cls.cluster.address(1, REDIS).split(":")]
+            cls.readers[name] = cls.enterClassContext(running(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
         for name in READERS:
             cls.read(name, "first")
 
@@ -69,16 +61,10 @@ class Tracking(unittest.TestCase):
         return self.redis(node).set(key, value)
 
     def by_http(self, node, key, value):
-        connection = http.client.HTTPConnection(self.cluster.address(node, API), timeout=GUARD_S)
-        self.addCleanup(connection.close)
-        connection.request("PUT", f"/v1/cache/{key}", body=value)
-        return connection.getresponse().status == 200
+        return ask_http(self.cluster.address(node, API), "PUT", f"/v1/cache/{key}", value).status == 200
 
     def by_memcached(self, node, key, value):
-        host, port = self.cluster.address(node, MEMCACHED).split(":")
-        with socket.create_connection((host, int(port)), timeout=GUARD_S) as connection:
-            connection.sendall(f"set {key} 0 0 {len(value)}\r\n{value}\r\n".encode())
-            return connection.recv(100) == b"STORED\r\n"
+        return ask_memcached(self.cluster.address(node, MEMCACHED), f"set {key} 0 0 {len(value)}\r\n{value}") == ["STORED"]
 
     def await_value(self, key, value):
         """Reads until every client has the value. Fails if one returns another too long after this call."""

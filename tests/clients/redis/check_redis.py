@@ -6,7 +6,6 @@
 import asyncio
 import os
 import tempfile
-import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,7 +18,7 @@ from flask import Flask
 from flask_caching import Cache
 from redis.exceptions import LockError, LockNotOwnedError, ResponseError
 
-from nodes import GUARD_S, REDIS, Cluster, until_known
+from nodes import REDIS, Cluster, until, until_known
 from service import PROXY, behind_proxy
 
 NODES = 3
@@ -44,13 +43,6 @@ def setUpModule():
 
 def url(node, database=0):
     return f"redis://{cluster.address(node, REDIS)}/{database}"
-
-
-def wait_until(is_so):
-    """Other nodes hear a moment later that a database was emptied."""
-    deadline = time.monotonic() + GUARD_S
-    while not is_so():
-        assert time.monotonic() < deadline
 
 
 def run_side_by_side(work, nodes):
@@ -129,7 +121,7 @@ class RedisPy(unittest.TestCase):
             database.mset({f"k{number}": number for number in range(100)})
         self.assertTrue(databases[0].flushdb())
         with redis.Redis.from_url(url(3, 6)) as elsewhere:
-            wait_until(lambda: elsewhere.mget([f"k{number}" for number in range(100)]) == [None] * 100)
+            until("all nodes have heard of the flush", lambda: elsewhere.mget([f"k{number}" for number in range(100)]) == [None] * 100)
         self.assertEqual(databases[1].dbsize(), 100)
 
     def test_a_lock_has_one_owner_whichever_nodes_are_asked(self):
@@ -231,7 +223,7 @@ class Frameworks(unittest.TestCase):
                 cache.set("a", 1, -1)
                 self.assertIsNone(cache.get("a"))
                 cache.clear()
-                wait_until(lambda: cache.get("b") is None)
+                until("all nodes have heard of the flush", lambda: cache.get("b") is None)
 
     def test_more_of_django_redis(self):
         from django.core.cache import caches
@@ -260,7 +252,7 @@ class Frameworks(unittest.TestCase):
             self.assertTrue(cache.delete("flask"))
             cache.set("flask", 1)
             self.assertTrue(cache.clear())
-            wait_until(lambda: cache.get("flask") is None)
+            until("all nodes have heard of the flush", lambda: cache.get("flask") is None)
 
     def test_aiocache(self):
         async def use():

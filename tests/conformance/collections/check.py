@@ -2,14 +2,12 @@
 
 import os
 import random
-import socket
-import subprocess
 import tempfile
-import time
 import unittest
 from collections import Counter
 
-from nodes import GUARD_S, REDIS, Cluster, dies_with_us
+from nodes import REDIS, Cluster, claim_network, redis_server
+from protocols import Redis
 from sequences import ALL_KEYS, LEX_KEY, NONSENSE, request
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))
@@ -22,36 +20,20 @@ RANDOM = {"SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
 KEYS = [*ALL_KEYS, LEX_KEY, "printed", *NONSENSE]
 
 
-class Client:
+class Client(Redis):
     """Returns each reply as its type byte and its contents."""
 
-    def __init__(self, family, address, resp):
-        self.socket = socket.socket(family)
-        self.socket.settimeout(GUARD_S)
-        self.socket.connect(address)
-        self.stream = self.socket.makefile("rb")
-        self.ask("HELLO", str(resp))
+    encoding = "latin-1"
 
-    def close(self):
-        self.stream.close()
-        self.socket.close()
+    def __init__(self, address, resp):
+        super().__init__(address)
+        self("HELLO", resp)
 
-    def ask(self, *arguments):
-        return self.pipeline([arguments])[0]
-
-    def pipeline(self, requests):
-        texts = (f"*{len(one)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in one) for one in requests)
-        self.socket.sendall("".join(texts).encode("latin-1"))
-        return [self.reply() for _ in requests]
-
-    def reply(self):
-        line = self.stream.readline().decode("latin-1")
-        kind, text = line[0], line[1:-2]
-        if kind == "$" and text != "-1":
-            return kind, self.stream.read(int(text) + 2)[:-2].decode("latin-1")
-        if kind in "*~%" and text != "-1":
-            return kind, [self.reply() for _ in range(int(text) * (2 if kind == "%" else 1))]
-        return (kind, None) if kind in "$*_" else (kind, text)
+    def shown(self, reply):
+        kind, contents, _ = reply
+        if isinstance(contents, list):
+            return kind, [self.shown(item) for item in contents]
+        return kind, None if contents is None else contents.decode(self.encoding)
 
 
 def normal(name, reply):
@@ -94,26 +76,13 @@ class Comparison(unittest.TestCase):
 
     def setUp(self):
         self.work = self.enterContext(tempfile.TemporaryDirectory())
-        self.socket = f"{self.work}/valkey.sock"
+        network, claim = claim_network()
+        self.enterContext(claim)
+        self.address = f"{network}.1:{REDIS}"
         # In its compact encodings Valkey keeps the order of fields, and scans in one page.
         compact = [f"--{kind}-max-listpack-{limit} 1000000" for kind in ("hash", "set", "zset") for limit in ("entries", "value")]
-        options = f"--port 0 --unixsocket {self.socket} {' '.join(compact)} --set-max-intset-entries 0".split()
-        command = [os.environ["VALKEY"], *options, "--save", ""]
-        server = subprocess.Popen(command, cwd=self.work, stdout=subprocess.DEVNULL, preexec_fn=dies_with_us)
-        self.addCleanup(server.wait)
-        self.addCleanup(server.kill)
-        deadline = time.monotonic() + GUARD_S
-        while True:
-            with socket.socket(socket.AF_UNIX) as probe:
-                if probe.connect_ex(self.socket) == 0:
-                    break
-            self.assertLess(time.monotonic(), deadline, "Valkey does not start")
-            time.sleep(0.02)
-
-    def client(self, family, address, resp):
-        client = Client(family, address, resp)
-        self.addCleanup(client.close)
-        return client
+        options = f"{' '.join(compact)} --set-max-intset-entries 0".split()
+        self.enterContext(redis_server(os.environ["VALKEY"], self.address, self.work, *options))
 
     def test_one_node_replies_as_valkey_does(self):
         self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], **SCRIPTS), 4000)
@@ -127,10 +96,10 @@ class Comparison(unittest.TestCase):
         with cluster:
             for seed in SEEDS:
                 resp = 2 + seed % 2
-                self.valkey = self.client(socket.AF_UNIX, self.socket, resp)
-                nodes = [self.client(socket.AF_INET, (f"{cluster.network}.{n}", REDIS), resp) for n in cluster.processes]
+                self.valkey = self.enterContext(Client(self.address, resp))
+                nodes = [self.enterContext(Client(cluster.address(n, REDIS), resp)) for n in cluster.processes]
                 for server in (self.valkey, nodes[0]):
-                    server.ask("DEL", *KEYS)
+                    server("DEL", *KEYS)
                 chance = random.Random(seed)
                 with self.subTest(f"SEED={seed} SEEDS=1"):
                     for step in range(steps):
@@ -157,11 +126,11 @@ class Comparison(unittest.TestCase):
         """Only well-formed requests do, since a script has to declare their keys. Lua cannot hold the largest integers."""
         if arguments[0] == "HINCRBY" and self.is_huge(arguments):
             return False
-        kind, keys = self.valkey.ask("COMMAND", "GETKEYS", *arguments)
+        kind, keys = self.valkey("COMMAND", "GETKEYS", *arguments)
         return kind == "*" and all(key and key in KEYS for _, key in keys)
 
     def is_huge(self, arguments):
-        stored = self.valkey.ask("HGET", *arguments[1:3])[1] or ""
+        stored = self.valkey("HGET", *arguments[1:3])[1] or ""
         return any(len(number) > 15 for number in (stored, arguments[-1]))
 
     def compare(self, node, requests, names):
@@ -183,13 +152,13 @@ class Comparison(unittest.TestCase):
     def compare_random(self, node, arguments):
         """The reply has the form of Valkey's, and elements that the key has. What SPOP took is removed from both."""
         name, key, *rest = arguments
-        everything = leaves(self.valkey.ask("SRANDMEMBER" if name == "SPOP" else name, key, "100000", *rest[1:]))
-        ours = node.ask(*arguments)
+        everything = leaves(self.valkey("SRANDMEMBER" if name == "SPOP" else name, key, "100000", *rest[1:]))
+        ours = node(*arguments)
         if name == "SPOP":
             self.valkey.pipeline([["DEL", "copy"], ["COPY", key, "copy"]])
-            theirs = self.valkey.ask(name, "copy", *rest)
+            theirs = self.valkey(name, "copy", *rest)
         else:
-            theirs = self.valkey.ask(*arguments)
+            theirs = self.valkey(*arguments)
         self.assertEqual(shape(ours), shape(theirs), arguments)
         if ours[0] == "-":
             return
@@ -199,7 +168,7 @@ class Comparison(unittest.TestCase):
         if rest and not rest[0].startswith("-"):
             self.assertLessEqual(picked, known, arguments)
         if name == "SPOP" and picked:
-            self.valkey.ask("SREM", key, *leaves(ours))
+            self.valkey("SREM", key, *leaves(ours))
 
     def compare_contents(self, node):
         for key in [*ALL_KEYS, LEX_KEY]:

@@ -1,13 +1,11 @@
 """Collections beside a node of release 0.2.0, through an upgrade and a rollback."""
 
 import os
-import socket
 import tempfile
-import time
 import unittest
 
 from check import Client, leaves
-from nodes import GUARD_S, REDIS, Cluster
+from nodes import REDIS, Cluster, until
 
 NODE, RELEASE = os.environ["NODE"], os.environ["RELEASE"]
 ENTRY = ["absexp", "-1", "sldexp", "600", "data", "x"]
@@ -19,16 +17,12 @@ class Upgrade(unittest.TestCase):
         self.cluster = self.enterContext(Cluster(RELEASE, work, [1] * 3, HYPERCACHE_REDIS_CONSISTENCY="QUORUM"))
 
     def ask(self, number, *arguments):
-        client = Client(socket.AF_INET, (f"{self.cluster.network}.{number}", REDIS), 2)
-        self.addCleanup(client.close)
-        return " ".join(leaves(client.ask(*arguments)))
+        with Client(self.cluster.address(number, REDIS), 2) as client:
+            return " ".join(leaves(client(*arguments)))
 
     def await_reply(self, wanted, number, *arguments):
         """A node learns a moment later what the others run."""
-        deadline = time.monotonic() + GUARD_S
-        while wanted not in (reply := self.ask(number, *arguments)):
-            self.assertLess(time.monotonic(), deadline, reply)
-            time.sleep(0.05)
+        until(f"{arguments} gets {wanted}", lambda: wanted in self.ask(number, *arguments))
 
     def test_collections_wait_for_the_last_node_and_survive_a_rollback(self):
         self.assertEqual(self.ask(3, "HSET", "old", *ENTRY), "3")

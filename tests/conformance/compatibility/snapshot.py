@@ -9,7 +9,8 @@ import signal
 import subprocess
 import tempfile
 
-from launch import cluster, until
+from launch import cluster
+from nodes import until
 
 NODES = 3
 # Long enough that the committed files never expire: 45 years.

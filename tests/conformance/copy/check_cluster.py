@@ -2,7 +2,8 @@
 
 import subprocess
 
-from common import until, url
+from common import url
+from nodes import until
 from servers import PORT, TLS_PORT, WithRedis
 
 

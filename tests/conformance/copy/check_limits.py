@@ -5,18 +5,10 @@ import socketserver
 import threading
 from pathlib import Path
 
-from common import until, url
-from servers import PORT, Redis, WithRedis
-
-
-def frame(stream):
-    """The bytes of one request or reply."""
-    line = stream.readline()
-    if line.startswith(b"*"):
-        return line + b"".join(frame(stream) for _ in range(int(line[1:])))
-    if line.startswith(b"$") and int(line[1:]) >= 0:
-        return line + stream.read(int(line[1:]) + 2)
-    return line
+from common import url
+from nodes import until
+from protocols import Reply, connect, send
+from servers import PORT, WithRedis
 
 
 class Limits(WithRedis):
@@ -83,14 +75,13 @@ class Limits(WithRedis):
             """Has another client write between a GET and the next command."""
 
             def handle(self):
-                with Redis(redis.host).stream as server:
-                    while request := frame(self.rfile):
-                        server.write(request)
-                        server.flush()
-                        reply = frame(server)
-                        if b"\r\nGET\r\n" in request and writes:
+                with connect(f"{redis.host}:{PORT}") as server:
+                    while request := Reply.read(self.rfile):
+                        send(server, request.raw)
+                        reply = Reply.read(server)
+                        if b"\r\nGET\r\n" in request.raw and writes:
                             redis("SET", "k", *writes.pop())
-                        self.wfile.write(reply)
+                        self.wfile.write(reply.raw)
 
         proxy = self.enterContext(socketserver.ThreadingTCPServer((redis.host, 0), Proxy))
         threading.Thread(target=proxy.serve_forever).start()

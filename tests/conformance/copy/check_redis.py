@@ -75,8 +75,7 @@ class FromRedis(WithRedis):
                 [int(server("TTL", key)) > 0 for key in ("set", "zset")],
             )
 
-        ours = Redis(f"{self.nodes.network}.1", REDIS)
-        self.addCleanup(ours.stream.close)
+        ours = self.enterContext(Redis(f"{self.nodes.network}.1", REDIS))
         self.assertEqual(contents(ours), contents(redis))
 
     def test_an_entry_of_dotnets_cache_is_still_a_hash(self):
@@ -85,8 +84,7 @@ class FromRedis(WithRedis):
         redis("EXPIRE", "entry", 3600)
         self.copy(self.source, url(self.nodes))
         self.assertGreater(self.ours.ttl_ms(b"entry"), 0)
-        ours = Redis(f"{self.nodes.network}.1", REDIS)
-        self.addCleanup(ours.stream.close)
+        ours = self.enterContext(Redis(f"{self.nodes.network}.1", REDIS))
         self.assertEqual(ours("HMGET", "entry", "absexp", "sldexp", "data"), [b"-1", b"600", b"\x00\n"])
 
     def test_the_redis_port_of_a_node_is_not_a_whole_source(self):

@@ -5,8 +5,8 @@ import json
 import os
 from pathlib import Path
 
-from common import NODE, Check, path, until, url
-from nodes import MANAGEMENT
+from common import NODE, Check, path, url
+from nodes import MANAGEMENT, until
 
 FIRST, SECOND = os.environ["FIRST_RELEASE"], os.environ["SECOND_RELEASE"]
 

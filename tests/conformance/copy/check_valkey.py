@@ -1,6 +1,7 @@
 """What Redis 7.0 lacks."""
 
-from common import until, url
+from common import url
+from nodes import until
 from servers import WithRedis
 
 

@@ -5,20 +5,13 @@ import json
 import os
 import subprocess
 import tempfile
-import time
 import unittest
 from urllib.parse import quote
 
 from nodes import API, GUARD_S, Cluster
+from protocols import exchange
 
 NODE = os.environ["NODE"]
-
-
-def until(what, holds):
-    deadline = time.monotonic() + GUARD_S
-    while not holds():
-        assert time.monotonic() < deadline, f"in vain: {what}"
-        time.sleep(0.02)
 
 
 def url(cluster, port=API, number=1):
@@ -35,10 +28,7 @@ class Client:
         self.connection = http.client.HTTPConnection(cluster.address(1, API), timeout=GUARD_S)
 
     def ask(self, method, target, body=None, headers=None):
-        self.connection.request(method, target, body, {"X-Cache-Consistency": "QUORUM"} | (headers or {}))
-        response = self.connection.getresponse()
-        response.body = response.read()
-        return response
+        return exchange(self.connection, method, target, body, {"X-Cache-Consistency": "QUORUM"} | (headers or {}))
 
     def get(self, key, namespace="0"):
         response = self.ask("GET", path(key, namespace))

@@ -4,45 +4,27 @@ import contextlib
 import json
 import os
 import signal
-import socket
 import subprocess
 import tempfile
 
-from common import NODE, Check, until, url
-from nodes import GUARD_S, claim_network, dies_with_us
+import protocols
+from common import NODE, Check, url
+from nodes import claim_network, redis_server, until
 
 PORT, TLS_PORT = 16379, 16380
 
 
-class Redis:
-    """Just enough of a client."""
+class Redis(protocols.Redis):
+    """Returns bytes, lists and None, and raises errors."""
 
     def __init__(self, host, port=PORT):
+        super().__init__(f"{host}:{port}")
         self.host = host
-        with socket.create_connection((host, port), GUARD_S) as connection:
-            self.stream = connection.makefile("rwb")
 
-    def __call__(self, *words):
-        words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
-        self.stream.flush()
-        return self.reply()
-
-    def reply(self):
-        line = self.stream.readline()
-        kind, rest = line[:1], line[1:-2]
-        if kind == b"-":
-            raise RuntimeError(rest.decode())
-        if kind == b"*":
-            return [self.reply() for _ in range(int(rest))]
-        if kind == b"$":
-            return self.stream.read(int(rest) + 2)[:-2] if rest != b"-1" else None
-        return rest
-
-
-def listens(host):
-    with socket.socket() as probe:
-        return probe.connect_ex((host, PORT)) == 0
+    def shown(self, reply):
+        if reply.kind == "-":
+            raise RuntimeError(reply.contents.decode())
+        return reply.plain(lambda leaf: leaf.contents)
 
 
 class WithRedis(Check):
@@ -58,18 +40,9 @@ class WithRedis(Check):
 
     def server(self, *options, number=1):
         host = f"{self.network}.{number}"
-        process = subprocess.Popen(
-            [os.environ["SERVER"], "--bind", host, "--port", str(PORT), "--save", "", "--protected-mode", "no", *options],
-            cwd=tempfile.mkdtemp(dir=self.work),
-            stdout=subprocess.DEVNULL,
-            preexec_fn=dies_with_us,
-        )
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        until("the server listens", lambda: listens(host))
-        redis = Redis(host)
+        server = redis_server(os.environ["SERVER"], f"{host}:{PORT}", tempfile.mkdtemp(dir=self.work), *options)
+        process, redis = self.enterContext(server), self.enterContext(Redis(host))
         redis.process = process
-        self.addCleanup(redis.stream.close)
         return redis
 
     def user(self, servers, *rights):

@@ -18,7 +18,7 @@ import time
 import unittest
 from pathlib import Path
 
-from nodes import API, GUARD_S, PEERS, REDIS, Cluster, dies_with_us
+from nodes import API, GUARD_S, PEERS, REDIS, Cluster, dies_with_us, running, until
 
 NODE, KEPT, LASTS = os.environ["NODE"], Path(os.environ["KEPT"]), os.environ["LASTS"]
 # Each key has three owners, so there is always a node that is none.
@@ -134,10 +134,7 @@ class RedisTest(unittest.TestCase):
     def start(self, port, *options):
         directory = self.enterContext(tempfile.TemporaryDirectory())
         command = ["redis-server", "--port", str(port), "--dir", directory, "--save", "", "--repl-diskless-sync-delay", "0"]
-        server = subprocess.Popen([*command, *options], stdout=subprocess.DEVNULL, preexec_fn=dies_with_us)
-        self.addCleanup(server.wait)
-        self.addCleanup(server.kill)
-        return server
+        return self.enterContext(running([*command, *options], stdout=subprocess.DEVNULL))
 
     def ask(self, port, *command):
         return subprocess.run(["redis-cli", "-p", str(port), *command], capture_output=True, text=True).stdout
@@ -147,9 +144,7 @@ class RedisTest(unittest.TestCase):
         primary = self.start(port)
         while True:
             replica = self.start(replica_port, "--replicaof", "127.0.0.1", str(port))
-            deadline = time.monotonic() + GUARD_S
-            while "master_link_status:up" not in self.ask(replica_port, "info", "replication"):
-                self.assertLess(time.monotonic(), deadline, "the replica does not catch up")
+            until("the replica catches up", lambda at=replica_port: "master_link_status:up" in self.ask(at, "info", "replication"))
             link = re.search(r" addr=\S+:(\d+)", self.ask(port, "client", "list", "type", "replica"))[1]
             with dropping(f"tcp dport {link}"):
                 time.sleep(1)

@@ -8,8 +8,9 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from check_scripts import connect, start_valkey
+from check_scripts import start_valkey
 from nodes import REDIS, Cluster
+from protocols import Redis
 
 CLIENTS, TURNS = 20, 40
 ALL = list(range(1, CLIENTS * TURNS + 1))
@@ -28,9 +29,7 @@ class Contended:
 
     def setUp(self):
         self.key = self.id()
-        self.clients = [connect(self.addresses[number % len(self.addresses)]) for number in range(CLIENTS)]
-        for client in self.clients:
-            self.addCleanup(client.stream.close)
+        self.clients = [self.enterContext(Redis(self.addresses[number % len(self.addresses)])) for number in range(CLIENTS)]
 
     def together(self, ask, turns=TURNS):
         """The numbers in the reply to each request, by a number of its own that `ask` gets too. Each client counts up.

@@ -3,11 +3,10 @@
 import os
 import subprocess
 import tempfile
-import time
 import unittest
 
-from check_scripts import connect
-from nodes import API, GUARD_S, REDIS, Cluster
+from nodes import API, REDIS, Cluster, until
+from protocols import Redis
 
 NODE, RELEASE = os.environ["NODE"], os.environ["RELEASE"]
 # It asks for the time, so an upgraded node notes that in the item.
@@ -20,16 +19,12 @@ class Upgrade(unittest.TestCase):
         self.cluster = self.enterContext(Cluster(RELEASE, self.work, [2] * 3))
 
     def ask(self, number, *arguments):
-        client = connect(self.cluster.address(number, REDIS))
-        with client.stream:
+        with Redis(self.cluster.address(number, REDIS)) as client:
             return client(*arguments)
 
     def await_script(self, number, sha):
         """An older owner drops its scripts in a flush, and gets them back from an upgraded one."""
-        deadline = time.monotonic() + GUARD_S
-        while self.ask(number, "SCRIPT", "EXISTS", sha) != b"*1\r\n:1\r\n":
-            self.assertLess(time.monotonic(), deadline)
-            time.sleep(0.05)
+        until(f"n{number} has the script", lambda: self.ask(number, "SCRIPT", "EXISTS", sha) == b"*1\r\n:1\r\n")
 
     def test_scripts_outlive_flushes_and_count_on_through_every_node(self):
         sha = self.ask(1, "SCRIPT", "LOAD", COUNT).split()[1]

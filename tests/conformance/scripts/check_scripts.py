@@ -8,15 +8,13 @@ must fail on both servers, in words that differ.
 import os
 import random
 import re
-import socket
 import struct
-import subprocess
 import tempfile
-import time
 import unittest
 from pathlib import Path
 
-from nodes import GUARD_S, REDIS, Cluster, dies_with_us
+from nodes import REDIS, Cluster, redis_server
+from protocols import Redis
 
 CORPUS = Path(__file__).parent / "corpus"
 ARGV = ["7", "two words", "-1.5"]
@@ -34,53 +32,9 @@ RENAMED = [
 ]
 
 
-class Client:
-    """Returns each reply as it was sent."""
-
-    def __init__(self, address):
-        host, port = address.split(":")
-        with socket.create_connection((host, int(port)), GUARD_S) as connection:
-            self.stream = connection.makefile("rwb")
-
-    def __call__(self, *words):
-        words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
-        self.stream.flush()
-        return self.reply()
-
-    def reply(self):
-        line = self.stream.readline()
-        assert line, "the server has closed the connection"
-        kind, rest = line[:1], line[1:-2]
-        if kind in b"$=" and rest != b"-1":
-            return line + self.stream.read(int(rest) + 2)
-        if kind in b"*~%":
-            return line + b"".join(self.reply() for _ in range(int(rest) * (2 if kind == b"%" else 1)))
-        return line
-
-
-def connect(address):
-    deadline = time.monotonic() + GUARD_S
-    while True:
-        try:
-            return Client(address)
-        except ConnectionRefusedError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.05)
-
-
 def start_valkey(tests, address, work):
     """Runs it until the class `tests` is done. Returns its address."""
-    host, port = address.split(":")
-    process = subprocess.Popen(
-        [os.environ["SERVER"], "--bind", host, "--port", port, "--save", "", "--protected-mode", "no"],
-        cwd=work,
-        stdout=subprocess.DEVNULL,
-        preexec_fn=dies_with_us,
-    )
-    tests.addClassCleanup(process.wait)
-    tests.addClassCleanup(process.kill)
+    tests.enterClassContext(redis_server(os.environ["SERVER"], address, work))
     return address
 
 
@@ -110,9 +64,8 @@ class Compared:
         cls.valkey = start_valkey(cls, cls.cluster.address(200, REDIS), work)
 
     def clients(self, resp=2):
-        clients = [connect(self.cluster.address(1, REDIS)), connect(self.valkey)]
+        clients = [self.enterContext(Redis(address)) for address in (self.cluster.address(1, REDIS), self.valkey)]
         for client in clients:
-            self.addCleanup(client.stream.close)
             client("HELLO", resp)
         return clients
 

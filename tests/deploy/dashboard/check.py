@@ -1,9 +1,7 @@
 """What ./run does in a browser: check.py NODE CHROMIUM SCREENSHOTS EARLIER_RELEASE [SCENARIO ...]"""
 
-import http.client
 import re
 import signal
-import socket
 import sys
 import tempfile
 import time
@@ -12,6 +10,7 @@ from pathlib import Path
 
 from browser import FAILED, FLAGS, REFUSED, SHOTS, UNREACHED, is_legible, tab_through, until, visit
 from nodes import GUARD_S, MANAGEMENT, PEERS, REDIS, Cluster
+from protocols import Redis, ask_http
 from playwright.sync_api import expect, sync_playwright
 from surroundings import HOT_KEY, Shop, SteadyShop, port_forward, put, tls_settings
 
@@ -166,11 +165,9 @@ def keeps_keys_and_values_as_text(page, cluster):
 
 
 def shows_the_elements_of_collections(page, cluster):
-    host, port = cluster.address(1, REDIS).split(":")
-    with socket.create_connection((host, port), GUARD_S) as redis, redis.makefile("rb") as replies:
+    with Redis(cluster.address(1, REDIS)) as redis:
         for request in (f"HSET cart <b> 2 note {'n' * 300}", "ZADD scores 2 bob 1.5 ann", "RPUSH queue" + " job" * 150):
-            redis.sendall(request.encode() + b"\r\n")
-            assert replies.readline().startswith(b":")
+            assert redis(*request.split()).startswith(b":")
     for key, kind, lines in (
         ("cart", "hash", ["<b> = 2", f"note = {'n' * 256}…"]),
         ("scores", "zset", ["ann = 1.5", "bob = 2"]),
@@ -411,9 +408,7 @@ def sees_its_own_node_go_and_return(page, cluster):
 
 
 def sees_a_node_drain(page, cluster):
-    drain = http.client.HTTPConnection(cluster.address(2, PEERS), timeout=GUARD_S)
-    drain.request("POST", "/dist/drain")
-    assert drain.getresponse().status == 200
+    assert ask_http(cluster.address(2, PEERS), "POST", "/dist/drain").status == 200
     expect(cell(page, "Members", "n2", "State")).to_have_text("draining")
     expect(page.locator("#reasons")).to_contain_text("n2 is draining.")
 

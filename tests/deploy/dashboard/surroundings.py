@@ -11,19 +11,13 @@ import threading
 from pathlib import Path
 
 from nodes import API, GUARD_S, REDIS
+from protocols import Redis, ask_http, exchange
 
 HOT_KEY = "product:1"
 
 
 def put(cluster, path, value, headers=None):
-    with contextlib.closing(http.client.HTTPConnection(cluster.address(1, API), timeout=GUARD_S)) as connection:
-        connection.request("PUT", path, body=value, headers={"X-Cache-Consistency": "ALL"} | (headers or {}))
-        assert connection.getresponse().status == 200
-
-
-def redis_request(line):
-    words = line.split()
-    return f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
+    assert ask_http(cluster.address(1, API), "PUT", path, value, {"X-Cache-Consistency": "ALL"} | (headers or {})).status == 200
 
 
 class Shop:
@@ -53,16 +47,9 @@ class Shop:
 
     def browse(self):
         chance = random.Random(self.redis.rsplit(".", 1)[1])
-        host, port = self.redis.split(":")
-        with socket.create_connection((host, port), GUARD_S) as connection, connection.makefile("rb") as replies:
+        with Redis(self.redis) as redis:
             def send(requests):
-                connection.sendall("".join(map(redis_request, requests)).encode())
-                lines = []
-                for _ in requests:
-                    lines.append(replies.readline())
-                    if lines[-1].startswith(b"$") and lines[-1] != b"$-1\r\n":
-                        replies.readline()
-                return lines
+                return redis.pipeline([request.split() for request in requests])
 
             while not self.ends.wait(self.PAUSE):
                 keys = [f"product:{int(self.PRODUCTS ** chance.random())}" for _ in range(self.BATCH)]
@@ -75,17 +62,11 @@ class Shop:
     def log_in(self):
         chance = random.Random(self.http.rsplit(".", 1)[1])
         with contextlib.closing(http.client.HTTPConnection(self.http, timeout=GUARD_S)) as connection:
-            def status(method, path, body=None):
-                connection.request(method, path, body=body)
-                response = connection.getresponse()
-                response.read()
-                return response.status
-
             while not self.ends.wait(0.01):
                 namespace, prefix, size = chance.choice([("sessions", "session", 400), ("search", "query", 3000)])
                 path = f"/v1/ns/{namespace}/cache/{prefix}:{int(400 ** chance.random())}"
-                if status("GET", path) == 404:
-                    status("PUT", path + "?ttl=10m", b"s" * size)
+                if exchange(connection, "GET", path).status == 404:
+                    exchange(connection, "PUT", path + "?ttl=10m", b"s" * size)
 
 
 class SteadyShop(Shop):

@@ -18,7 +18,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from nodes import API, GUARD_S, MANAGEMENT, Cluster, dies_with_us
+from nodes import API, GUARD_S, MANAGEMENT, Cluster, running
 
 DEPLOY = pathlib.Path(__file__).resolve().parents[3] / "deploy"
 TOKEN = "of-the-scraper"
@@ -28,16 +28,6 @@ KEYS = 50
 
 def fail(what):
     sys.exit(f"prometheus: FAILED: {what}")
-
-
-@contextlib.contextmanager
-def running(command, **options):
-    process = subprocess.Popen(command, preexec_fn=dies_with_us, **options)
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
 
 
 def fetch(address, target, method="GET", body=None, headers=()):

@@ -8,8 +8,8 @@ import pathlib
 import sys
 import tempfile
 
-from check import KEYS, fail, fetch, free_port, query, running, value, wait_for
-from nodes import API, MANAGEMENT, Cluster
+from check import KEYS, fail, fetch, free_port, query, value, wait_for
+from nodes import API, MANAGEMENT, Cluster, running
 
 
 def start_receiver(stack, folder):

@@ -5,7 +5,6 @@ the next is started; everything else is typed in the second. So neither knows wh
 other.
 """
 
-import http.client
 import os
 import re
 import select
@@ -13,11 +12,11 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter
 from pathlib import Path
 
-from nodes import GUARD_S, dies_with_us
+from nodes import GUARD_S, dies_with_us, until
+from protocols import ask_http
 from pages import PAGES, ROOT, broken_links, commands
 
 # What holds a terminal.
@@ -35,13 +34,6 @@ esac
 echo "no build stands in for: cargo $*" >&2
 exit 1
 """
-
-
-def until(what, holds):
-    deadline = time.monotonic() + GUARD_S
-    while not holds():
-        assert time.monotonic() < deadline, f"in vain: {what}"
-        time.sleep(0.02)
 
 
 class Reader:
@@ -79,9 +71,7 @@ class Reader:
         if "HYPERCACHE_SEEDS" in self.serves:
             # It waits for them.
             return True
-        health = http.client.HTTPConnection("localhost", 8081, timeout=GUARD_S)
-        health.request("GET", "/health")
-        return health.getresponse().status == 200
+        return ask_http("localhost:8081", "GET", "/health").status == 200
 
     def stop(self, by=signal.SIGINT):
         if self.server:
