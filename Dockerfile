@@ -2,7 +2,7 @@
 # licenses. No shell, no package, no user database; nothing is written anywhere.
 #
 # The binary is linked with glibc, not musl, whose allocator is slower
-# (docs/containers.md). Since version 2.34 glibc looks names up in /etc/hosts and DNS by itself,
+# (perf/method.md). Since version 2.34 glibc looks names up in /etc/hosts and DNS by itself,
 # without the shared libraries that static binaries needed for it before. Public authorities of
 # TLS are compiled in, and all times are UTC: there is neither a file of certificates nor one of
 # time zones.

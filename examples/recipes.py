@@ -1,6 +1,6 @@
 """What conditional writes are for: locks, leaders, limits, and work that is done once.
 
-All of it holds while nodes of the cluster fail. docs/clients.md says what the answers mean.
+All of it holds while nodes of the cluster fail. docs/http.md says what the answers mean.
 """
 
 import time

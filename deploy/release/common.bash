@@ -1,4 +1,4 @@
-# Sourced by the scripts that make a release. docs/releasing.md says how they fit together.
+# Sourced by the scripts that make a release. CONTRIBUTING.md says how they fit together.
 # shellcheck disable=SC2034 # The scripts use these variables.
 set -euo pipefail
 shopt -s inherit_errexit

@@ -206,7 +206,7 @@ fn a_client_that_chooses_its_port_is_served_by_the_core_it_wants() {
     assert_eq!(node.metric("operations_for_others_total"), asked);
 }
 
-/// What docs/clients.md says about one key, so that authors of clients can check theirs.
+/// What docs/http.md says about one key, so that authors of clients can check theirs.
 #[test]
 fn the_example_for_authors_of_clients_is_right() {
     use hypercache::hash::{CoreCount, KeyHash};
@@ -218,9 +218,9 @@ fn the_example_for_authors_of_clients_is_right() {
         hash.partition().index(),
         core.index()
     );
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/clients.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/http.md");
     let text = std::fs::read_to_string(path).unwrap();
-    assert!(text.contains(&said), "docs/clients.md should say: {said}");
+    assert!(text.contains(&said), "docs/http.md should say: {said}");
 }
 
 #[test]

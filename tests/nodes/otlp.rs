@@ -842,7 +842,7 @@ fn what_the_headers_hold_is_not_told() {
 
 #[test]
 fn the_page_lists_every_variable_with_its_default_and_every_attribute() {
-    let page = include_str!("../../docs/observability.md");
+    let page = include_str!("../../docs/reference/opentelemetry.md");
     let rows: Vec<&str> = page
         .lines()
         .filter(|line| line.starts_with("| `"))

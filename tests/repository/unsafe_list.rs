@@ -1,4 +1,4 @@
-//! The list of unsafe code in docs/unsafe.md is whole: every file that has any stands
+//! The list of unsafe code in CONTRIBUTING.md is whole: every file that has any stands
 //! there with how much.
 
 use std::collections::BTreeMap;
@@ -44,8 +44,7 @@ fn every_file_with_unsafe_code_is_listed_with_how_much() {
     ] {
         count(&root.join(folder), root, &mut found);
     }
-    let document = root.join("docs").join(format!("{KEYWORD}.md"));
-    let document = std::fs::read_to_string(document).unwrap();
+    let document = std::fs::read_to_string(root.join("CONTRIBUTING.md")).unwrap();
     // Rows of the tables: | `file` | count | why | proof |
     let listed: BTreeMap<String, usize> = document
         .lines()

@@ -14,7 +14,8 @@ import pathlib
 import re
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")),
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")),
+         *(ROOT / page for page in ("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "perf/method.md", "tests/README.md")),
          *(ROOT / folder / "README.md" for folder in ("chart/hypercache", "perf", "fuzz", "tests/deploy/kubernetes"))]
 
 FENCED = re.compile(r"^( *)```.*?^\1```$", re.DOTALL | re.MULTILINE)

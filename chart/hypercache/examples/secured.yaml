@@ -5,7 +5,7 @@
 #   kubectl create secret generic hyc-peer-token --namespace hyc-prod --from-literal=token=$(openssl rand -base64 32)
 #   helm install hyc chart/hypercache --namespace hyc-prod --values chart/hypercache/examples/secured.yaml
 #
-# docs/kubernetes.md has the three certificates, as cert-manager makes them.
+# examples/certificates.yaml in the repository has the three certificates, as cert-manager makes them.
 
 auth:
   token:

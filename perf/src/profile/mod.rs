@@ -1,5 +1,5 @@
 //! Where a node spends its time: flamegraphs of a node under load or of one that runs already, and
-//! counts of instructions. docs/profiling.md tells how to read them.
+//! counts of instructions. perf/method.md tells how to read them.
 
 pub mod instructions;
 mod stacks;

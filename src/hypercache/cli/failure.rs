@@ -1,4 +1,4 @@
-//! How a command ends. The exit codes are a contract with scripts: see docs/commands.md.
+//! How a command ends. The exit codes are a contract with scripts: see docs/administration.md.
 
 use std::process::ExitCode;
 

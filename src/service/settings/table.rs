@@ -534,7 +534,7 @@ pub(super) fn help() -> String {
          --check-config      check the settings and exit\n\n\
          Each setting is a flag or an environment variable; the flag wins.\n\
          Sizes: 1k = 1000 bytes, 1kb = 1Ki = 1KiB = 1024. Durations: 250ms, 1m30s, 7d.\n\
-         The standard OTEL_ variables set up OpenTelemetry: see docs/observability.md.\n",
+         The standard OTEL_ variables set up OpenTelemetry: see docs/monitoring.md.\n",
     );
     let mut topic = "";
     for setting in TABLE {

@@ -112,8 +112,8 @@ it("memcached's client stores and counts", async () => {
   client.end();
 });
 
-it("the cache handler for Next.js shares pages between servers, as it stands in docs/frameworks.md", async () => {
-  const [, code] = readFileSync(process.env.FRAMEWORKS, "utf8").match(/^## Next\.js\n[^]*?```js\n([^]*?)```/m);
+it("the cache handler for Next.js shares pages between servers", async () => {
+  const code = readFileSync(process.env.NEXT_HANDLER, "utf8");
   const [one, other] = [0, 1].map(() => {
     const module = {};
     const run = new Function("require", "module", code.replaceAll("hypercache:8080", process.env.API));

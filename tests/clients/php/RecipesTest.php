@@ -8,15 +8,14 @@ use Illuminate\Http\Client\Factory;
 use Illuminate\Support\Facades\Http;
 use PHPUnit\Framework\TestCase;
 
-/** The recipes for tags, as they stand in docs/frameworks.md. */
+/** The recipes for tags in examples/frameworks. */
 class RecipesTest extends TestCase
 {
-    private static function load(string $framework): void
+    private static function load(string $file): void
     {
-        $text = file_get_contents(__DIR__.'/../../../docs/frameworks.md');
-        self::assertSame(1, preg_match("/^## $framework\n.*?```php\n(.*?)```/ms", $text, $found));
+        $text = file_get_contents(__DIR__."/../../../examples/frameworks/$file");
         $node = getenv('API');
-        eval(str_replace('http://hypercache:8080', "http://$node", $found[1]));
+        eval(str_replace(['<?php', 'http://hypercache:8080'], ['', "http://$node"], $text));
     }
 
     private function check(callable $remember, callable $flush): void
@@ -37,13 +36,13 @@ class RecipesTest extends TestCase
     public function testLaravel()
     {
         Http::swap(new Factory);
-        self::load('Laravel');
+        self::load('laravel/tags.php');
         $this->check(fn ($tags, $key, $make) => remember_tagged($tags, "laravel/$key", 60, $make), 'flush_tags');
     }
 
     public function testSymfony()
     {
-        self::load('Symfony');
+        self::load('symfony/TaggedCache.php');
         $cache = new TaggedCache;
         $this->check(fn ($tags, $key, $make) => $cache->get("symfony/$key", $tags, 60, $make), [$cache, 'invalidateTags']);
     }

@@ -1,4 +1,4 @@
-"""Migrates from clusters of our earlier releases, as docs/upgrading.md says."""
+"""Migrates from clusters of our earlier releases, as docs/administration.md says."""
 
 import base64
 import json

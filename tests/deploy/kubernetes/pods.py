@@ -188,7 +188,7 @@ def goes_from_the_last_release_and_back(site):
         state.check()
 
     with site.load() as load:
-        # As docs/upgrading.md has it.
+        # As docs/administration.md has it.
         site.upgrade("--reset-then-reuse-values")
         arrive_at(THIS)
         load.check()

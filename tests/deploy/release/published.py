@@ -20,7 +20,7 @@ VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package
 REGISTRY = "localhost:5000"
 IMAGE = f"{REGISTRY}/example/hypercache"
 EMULATORS = {"amd64": "", "arm64": "/qemu-aarch64-static"}
-# The variables of docs/install.md. A key takes the place of the workflow's identity.
+# The variables of docs/start.md. A key takes the place of the workflow's identity.
 SHELL = f"""set -euo pipefail
 root='{ROOT}' image={IMAGE} version={VERSION} downloads=file://$WORK/dist
 signer=(--key $WORK/cosign.pub --insecure-ignore-tlog)
@@ -61,10 +61,11 @@ def start_registry():
 
 
 def setUpModule():
-    """Publishes, then follows docs/install.md in a folder for each architecture, and unpacks the image there."""
+    """Publishes, then follows docs/start.md in a folder for each architecture, and unpacks the image there."""
     start_registry()
     shell("cosign generate-key-pair; publish dist")
-    documented = [it.text for it in commands(ROOT / "docs/install.md") if not it.text.startswith(("helm", "docker", "sudo"))]
+    of_release = [it.text for it in commands(ROOT / "docs/start.md") if "published release" in (it.not_run or "")]
+    documented = [text for text in of_release if not text.startswith(("helm", "docker", "sudo"))]
     for arch in EMULATORS:
         shell("\n".join([f"arch={arch}; mkdir -p $arch/image; cd $arch; set -x", *documented,
                          "crane export --platform linux/$arch $image:$version - | tar -xC image"]))

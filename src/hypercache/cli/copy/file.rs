@@ -1,4 +1,4 @@
-//! Backup files. docs/backup-format.md defines the format.
+//! Backup files. docs/reference/backup-format.md defines the format.
 //!
 //! ```text
 //!  magic, version │ block │ block │ … │ empty block
@@ -397,7 +397,7 @@ mod tests {
     use crate::clock::UnixMs;
     use crate::namespace::Namespace;
 
-    /// The example of docs/backup-format.md. Files of version 1 must stay readable.
+    /// The example of docs/reference/backup-format.md. Files of version 1 must stay readable.
     const EXAMPLE: &[u8] = b"HCBACKUP\x01\0\0\0\
         \x24\0\0\0\xdb\xff\xff\xff\
         \0\x04\x06\0\x01\0\0\0\x05\0\0\0\0\xd8\xc3\x2c\xbb\x03\0\0shopk\x01\x04\x07\0\0\0hello\

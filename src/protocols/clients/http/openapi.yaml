@@ -430,7 +430,7 @@ paths:
       parameters: [ { $ref: "#/components/parameters/Consistency" } ]
       requestBody: &records
         required: true
-        description: The sender's time and records, as docs/backup-format.md defines them.
+        description: The sender's time and records, as docs/reference/backup-format.md defines them.
         content: { application/octet-stream: { schema: { type: string, format: binary } } }
       responses:
         "200":

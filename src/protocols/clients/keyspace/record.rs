@@ -1,5 +1,5 @@
 //! An item with everything that belongs to it, as bytes: in backup files, and in the bodies of
-//! `/v1/export` and `/v1/import`. docs/backup-format.md defines the encoding, which must not change.
+//! `/v1/export` and `/v1/import`. docs/reference/backup-format.md defines the encoding, which must not change.
 //!
 //! ```text
 //!  kind (1), lengths of namespace (1), attributes (2), key (4) and value (4), expiry (8),

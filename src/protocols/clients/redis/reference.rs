@@ -1,4 +1,4 @@
-//! Generates docs/redis-commands.md from the table, and checks that the page is current.
+//! Generates docs/reference/redis-commands.md from the table, and checks that the page is current.
 
 use std::fmt::Write;
 use std::{env, fs};
@@ -7,16 +7,19 @@ use super::execution::command::ReturnsValue;
 use super::execution::{Command, script};
 use super::table::TABLE;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/redis-commands.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/redis-commands.md"
+);
 
 const UPDATE: &str = "WRITE_REFERENCE=1 cargo test --lib redis::reference";
 
 const INTRODUCTION: &str = "\
 These are all the commands of the Redis listener; any other returns an error that names it. The
-[client guide](clients.md#redis) describes connections, transactions, error codes and what differs from Redis.
+[client guide](../redis.md) describes connections, transactions, error codes and what differs from Redis.
 
-*Scope* is what an [identity](security.md#identities) needs. *In scripts* marks the commands that `redis.call` can run in
-a [script](scripts.md).";
+*Scope* is what an [identity](../security.md#scopes) needs. *In scripts* marks the commands that `redis.call` can run in
+a [script](../redis.md#scripts).";
 
 fn row(command: &Command) -> String {
     let name = command.name.to_uppercase();
@@ -61,6 +64,6 @@ fn the_reference_page_matches_the_table() {
     let is_current = fs::read_to_string(PAGE).is_ok_and(|text| text == page());
     assert!(
         is_current,
-        "docs/redis-commands.md is out of date; run: {UPDATE}"
+        "docs/reference/redis-commands.md is out of date; run: {UPDATE}"
     );
 }

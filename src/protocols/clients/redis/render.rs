@@ -59,7 +59,7 @@ pub enum Reply {
     Number,
 }
 
-/// The average memory overhead of a small item (docs/memory.md).
+/// The average memory overhead of a small item (docs/internals.md).
 const ITEM_OVERHEAD: usize = 30;
 
 impl Format for RedisFormat {

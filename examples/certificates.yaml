@@ -1,0 +1,26 @@
+# The three certificates that chart/hypercache/examples/secured.yaml names, for cert-manager and a release `hyc` in `hyc-prod`.
+# Peers verify each other's pod names, which the wildcard covers, or one name that all share (tls.peer.serverName).
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {name: hyc-client, namespace: hyc-prod}
+spec:
+  secretName: hyc-client-tls
+  issuerRef: {name: in-house, kind: ClusterIssuer}
+  dnsNames: [hyc-hypercache.hyc-prod.svc.cluster.local, hyc-hypercache.hyc-prod.svc]   # in cluster mode also *.hyc-prod.svc.cluster.local
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {name: hyc-mgmt, namespace: hyc-prod}
+spec:
+  secretName: hyc-mgmt-tls
+  issuerRef: {name: in-house, kind: ClusterIssuer}
+  dnsNames: [hyc-hypercache-mgmt.hyc-prod.svc.cluster.local, hyc-hypercache-mgmt.hyc-prod.svc]
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {name: hyc-peer, namespace: hyc-prod}
+spec:
+  secretName: hyc-peer-tls
+  issuerRef: {name: hyc-peers, kind: Issuer}     # a CA only for this cluster's peers
+  dnsNames: ["*.hyc-hypercache-headless.hyc-prod.svc.cluster.local"]
+  usages: [digital signature, server auth, client auth]
