@@ -17,6 +17,9 @@ const LAYERS: &[(&str, &str)] = &[
     ),
 ];
 
+/// The state machines in `src/data/cluster`, from the top to the bottom.
+const PARTS: &str = "coordinator paxos quorum repair replica env invalidation membership";
+
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
@@ -77,4 +80,31 @@ fn a_module_imports_only_what_stands_below_it() {
         );
     }
     assert_eq!(upwards, BTreeSet::new());
+}
+
+#[test]
+fn the_parts_of_the_cluster_form_no_cycle() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/data/cluster");
+    let parts: Vec<&str> = PARTS.split(' ').collect();
+    let (mut upwards, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    for source in sources(&root) {
+        let (importer, name) = (module(&root, &source), source.display().to_string());
+        let own = parts.iter().position(|part| *part == importer);
+        // Unit tests may drive a part through the coordinator.
+        let Some(own) = own.filter(|_| !name.contains("/tests")) else {
+            continue;
+        };
+        let text = fs::read_to_string(&source).unwrap();
+        let code = text.split("#[cfg(test)]\nmod").next().unwrap().lines();
+        for line in code.filter(|line| !line.trim_start().starts_with("//")) {
+            // `Coordinator` is also exported by `cluster` itself.
+            let line = line.replace("Coordinator", "coordinator::");
+            let above = parts[..own]
+                .iter()
+                .filter(|it| line.contains(&format!("{it}::")));
+            upwards.extend(above.map(|part| format!("{name} imports {part}")));
+        }
+        seen.insert(own);
+    }
+    assert_eq!((upwards, seen.len()), (BTreeSet::new(), parts.len()));
 }
