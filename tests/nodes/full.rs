@@ -209,8 +209,8 @@ fn a_plain_policy_evicts_tag_sets_and_counts_them() {
 fn tag_sets_outlive_their_pages_under_a_volatile_policy() {
     let mut nodes = with_tagged_pages("volatile-s3fifo");
     // The sets are older than every floor by now, and must be copied all the same.
-    nodes.stop(2);
-    nodes.launch(2);
+    nodes.cluster.stop(2);
+    nodes.cluster.launch(2);
     nodes.cluster.settle();
     assert_eq!(stale_pages(&nodes), 0);
     assert_eq!(nodes.evicted_persistent(), 0);

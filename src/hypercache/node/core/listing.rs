@@ -17,7 +17,7 @@ use crate::clock::NodeHash;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
-use crate::hash::{CoreCount, PartitionId};
+use crate::hash::PartitionId;
 use crate::peers::calls::Call;
 use crate::peers::{KEYS_PATH, KEYS_RECEIVER, keys};
 use crate::runtime::{self, Alarm};

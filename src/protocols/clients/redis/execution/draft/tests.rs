@@ -1,11 +1,9 @@
-use std::time::Duration;
-
 use super::*;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::table;
 use crate::cluster::rng::Rng;
 use crate::server::calendar::Calendar;
-use crate::settings::Scripts;
+use crate::settings::{ScriptCpuLimit, Scripts};
 
 const NOW: UnixMs = UnixMs(1_000_000);
 
@@ -15,7 +13,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         calendar: Calendar::new(NOW, NOW),
         value_bytes_max: 4 << 20,
         scripts: Scripts::SingleKey,
-        script_cpu_limit: Duration::ZERO,
+        script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
         knows_collections: true,
     };
