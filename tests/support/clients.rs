@@ -73,10 +73,13 @@ impl Load {
 /// Waits until so many more requests have been answered or failed.
 pub fn go_on(clients: &Clients, count: usize) {
     let enough = clients.requests() + count;
-    until("the clients go on", || {
-        assert!(!clients.has_failed(), "a client saw what it must never see");
-        clients.requests() >= enough
-    });
+    // Each request has the whole guard, so that a slow machine only takes longer.
+    for next in clients.requests() + 1..=enough {
+        until("the clients go on", || {
+            assert!(!clients.has_failed(), "a client saw what it must never see");
+            clients.requests() >= next
+        });
+    }
 }
 
 /// Sends one request after the other until the load is over.
