@@ -204,6 +204,8 @@ fn estimates_hold_when_clients_do_not_fill_misses() {
 #[ignore = "slow"]
 fn estimates_hold_under_volatile_policies() {
     let workload = Workload {
+        // As with a quota: the keys with a TTL get a part of the room, and need a sample of their own.
+        bytes_max: 8 * MIB,
         ttl_ms: Some(3_600_000),
         persistent_percent: 30,
         changes_every: 30,
