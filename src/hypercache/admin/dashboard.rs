@@ -136,10 +136,10 @@ mod tests {
         let named = |heading: &&str| everything.contains(&format!("\"{heading}\""));
         let found: Vec<&str> = headings.filter(named).collect();
         let expected = [
-            "Split brain",
-            "Hint queue overflow",
             "Replica loss",
+            "Split brain",
             "Lost majority",
+            "Hint queue overflow",
             "Slow requests",
             "Memory",
             "Clocks apart",

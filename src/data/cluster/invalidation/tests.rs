@@ -4,7 +4,8 @@ use super::*;
 use crate::clock::{UnixMs, VERSION_AHEAD_MS_MAX};
 use crate::cluster::membership::{Config, Identity, ProcessId};
 
-const START_MS: u64 = 1_000_000;
+/// After the epoch of versions: before it, every version is zero and so cleared.
+const START_MS: u64 = 1_800_000_000_000;
 const REMEMBER_MS: u64 = 80_000;
 
 fn lone(id: &str) -> Membership {
