@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The loop is generic over the wire format and the handler: a [`Protocol`] parses requests from
-//! the [`Input`], and a [`Service`] handles them. To add a protocol, see [`crate::clients`].
+//! the [`Input`], and a [`Service`] handles them. To add a protocol, see `clients`.
 //!
 //! A connection owns its [`Input`]. It borrows a [`Pipeline`] from its listener's pool only while
 //! it has requests to answer. Responses are flushed after at most [`Limits::pipeline_depth`]
