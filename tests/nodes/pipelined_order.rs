@@ -59,6 +59,38 @@ fn a_read_sees_the_write_that_was_sent_before_it_over_every_protocol() {
 }
 
 #[test]
+fn a_quorum_read_does_not_see_the_write_that_was_sent_after_it() {
+    let cluster = start_with(&[("HYPERCACHE_READ_CONSISTENCY", "QUORUM")]);
+    assert_eq!(ask(&cluster, "redis", b"SET k 1\r\n"), "+OK ");
+    assert_eq!(
+        ask(&cluster, "redis", b"GET k\r\nSET k 2\r\nGET k\r\nINCR k\r\n"),
+        "$1 1 +OK $1 2 :3 "
+    );
+    assert_eq!(
+        ask(&cluster, "memcached", b"get k\r\nset k 0 0 1\r\n4\r\n"),
+        "VALUE k 0 1 3 END STORED "
+    );
+}
+
+/// The owner puts off the reads that do not fit in one response.
+#[test]
+fn a_forwarded_read_does_not_see_the_write_that_was_sent_after_it() {
+    let cluster = Cluster::start(4, &[LISTENS]);
+    let owners = cluster.owners("k");
+    let outsider = (0..4).find(|node| !owners.contains(node)).unwrap();
+    let mut client = cluster.connect(outsider);
+    let (target, value) = ("/v1/cache/k", vec![b'x'; 1 << 20]);
+    assert_eq!(client.put(target, &value).status, 200);
+    let mut requests = request("GET", target, "", b"").repeat(12);
+    requests.extend(request("PUT", target, "", b"later"));
+    client.send(requests);
+    for _ in 0..12 {
+        assert_eq!(client.answer().body.len(), value.len());
+    }
+    assert_eq!(client.answer().status, 200);
+}
+
+#[test]
 fn each_listener_has_its_own_consistency_level() {
     let mut cluster = start_with(&[
         ("HYPERCACHE_READ_CONSISTENCY", "ONE"),

@@ -311,6 +311,8 @@ pub struct Fanout {
     written: Vec<KeyHash>,
     /// The keys written conditionally in the current round.
     changing: Vec<KeyHash>,
+    /// The keys that the current round may read from other nodes.
+    reading: Vec<KeyHash>,
     /// The first slot of each round but the first.
     rounds: Vec<usize>,
     /// The cores that will most likely get commands: a guess, for speed.
@@ -338,6 +340,7 @@ impl Fanout {
             context: None,
             written: Vec::new(),
             changing: Vec::new(),
+            reading: Vec::new(),
             rounds: Vec::new(),
             expected: RoughCores::default(),
             asked: RoughCores::default(),
@@ -389,22 +392,32 @@ impl Fanout {
     ///
     /// A conditional write consults other nodes first, so later commands in its batch could
     /// overtake it. The next command on its key therefore starts a new round, unless it is also
-    /// conditional: those are already serialised.
+    /// conditional: those are already serialised. So does a write after [a read that may
+    /// wait](Fanout::note_waiting_read).
     pub fn add_next(&mut self, core: CoreId, command: &Command<'_>) -> CommandId {
         let hash = command.hash;
-        match &command.action {
-            Action::Change(..) => self.changing.push(hash),
-            _ if self.changing.contains(&hash) => {
-                self.close_batches();
-                self.changing.clear();
-                self.rounds.push(self.batches.len());
-            }
-            _ => {}
+        let writes = !command.action.reads();
+        let changes = matches!(command.action, Action::Change(..));
+        if !changes && self.changing.contains(&hash) || writes && self.reading.contains(&hash) {
+            self.close_batches();
+            self.changing.clear();
+            self.reading.clear();
+            self.rounds.push(self.batches.len());
         }
-        if !command.action.reads() {
+        if changes {
+            self.changing.push(hash);
+        }
+        if writes {
             self.written.push(hash);
         }
         self.copy(core, command)
+    }
+
+    /// Notes that the read just added may wait for other nodes. It would then see a later write,
+    /// because it can be put off, repeated at another owner, or answered from the local item.
+    #[inline]
+    pub fn note_waiting_read(&mut self, hash: KeyHash) {
+        self.reading.push(hash);
     }
 
     /// The slots of the round that begins with `first`. Its batches are sent together; those of the
@@ -589,6 +602,7 @@ impl Fanout {
         self.own_budget = None;
         self.written.clear();
         self.changing.clear();
+        self.reading.clear();
         self.rounds.clear();
         self.expected = RoughCores::default();
         self.asked = RoughCores::default();

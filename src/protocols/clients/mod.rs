@@ -204,12 +204,15 @@ fn ask(
     fanout: &mut Fanout,
 ) -> CommandId {
     let is_own = owner == cluster.config().core;
-    let may_copy = command.consistency == Consistency::One || cluster.view().solo();
-    let wants_copy =
-        command.action.reads() && !is_own && may_copy && cluster.wants_copy(command.hash);
-    let command = fanout.add_next(owner, command);
+    let (reads, is_solo) = (command.action.reads(), cluster.view().solo());
+    let may_copy = command.consistency == Consistency::One || is_solo;
+    let wants_copy = reads && !is_own && may_copy && cluster.wants_copy(command.hash);
+    let asked = fanout.add_next(owner, command);
     if wants_copy {
-        fanout.want_copy(command);
+        fanout.want_copy(asked);
     }
-    command
+    if reads && !is_solo {
+        fanout.note_waiting_read(command.hash);
+    }
+    asked
 }
