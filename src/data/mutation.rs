@@ -22,6 +22,8 @@ pub enum Mutation {
     ForgetRefutation,
     /// A miss counts even from a replica that does not hold the partition.
     TrustEmptyReplicas,
+    /// A quorum read keeps the reply to its query although another owner has a newer item.
+    KeepFirstReply,
     /// A write that a replica rejected as stale counts as acknowledged.
     AcceptStaleWrites,
     /// A hint is replayed as if it had been written just now.

@@ -63,7 +63,11 @@ fn a_quorum_read_does_not_see_the_write_that_was_sent_after_it() {
     let cluster = start_with(&[("HYPERCACHE_READ_CONSISTENCY", "QUORUM")]);
     assert_eq!(ask(&cluster, "redis", b"SET k 1\r\n"), "+OK ");
     assert_eq!(
-        ask(&cluster, "redis", b"GET k\r\nSET k 2\r\nGET k\r\nINCR k\r\n"),
+        ask(
+            &cluster,
+            "redis",
+            b"GET k\r\nSET k 2\r\nGET k\r\nINCR k\r\n"
+        ),
         "$1 1 +OK $1 2 :3 "
     );
     assert_eq!(

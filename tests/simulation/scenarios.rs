@@ -208,6 +208,49 @@ fn what_was_cleared_is_not_read_from_who_has_not_heard() {
     assert_eq!(at_quorum(&mut world, 0, Kind::Get), Done::Missing);
 }
 
+/// The owner that is asked to compute the reply has missed a write. Returns what queries at QUORUM
+/// through a node without the key find, whichever owner answers first.
+fn queries_beside_an_outdated_owner() -> Vec<Vec<u8>> {
+    let settings = WorldSettings {
+        nodes: 4,
+        replication: 3,
+        sync_interval_ms: NEVER_MS / 16,
+        ..SETTINGS
+    };
+    let read = |seed| {
+        let mut world = start_from(settings, seed);
+        world.query_every = 1;
+        let owners = world.owners(0);
+        let outsider = (0..4).find(|node| !owners.contains(node)).unwrap();
+        at_quorum(&mut world, outsider, put("old"));
+        // The outsider reaches it throughout, but the writer and its hint do not.
+        for &other in &owners[1..] {
+            world.cut.extend([(other, owners[0]), (owners[0], other)]);
+        }
+        at_quorum(&mut world, owners[1], put("new"));
+        match at_quorum(&mut world, outsider, Kind::Get) {
+            Done::Found(value, _) => value,
+            other => panic!("{other:?}"),
+        }
+    };
+    (1..=8).map(read).collect()
+}
+
+#[test]
+fn a_quorum_query_is_answered_from_the_newest_item() {
+    assert_eq!(queries_beside_an_outdated_owner(), [b"new"; 8]);
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn keeping_an_outdated_reply_is_found() {
+    use hypercache_data::mutation::{Mutation, plant};
+    plant(Some(Mutation::KeepFirstReply));
+    let found = queries_beside_an_outdated_owner();
+    plant(None);
+    assert!(found.contains(&b"old".to_vec()));
+}
+
 #[test]
 fn a_minority_refuses_and_the_majority_serves() {
     let mut world = start(SETTINGS);

@@ -362,6 +362,8 @@ pub struct World {
     entered: BTreeMap<usize, (usize, u32, usize)>,
     /// Reads answered from copies of other cores' items.
     pub copies_read: u64,
+    /// Of so many requests, one is a query if it is a read.
+    pub query_every: usize,
     /// The first of them that the item's core would have answered otherwise.
     pub stale_copy: Option<String>,
 }
@@ -560,6 +562,7 @@ impl World {
             fanouts: BTreeMap::new(),
             entered: BTreeMap::new(),
             copies_read: 0,
+            query_every: 3,
             stale_copy: None,
         };
         for index in 0..settings.nodes + settings.spares {
@@ -1128,7 +1131,7 @@ impl World {
         }
         let (_, outcome) = fanout.outcome(command_id).unwrap();
         let done = match outcome {
-            Outcome::Found(item) => found(&item),
+            Outcome::Found(item) | Outcome::Computed(item) => found(&item),
             Outcome::Missing => Done::Missing,
             Outcome::Stored(version) | Outcome::Deleted(version) => Done::Written(Some(version)),
             _ => Done::Failed,
@@ -1232,6 +1235,10 @@ impl World {
             _ => Vec::new(),
         };
         let action = match &kind {
+            // The reply to a query is the whole value here.
+            Kind::Get if (number + 1).is_multiple_of(self.query_every) => {
+                Action::Query(ValueIn::Bytes(b"all"))
+            }
             Kind::Get => Action::Get,
             Kind::Put(value) => Action::Put {
                 value: ValueIn::Bytes(value),

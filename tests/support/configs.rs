@@ -24,6 +24,7 @@ pub const COORDINATOR: coordinator::Config = coordinator::Config {
     ack_window_ms: 5_000,
     promises_kept: 0,
     delta_bytes_min: 0,
+    answer_query: |_, _, item| Some(item.value.bytes().to_vec()),
     turn_ms: 100,
     transfer_rate: 0,
     span_keys_max: usize::MAX,

@@ -31,7 +31,9 @@ pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-pub use operation::{DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, Takes, WriteOp};
+pub use operation::{
+    DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, QueryOp, Takes, WriteOp,
+};
 pub use split::{Place, Split, join, split};
 
 /// The first byte of every frame.

@@ -11,7 +11,7 @@ use super::delta;
 use super::env::{Env, NOTICES};
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
-use super::message::{Answer, Held, HeldBody, LeaseOp, Refusal, WriteOp};
+use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::commands::{Command, Consistency, LeaseAsk};
@@ -26,6 +26,9 @@ use retired::Retired;
 
 /// How long an owner is behind after a notice.
 const NOTICE_MS: u64 = 3_000;
+
+/// A longer reply to a query is sent only if the value is longer still.
+const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// What an owner knows beyond its items.
 #[derive(Debug)]
@@ -192,13 +195,48 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let is_unsure = !self.holds(hash.partition())
-            && env.view.has_floors()
-            && env.local.resident(hash, key).is_some();
-        match self.is_behind() || is_unsure {
+        match self.may_be_outdated(env, hash, key) {
             true => Answer::Refused(Refusal::Behind).encode(reply),
             false => self.handle_read(env, hash, key, true, now, reply),
         }
+    }
+
+    #[inline]
+    fn may_be_outdated(&self, env: &Env, hash: KeyHash, key: &[u8]) -> bool {
+        let is_unsure = !self.holds(hash.partition())
+            && env.view.has_floors()
+            && env.local.resident(hash, key).is_some();
+        self.is_behind() || is_unsure
+    }
+
+    /// Serves a query. Returns the size of the value.
+    pub fn handle_query(
+        &mut self,
+        env: &mut Env,
+        hash: KeyHash,
+        op: &QueryOp<'_>,
+        now: UnixMs,
+        reply: &mut Vec<u8>,
+    ) -> usize {
+        if op.unless_behind && self.may_be_outdated(env, hash, op.key) {
+            Answer::Refused(Refusal::Behind).encode(reply);
+            return 0;
+        }
+        let Some(item) = env.local.get(hash, op.key, now) else {
+            self.handle_read(env, hash, op.key, false, now, reply);
+            return 0;
+        };
+        let bytes = item.value.bytes().len();
+        // A small value costs no more than a reply, and a quorum read can repair with it.
+        let computed = (bytes >= env.config.delta_bytes_min)
+            .then(|| (env.config.answer_query)(op.request, op.key, item.into()))
+            .flatten()
+            .filter(|computed| computed.len() <= bytes.max(REPLY_BYTES_MAX));
+        let mut held = shown(item);
+        held.body = computed.as_deref().map_or(held.body, HeldBody::Reply);
+        let (holding, held) = (self.holds(hash.partition()), Some(held));
+        Answer::Read { holding, held }.encode(reply);
+        bytes
     }
 
     pub fn handle_read(

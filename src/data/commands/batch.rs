@@ -585,7 +585,7 @@ impl Fanout {
             matches!(
                 command.outcome,
                 Some(Outcome::TooFewOwners { .. } | Outcome::Unknown)
-            ) && !matches!(command.action, KeyAction::Get)
+            ) && !matches!(command.action, KeyAction::Get | KeyAction::Query(_))
         })
     }
 

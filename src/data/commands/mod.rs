@@ -52,6 +52,9 @@ pub type Action<'a> = KeyAction<ValueIn<'a>>;
 #[derive(Debug)]
 pub enum KeyAction<V> {
     Get,
+    /// A read that needs only a part of the value. An owner on another node may pass this request to
+    /// [`AnswerQuery`], and return [`Outcome::Computed`] instead of a large value.
+    Query(V),
     /// Reads the key, and requests a lease if its value is due for recomputation.
     Lease(LeaseAsk),
     Put {
@@ -92,7 +95,7 @@ impl<V> KeyAction<V> {
 
     #[inline]
     pub fn reads(&self) -> bool {
-        matches!(self, Self::Get | Self::Lease(_))
+        matches!(self, Self::Get | Self::Query(_) | Self::Lease(_))
     }
 
     /// Converts the values to another representation.
@@ -100,6 +103,7 @@ impl<V> KeyAction<V> {
     pub fn map<'v, W>(&'v self, mut value_of: impl FnMut(&'v V) -> W) -> KeyAction<W> {
         match self {
             Self::Get => KeyAction::Get,
+            Self::Query(request) => KeyAction::Query(value_of(request)),
             Self::Lease(ask) => KeyAction::Lease(*ask),
             Self::Put {
                 value,
@@ -116,12 +120,18 @@ impl<V> KeyAction<V> {
     }
 }
 
+/// Computes the reply to the request of an [`Action::Query`] from the key and its item. `None` if
+/// it does not know the request, or if that fails: the asking node then gets the value.
+pub type AnswerQuery = fn(request: &[u8], key: &[u8], Found<ValueView<'_>>) -> Option<Vec<u8>>;
+
 /// The result of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Outcome<V> {
     /// The key holds no value.
     Missing,
     Found(Found<V>),
+    /// The item that an [`Action::Query`] found, with the reply in place of its value.
+    Computed(Found<V>),
     /// The result of [`Action::Lease`] when the value is missing or due for recomputation.
     Due {
         /// `None` if another client holds the lease.
@@ -177,6 +187,7 @@ impl<V> Outcome<V> {
     pub fn try_map<W, E>(self, form: impl FnMut(V) -> Result<W, E>) -> Result<Outcome<W>, E> {
         Ok(match self {
             Self::Found(found) => Outcome::Found(found.try_map(form)?),
+            Self::Computed(found) => Outcome::Computed(found.try_map(form)?),
             Self::Due { lease, found } => Outcome::Due {
                 lease,
                 found: found.map(|found| found.try_map(form)).transpose()?,

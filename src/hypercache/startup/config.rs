@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::StartError;
 use super::memory::Memory;
 use super::sockets::Addresses;
+use crate::clients::redis::ANSWER_QUERY;
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
@@ -175,6 +176,7 @@ fn cluster_config(
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: DELTA_BYTES_MIN,
+        answer_query: ANSWER_QUERY,
         turn_ms: TURN_MS,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         span_keys_max: crate::cluster::repair::span_keys_max(settings.placement),

@@ -43,7 +43,7 @@ use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome, 
 use crate::hash::{CoreId, KeyHash, RoughCores};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline, Responses};
-use crate::store::{PREFETCHED_MAX, ValueView};
+use crate::store::{PREFETCHED_MAX, ValueIn, ValueView};
 
 /// A client protocol. Each has its own listener on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,8 +148,17 @@ pub fn execute<F: Format>(
     defer(command, owner, format, cluster, pipeline);
 }
 
-/// Like [`execute`] for an [`Action::Get`] whose response depends on the request. `answer` writes it
-/// if this core has the item, and otherwise a `replier` does. `format` only names it in metrics.
+/// How the response to a [`read`] is made.
+pub struct Read<A, Q, R> {
+    /// Writes it if this core has the item.
+    pub answer: A,
+    /// Appends the request of an [`Action::Query`], if other nodes may be asked. False if there is none.
+    pub request: Q,
+    /// What writes it otherwise, unless the format does.
+    pub replier: R,
+}
+
+/// Like [`execute`] for an [`Action::Get`] whose response needs only a part of the value.
 #[inline]
 pub fn read<F: Format>(
     command: &Command<'_>,
@@ -157,8 +166,11 @@ pub fn read<F: Format>(
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
     context: &Context<'_>,
-    answer: impl FnOnce(Outcome<ValueView<'_>>, &mut Responses),
-    replier: impl FnOnce() -> Arc<dyn Replier>,
+    read: Read<
+        impl FnOnce(Outcome<ValueView<'_>>, &mut Responses),
+        impl FnOnce(&mut Vec<u8>) -> bool,
+        impl FnOnce() -> Option<Arc<dyn Replier>>,
+    >,
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
     let measured = &mut pipeline.measured;
@@ -174,12 +186,22 @@ pub fn read<F: Format>(
         if let Some(recording) = &mut measured.recording {
             recording.note(key, format, &outcome);
         }
-        answer(outcome, &mut pipeline.responses);
+        (read.answer)(outcome, &mut pipeline.responses);
         measured.tally.count(format.operation(), Via::Local);
         return;
     }
-    let asked = ask(command, owner, cluster, &mut pipeline.fanout);
-    pipeline.wait_for_replier(asked, format, replier());
+    let request = &mut pipeline.responses.scratch;
+    request.clear();
+    let action = match !cluster.view().solo() && (read.request)(request) {
+        true => Action::Query(ValueIn::Bytes(request)),
+        false => Action::Get,
+    };
+    let command = Command { action, ..*command };
+    let asked = ask(&command, owner, cluster, &mut pipeline.fanout);
+    match (read.replier)() {
+        Some(replier) => pipeline.wait_for_replier(asked, format, replier),
+        None => pipeline.wait_for(asked, format),
+    }
 }
 
 /// Queues a command for the key's core, and reserves a slot for its response.

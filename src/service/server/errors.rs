@@ -235,6 +235,7 @@ impl ApiError {
             Outcome::Unknown
             | Outcome::Missing
             | Outcome::Found(_)
+            | Outcome::Computed(_)
             | Outcome::Due { .. }
             | Outcome::Stored(_)
             | Outcome::Deleted(_)

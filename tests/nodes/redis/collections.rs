@@ -339,3 +339,80 @@ fn a_union_into_one_of_its_sources_loses_no_members() {
         }
     }
 }
+
+/// Reads of parts of values of 800 KB, through an owner and through a node that is none.
+fn parts_are_computed_by_an_owner(level: &str) {
+    let cluster = Cluster::start(5, &[LISTENS, ("HYPERCACHE_REDIS_CONSISTENCY", level)]);
+    let members = || (0..2_000).map(|n| format!("{n:0400}"));
+    let pairs = || {
+        members()
+            .enumerate()
+            .flat_map(|(n, it)| [n.to_string(), it])
+    };
+    let writes: [(_, Vec<_>, _); 5] = [
+        (
+            "HSET",
+            pairs().collect(),
+            "HGET k 7;HMGET k 1 x;HLEN k;HEXISTS k x;HSTRLEN k 3",
+        ),
+        (
+            "RPUSH",
+            members().collect(),
+            "LRANGE k -3 -1;LINDEX k 9;LLEN k",
+        ),
+        (
+            "SADD",
+            members().collect(),
+            "SISMEMBER k x;SCARD k;MEMORY USAGE k",
+        ),
+        (
+            "ZADD",
+            pairs().collect(),
+            "ZRANGE k 5 6 WITHSCORES;ZCOUNT k 3 (9;ZSCORE k x",
+        ),
+        (
+            "SET",
+            vec![members().collect()],
+            "STRLEN k;GETRANGE k 90 99",
+        ),
+    ];
+    let owners = cluster.owners("k");
+    let outsider = (0..5).find(|node| !owners.contains(node)).unwrap();
+    let received = || cluster.metric(outsider, "PeerBytesReceived");
+    let [mut near, mut far] = [owners[0], outsider].map(|node| Client::of(cluster.node(node)));
+    for (write, arguments, reads) in writes {
+        near.ask("DEL k");
+        ask_with(&mut near, &format!("{write} k"), arguments);
+        assert_eq!(near.ask("EXPIREAT k 4000000000"), "1");
+        // Now every owner that answers has it.
+        until("the expiry is seen", || far.ask("TTL k").len() > 2);
+        let before = received();
+        let common = "TYPE k;EXISTS k;EXISTS k k x;OBJECT ENCODING k";
+        for read in reads.split(';').chain(common.split(';')) {
+            for hello in ["HELLO 2", "HELLO 3"] {
+                let [expected, reply] = [&mut near, &mut far].map(|client| {
+                    client.ask(hello);
+                    client.ask(read)
+                });
+                assert_eq!(reply, expected, "{read} after {hello}");
+                assert!(!reply.starts_with('-'), "{read}: {reply}");
+            }
+        }
+        let expiry: i64 = far.ask("EXPIRETIME k").parse().unwrap();
+        assert!(expiry.abs_diff(4_000_000_000) <= 1, "{expiry}");
+        let bytes = received() - before;
+        // Less than one copy of the value: anti-entropy's digests count too.
+        assert!(bytes < 400_000, "{bytes} bytes after {write}");
+    }
+    assert_eq!(far.ask("HGET k a"), WRONG_TYPE);
+}
+
+#[test]
+fn a_node_without_the_key_fetches_only_the_reply() {
+    parts_are_computed_by_an_owner("ONE");
+}
+
+#[test]
+fn a_quorum_read_fetches_only_the_reply() {
+    parts_are_computed_by_an_owner("QUORUM");
+}

@@ -3,7 +3,9 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer, Runner};
-use crate::cluster::message::{Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, Refusal};
+use crate::cluster::message::{
+    Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, QueryOp, Refusal,
+};
 use crate::cluster::quorum::writes::keep_hint_of_untaken;
 use crate::cluster::view::NodeIx;
 use crate::store::{Attributes, Fate, NewAttributes};
@@ -95,6 +97,7 @@ impl Coordinator {
     ) -> Answer<'a> {
         let (PeerOp::Read { key, .. }
         | PeerOp::Get { key }
+        | PeerOp::Query(QueryOp { key, .. })
         | PeerOp::Prepare(PrepareOp { key, .. })
         | PeerOp::Lease(LeaseOp { key, .. })) = op
         else {

@@ -82,7 +82,7 @@ impl Coordinator {
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
         match command.action {
-            Action::Get => self.start_read(&command, place, now),
+            Action::Get | Action::Query(_) => self.start_read(&command, place, now),
             Action::Lease(ask)
                 if level == Consistency::One
                     || self.replica.answers_alone(&self.env, partition, level) =>

@@ -95,6 +95,7 @@ impl Coordinator {
             PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 budget.admits_reply(reply)
             }
+            PeerOp::Query(_) => budget.admits_reply(reply) && budget.admits_keys(0),
             PeerOp::Compare { span, .. } => admits_scan(*span),
             PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.span),
             PeerOp::Fetch { .. } => budget.admits_item(),
@@ -142,6 +143,10 @@ impl Coordinator {
                 .encode(reply),
             PeerOp::Read { key, value } => replica.handle_read(env, hash, key, value, now, reply),
             PeerOp::Get { key } => replica.handle_get(env, hash, key, now, reply),
+            PeerOp::Query(op) => {
+                let searched = replica.handle_query(env, hash, &op, now, reply);
+                budget.charge_search(searched);
+            }
             PeerOp::Behind => {
                 replica.handle_notice(env);
                 Answer::Stored { holding: false }.encode(reply);

@@ -6,7 +6,7 @@ use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::State;
 use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
-use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, WriteOp};
+use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, QueryOp, WriteOp};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::repair::serve::REPLY_BYTES_MAX;
 use crate::cluster::view::Node;
@@ -72,6 +72,7 @@ fn coordinator_with(
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: 0,
+        answer_query: |request, _, _| Some(request.to_vec()),
         turn_ms: TURN_MS,
         span_keys_max: usize::MAX,
         transfer_rate: 0,
@@ -271,6 +272,34 @@ fn the_answer_to_a_frame_of_large_values_is_bounded_and_the_rest_is_told_to_ask_
         .skip_while(|answer| matches!(answer, Answer::Read { held: Some(_), .. }));
     let later: Vec<_> = later.collect();
     assert_eq!(later, [Answer::Refused(Refusal::Later); 12]);
+}
+
+#[test]
+fn a_frame_of_queries_searches_a_bounded_amount() {
+    let mut cluster = coordinator("n0", &view(1));
+    let value = vec![0; 1 << 20];
+    let put = Action::put_if(Condition::Any, ValueIn::Bytes(&value), None, None);
+    cluster.write_here(&Command::new(b"k", put, Consistency::One), NOW);
+    let query = PeerOp::Query(QueryOp {
+        key: b"k",
+        request: b"reply",
+        unless_behind: true,
+    });
+    let (mut frame, mut reply) = (vec![FORMAT], Vec::new());
+    (0..100).for_each(|_| query.encode(&mut frame));
+    cluster.handle_frame(&frame, NOW, &mut reply).unwrap();
+    let bodies = message::answers(&reply).unwrap().1;
+    let replies: Vec<_> = bodies
+        .map(|body| match Answer::decode(body.unwrap()).unwrap() {
+            Answer::Read { held, .. } => held.map(|held| held.body),
+            answer => {
+                assert_eq!(answer, Answer::Refused(Refusal::Later));
+                None
+            }
+        })
+        .collect();
+    assert_eq!(replies[..64], [Some(HeldBody::Reply(b"reply")); 64]);
+    assert_eq!(replies[64..], [None; 36]);
 }
 
 #[test]

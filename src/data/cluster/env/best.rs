@@ -5,6 +5,7 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::message::{Held, HeldBody};
 use crate::cluster::view::NodeIx;
 use crate::commands::Command;
+use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Resident};
 
 /// The newest item that a read has seen so far.
@@ -30,6 +31,8 @@ pub enum BestBody {
     /// Evicted locally, and no other owner reported it.
     Gone,
     Value(Vec<u8>),
+    /// What an owner has computed for a query.
+    Reply(Vec<u8>),
 }
 
 impl Best {
@@ -44,7 +47,8 @@ impl Best {
             body: match held.body {
                 HeldBody::Tombstone => BestBody::Tombstone,
                 HeldBody::Value(value) if value.len() <= room => BestBody::Value(value.to_vec()),
-                HeldBody::Value(_) | HeldBody::Omitted => BestBody::At(node),
+                HeldBody::Reply(reply) if reply.len() <= room => BestBody::Reply(reply.to_vec()),
+                HeldBody::Value(_) | HeldBody::Reply(_) | HeldBody::Omitted => BestBody::At(node),
             },
         }
     }
@@ -70,7 +74,10 @@ impl Best {
     /// Whether `held` is newer, or is the same item with the value that is missing here.
     pub fn yields_to(&self, held: &Held<'_>) -> bool {
         let stamp = (held.version, held.origin);
-        let fills = self.is_elsewhere() && matches!(held.body, HeldBody::Value(_));
+        if planted(Mutation::KeepFirstReply) && matches!(self.body, BestBody::Reply(_)) {
+            return false;
+        }
+        let fills = self.is_elsewhere() && held.body.contents().is_some();
         self.stamp() < stamp || self.stamp() == stamp && fills
     }
 
@@ -98,7 +105,7 @@ impl Best {
 
     pub fn bytes(&self) -> usize {
         match &self.body {
-            BestBody::Value(value) => value.len(),
+            BestBody::Value(value) | BestBody::Reply(value) => value.len(),
             _ => 0,
         }
     }

@@ -1,6 +1,7 @@
 //! A coordinator's settings.
 
 use crate::cluster::hints::HintLimits;
+use crate::commands::AnswerQuery;
 use crate::hash::{CoreCount, CoreId};
 
 /// The [`Config::ack_window_ms`] of nodes. All nodes must use the same.
@@ -34,9 +35,11 @@ pub struct Config {
     /// How long an owner refuses other nodes while a conditional write is in progress. Nodes use
     /// [`TURN_MS`](crate::cluster::promises::TURN_MS); the simulation also tries 0.
     pub turn_ms: u64,
-    /// Changed values from this size on are sent as deltas. Nodes use
-    /// `DELTA_BYTES_MIN`; the simulation 0.
+    /// Values from this size on are not sent whole if a delta or the reply to a query will do.
+    /// Nodes use `DELTA_BYTES_MIN`; the simulation 0.
     pub delta_bytes_min: usize,
+    /// Answers peers' queries. The cluster does not interpret them.
+    pub answer_query: AnswerQuery,
     /// Anti-entropy halves a partition or a span with more keys than this. Nodes use
     /// [`span_keys_max`](crate::cluster::repair::span_keys_max); the simulation also tries 1.
     pub span_keys_max: usize,

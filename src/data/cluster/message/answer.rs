@@ -85,6 +85,18 @@ pub enum HeldBody<'a> {
     Omitted,
     /// A value.
     Value(&'a [u8]),
+    /// What a query has computed from the value.
+    Reply(&'a [u8]),
+}
+
+impl<'a> HeldBody<'a> {
+    /// The value, or the reply in its place.
+    pub fn contents(self) -> Option<&'a [u8]> {
+        match self {
+            Self::Value(bytes) | Self::Reply(bytes) => Some(bytes),
+            Self::Tombstone | Self::Omitted => None,
+        }
+    }
 }
 
 /// The response to one operation.
@@ -203,6 +215,7 @@ const FETCHED: u8 = 9;
 const PROMISE: u8 = 10;
 const DUE: u8 = 11;
 const LARGE: u8 = 12;
+const REPLY: u8 = 13;
 
 /// Appends the digests of all leaves as an answer.
 pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {
@@ -254,7 +267,11 @@ impl<'a> Answer<'a> {
             }
             Self::Refused(refusal) => out.extend_from_slice(&[2, REFUSED, *refusal as u8]),
             Self::Read { holding, held } => match held {
-                Some(held) => held.encode(HELD, flag(HOLDING, *holding), &[], out),
+                Some(held) => {
+                    let is_reply = matches!(held.body, HeldBody::Reply(_));
+                    let kind = if is_reply { REPLY } else { HELD };
+                    held.encode(kind, flag(HOLDING, *holding), &[], out);
+                }
                 None => out.extend_from_slice(&[2, ABSENT, flag(HOLDING, *holding)]),
             },
             Self::Promised {
@@ -379,11 +396,15 @@ impl<'a> Answer<'a> {
                 holding: reader.holding()?,
                 held: None,
             }),
-            HELD => {
+            HELD | REPLY => {
                 let flags = reader.u8()?;
+                let mut held = reader.held(flags, attributes)?;
+                if kind == REPLY {
+                    held.body = HeldBody::Reply(held.body.contents().ok_or(Malformed)?);
+                }
                 Ok(Self::Read {
                     holding: flags & HOLDING != 0,
-                    held: Some(reader.held(flags, attributes)?),
+                    held: Some(held),
                 })
             }
             PROMISE => {
@@ -495,7 +516,7 @@ impl Held<'_> {
         let (body_flags, value) = match self.body {
             HeldBody::Tombstone => (TOMBSTONE, &[][..]),
             HeldBody::Omitted => (0, &[][..]),
-            HeldBody::Value(value) => (WITH_VALUE, value),
+            HeldBody::Value(value) | HeldBody::Reply(value) => (WITH_VALUE, value),
         };
         let (expires, expiry_len) = match self.expires_at {
             Some(_) => (EXPIRES, 8),

@@ -152,6 +152,17 @@ pub struct LeaseOp<'a> {
     pub unless_behind: bool,
 }
 
+/// A read whose reply the receiver may compute, so that a large value stays there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueryOp<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The input of [`AnswerQuery`](crate::commands::AnswerQuery).
+    pub request: &'a [u8],
+    /// Whether the receiver refuses if it is behind.
+    pub unless_behind: bool,
+}
+
 /// Which of the receiver's newer items the sender of an exchange accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
@@ -277,6 +288,8 @@ pub enum PeerOp<'a> {
     Behind,
     /// Answered like the operation that it stands for.
     Delta(DeltaOp<'a>),
+    /// Answered like a `Get` or a `Read`, but perhaps with [`super::HeldBody::Reply`].
+    Query(QueryOp<'a>),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -295,6 +308,7 @@ const TOUCH: u8 = 13;
 const PROPOSE: u8 = 14;
 const BEHIND: u8 = 15;
 const DELTA: u8 = 16;
+const QUERY: u8 = 17;
 
 impl<'a> PeerOp<'a> {
     /// The operation's partition, or the first if it has several.
@@ -326,6 +340,7 @@ impl<'a> PeerOp<'a> {
             | Self::Lease(LeaseOp { key, .. })
             | Self::Withdraw { key, .. }
             | Self::Get { key }
+            | Self::Query(QueryOp { key, .. })
             | Self::Propose(ProposeOp {
                 write: WriteOp { key, .. },
                 ..
@@ -369,6 +384,11 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(key);
             }
             Self::Get { key } => put_body(out, &[&[READ, WITH_VALUE | UNLESS_BEHIND], key]),
+            Self::Query(op) => {
+                let head = [QUERY, flag(UNLESS_BEHIND, op.unless_behind)];
+                let key_len = (op.key.len() as u16).to_le_bytes();
+                put_body(out, &[&head, &key_len, op.key, op.request]);
+            }
             Self::Behind => put_body(out, &[&[BEHIND]]),
             Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
             Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
@@ -470,6 +490,14 @@ impl<'a> PeerOp<'a> {
                     0 => Self::Read { key, value },
                     _ => Self::Get { key },
                 })
+            }
+            QUERY => {
+                let (flags, key_len) = (reader.u8()?, reader.u16()?);
+                Ok(Self::Query(QueryOp {
+                    key: reader.key(key_len.into())?,
+                    request: reader.0,
+                    unless_behind: flags & UNLESS_BEHIND != 0,
+                }))
             }
             BEHIND => reader.end().map(|()| Self::Behind),
             DELTA => DeltaOp::of(reader.0).map(Self::Delta),

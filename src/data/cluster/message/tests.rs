@@ -33,7 +33,12 @@ fn op<'a>(
     };
     let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
     let span = Span::new(partition, offsets).unwrap();
-    match seed % 17 {
+    match seed % 18 {
+        17 => PeerOp::Query(QueryOp {
+            key,
+            request: value.unwrap_or_default(),
+            unless_behind: expires,
+        }),
         16 => PeerOp::Behind,
         15 => PeerOp::Get { key },
         14 => PeerOp::Propose(ProposeOp {
@@ -285,6 +290,10 @@ fn answers_come_back_as_they_were() {
         Answer::Read {
             holding: true,
             held: None,
+        },
+        Answer::Read {
+            holding: true,
+            held: Some(held(HeldBody::Reply(b""))),
         },
         Answer::Read {
             holding: false,

@@ -8,12 +8,11 @@
 //! The choice ignores which frames are open. One node thus reads a key from one owner while that is
 //! well, and does not see a write in progress come and go.
 
-use super::reads::NOBODY;
+use super::reads::{NOBODY, asking};
 use super::{Quorum, Work};
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Env, Lane, Targets, found};
 use crate::cluster::membership::State;
-use crate::cluster::message::PeerOp;
 use crate::cluster::replica::Replica;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Outcome};
@@ -86,10 +85,10 @@ impl Quorum {
         work: &mut ForwardWork,
         call: Call,
     ) -> bool {
-        let (partition, key) = (command.hash.partition(), command.key);
+        let (partition, op) = (command.hash.partition(), asking(env, command, true));
         while let Some((bit, owner, steps_in)) = self.next_owner(env, partition, work) {
             work.tried |= bit;
-            if env.push(owner, Lane::Data, call, &PeerOp::Get { key }) {
+            if env.push(owner, Lane::Data, call, &op) {
                 env.counters.read_primary_promote += u64::from(steps_in);
                 (work.open, work.last) = (work.open + 1, owner);
                 return true;

@@ -9,12 +9,15 @@ use crate::clock::{Origin, SteadyMs, UnixMs};
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
 };
-use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, Refusal, WriteOp};
+use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, QueryOp, Refusal, WriteOp};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
-use crate::commands::{Command, Consistency, Found, Outcome};
+use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat, ValueView};
+
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Query`].
+const QUERIES: u8 = 9;
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
@@ -303,7 +306,7 @@ impl Quorum {
         if let BestBody::At(node) = best.body
             && best.is_visible(now)
         {
-            let asked = fetch(env, slot, node, command.key);
+            let asked = fetch(env, slot, node, &command);
             env.operations.batches[batch] = Some(held);
             if let Work::Collect(work) = &mut self.work[slot] {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
@@ -329,7 +332,7 @@ impl Quorum {
     ) {
         match &best.body {
             _ if !best.is_visible(now) => self.finish(env, replica, slot, Outcome::Missing),
-            BestBody::Value(value) => {
+            BestBody::Value(value) | BestBody::Reply(value) => {
                 let attributes = &best.attributes;
                 let item = Found {
                     value: ValueView::Bytes(value),
@@ -338,7 +341,11 @@ impl Quorum {
                     origin: best.origin,
                     expires_at: best.expires_at,
                 };
-                self.finish(env, replica, slot, Outcome::Found(item));
+                let outcome = match best.body {
+                    BestBody::Reply(_) => Outcome::Computed(item),
+                    _ => Outcome::Found(item),
+                };
+                self.finish(env, replica, slot, outcome);
             }
             _ => self.finish_from_local(env, replica, slot, now),
         }
@@ -352,13 +359,26 @@ impl Quorum {
         held: &Held<'_>,
         now: UnixMs,
     ) {
-        let found = visible(held, now);
-        self.finish(
-            env,
-            replica,
-            slot,
-            found.map_or(Outcome::Missing, Outcome::Found),
-        );
+        let outcome = match (visible(held, now), held.body) {
+            (None, _) => Outcome::Missing,
+            (Some(item), HeldBody::Reply(_)) => Outcome::Computed(item),
+            (Some(item), _) => Outcome::Found(item),
+        };
+        self.finish(env, replica, slot, outcome);
+    }
+}
+
+/// The operation that asks an owner for what a read needs of the value.
+pub(super) fn asking<'a>(env: &Env, command: &'a Command<'_>, unless_behind: bool) -> PeerOp<'a> {
+    let key = command.key;
+    match &command.action {
+        Action::Query(request) if env.view.protocol() >= QUERIES => PeerOp::Query(QueryOp {
+            key,
+            request: request.bytes(),
+            unless_behind,
+        }),
+        _ if unless_behind => PeerOp::Get { key },
+        _ => PeerOp::Read { key, value: true },
     }
 }
 
@@ -400,7 +420,11 @@ fn collect(
     let mut value = work.best.as_ref().is_none_or(Best::is_denial);
     for &owner in owners {
         let key = command.key;
-        if owner != me && env.push(owner, Lane::Data, call, &PeerOp::Read { key, value }) {
+        let op = match value {
+            true => asking(env, command, false),
+            false => PeerOp::Read { key, value },
+        };
+        if owner != me && env.push(owner, Lane::Data, call, &op) {
             work.open += 1;
             value &= env.is_slow(owner);
         }
@@ -415,9 +439,9 @@ fn still_holds(env: &Env, command: &Command<'_>, best: &Best) -> bool {
 }
 
 /// Fetches the value from `node`. Responses to earlier calls no longer count.
-fn fetch(env: &mut Env, slot: usize, node: NodeIx, key: &[u8]) -> bool {
+fn fetch(env: &mut Env, slot: usize, node: NodeIx, command: &Command<'_>) -> bool {
     let call = env.operations.renew_call(slot);
-    env.push(node, Lane::Data, call, &PeerOp::Read { key, value: true })
+    env.push(node, Lane::Data, call, &asking(env, command, false))
 }
 
 /// Read repair: sends the newest item to the outdated owners.
@@ -452,7 +476,8 @@ fn repair_owners(
             copy = (value.to_vec(), attributes.bytes().to_vec());
             (Some(copy.0.as_slice()), &copy.1)
         }
-        BestBody::At(_) | BestBody::Gone => return,
+        // After a reply, hints or anti-entropy bring the value.
+        BestBody::Reply(_) | BestBody::At(_) | BestBody::Gone => return,
     };
     let write = WriteOp {
         key,
@@ -488,11 +513,9 @@ fn repair_owners(
     }
 }
 
-/// A peer's item as a hit, if it includes a value and has not expired.
+/// A peer's item as a hit, if it includes a value or a reply and has not expired.
 pub(super) fn visible<'a>(held: &Held<'a>, now: UnixMs) -> Option<Found<ValueView<'a>>> {
-    let HeldBody::Value(value) = held.body else {
-        return None;
-    };
+    let value = held.body.contents()?;
     let attributes = held.attributes;
     let found = Found {
         value: ValueView::Bytes(value),

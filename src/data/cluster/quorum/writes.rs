@@ -386,7 +386,7 @@ pub fn write_alone(
                 .put(hash, key, value, attributes, expires_at, now)
                 .map_or_else(Outcome::TooLarge, Outcome::Stored)
         }
-        Action::Get | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
+        Action::Get | Action::Query(_) | Action::Lease(_) | Action::Change(..) => Outcome::Missing,
         Action::Delete => match env.local.delete(hash, key, now) {
             Ok(version) => Outcome::Deleted(version),
             Err(too_large) => Outcome::TooLarge(too_large),

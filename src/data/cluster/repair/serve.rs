@@ -24,6 +24,9 @@ pub const HANDED_ITEMS_MAX: usize = 1 << 10;
 /// Maximum item bytes in one anti-entropy response. One item may overshoot it.
 pub const HANDED_BYTES_MAX: usize = 512 << 10;
 
+/// A query searches so many bytes of a value in about the time that scanning a key takes.
+const SEARCHED_BYTES_PER_KEY: usize = 16 << 10;
+
 /// The work still allowed for one frame.
 pub struct Budget {
     reply_end: usize,
@@ -54,6 +57,11 @@ impl Budget {
     fn charge_keys(&mut self, keys: usize) {
         // Looking at a partition costs something even when it is empty.
         self.scanned_keys = self.scanned_keys.saturating_sub(keys + 1);
+    }
+
+    /// Charges a query that may have searched so many bytes.
+    pub fn charge_search(&mut self, bytes: usize) {
+        self.charge_keys(bytes / SEARCHED_BYTES_PER_KEY);
     }
 
     pub fn admits_item(&self) -> bool {

@@ -43,5 +43,9 @@ pub use execution::Job;
 pub use render::RedisFormat;
 pub use unsupported::command_names;
 
+/// Answers the queries of other nodes.
+pub const ANSWER_QUERY: crate::commands::AnswerQuery =
+    |request, key, item| execution::query::answer_peer(&table::TABLE, request, key, item);
+
 /// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"-ERR max number of clients reached\r\n";

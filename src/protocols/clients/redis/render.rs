@@ -59,6 +59,13 @@ pub enum Reply {
     Number,
 }
 
+impl Reply {
+    /// Whether the reply to a read depends on the value, and not only on the rest of the item.
+    pub fn needs_value(self) -> bool {
+        !matches!(self, Self::IsThere | Self::Encoding | Self::Expiry(_))
+    }
+}
+
 /// The average memory overhead of a small item (docs/internals.md).
 const ITEM_OVERHEAD: usize = 30;
 
@@ -135,6 +142,14 @@ fn value(responses: &mut Responses, value: ValueView<'_>) {
     responses.bytes.extend_from_slice(b"\r\n");
 }
 
+/// Writes the reply that an owner has computed.
+pub fn computed(responses: &mut Responses, reply: &[u8]) {
+    match responses.has_room_for(reply.len()) {
+        true => responses.bytes.extend_from_slice(reply),
+        false => over_budget(responses),
+    }
+}
+
 /// Refuses a reply for which the node has no memory.
 #[cold]
 pub fn over_budget(responses: &mut Responses) {
@@ -183,7 +198,12 @@ impl RedisFormat {
             Outcome::Due { lease, found } => {
                 self.leased(found.map(|found| found.value), lease, responses);
             }
-            Outcome::Found(found) => self.found(key, &found, responses, moment),
+            Outcome::Computed(found) if self.reply.needs_value() => {
+                computed(responses, found.value.bytes());
+            }
+            Outcome::Found(found) | Outcome::Computed(found) => {
+                self.found(key, &found, responses, moment);
+            }
             Outcome::Missing => self.missing(responses, moment),
             Outcome::Stored(_) if matches!(self.reply, Reply::Stored(_)) => {
                 out.extend_from_slice(OK);

@@ -99,6 +99,7 @@ impl Error {
         Some(match outcome {
             Outcome::Missing
             | Outcome::Found(_)
+            | Outcome::Computed(_)
             | Outcome::Due { .. }
             | Outcome::Stored(_)
             | Outcome::Deleted(_)

@@ -37,6 +37,20 @@ impl Moment {
         }
     }
 
+    /// For a read on behalf of another node, whose reply does not depend on the time.
+    pub fn timeless(value_bytes_max: u64) -> Self {
+        let now = UnixMs::default();
+        Self {
+            now,
+            calendar: Calendar::new(now, now),
+            value_bytes_max,
+            scripts: Scripts::Off,
+            script_cpu_limit: ScriptCpuLimit::Auto,
+            has_looked: false,
+            knows_collections: true,
+        }
+    }
+
     /// The moment at which a request that has waited for its key gets its turn. By the time of their
     /// arrival, the requests of one key would be out of order.
     #[must_use]

@@ -107,7 +107,8 @@ impl Call<'_, '_> {
             }
             Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
                 match translate(self.args, &self.moment()) {
-                    Ok(Effect::Action(Action::Get, reply)) => self.read(reply),
+                    Ok(Effect::Action(Action::Get, Reply::Value)) => self.read(Reply::Value),
+                    Ok(Effect::Action(Action::Get, reply)) => query::describe(self, reply),
                     Ok(Effect::Action(action, reply)) => self.run(action, reply),
                     Ok(Effect::Decided(_)) => self.read_modify_write(),
                     Ok(Effect::Queried(reply)) => query::run(self, reply),
@@ -193,7 +194,7 @@ impl Call<'_, '_> {
 
     /// Answers a request on a key that cannot exist: like a miss, unless it would store a value.
     #[cold]
-    fn miss(self, bad_key: Error) -> Called {
+    pub(super) fn miss(self, bad_key: Error) -> Called {
         let draft = Draft::new(None, self.moment(), self.session.resp);
         let mut draft = draft.with_bad_key(Some(bad_key.clone()));
         let mut reply = Vec::new();

@@ -406,7 +406,7 @@ impl<'a> Draft<'a> {
             resp: self.resp,
         };
         let (condition, change) = match action {
-            Action::Get | Action::Lease(_) => {
+            Action::Get | Action::Query(_) | Action::Lease(_) => {
                 let outcome = present.map_or(Outcome::Missing, found);
                 format.push(key, outcome, &self.moment, reply);
                 return Ok(None);

@@ -7,7 +7,7 @@
 //! | [`call`], [`session`] | a request, and the state of its connection |
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`draft`], [`plan`] | atomic execution on one key |
-//! | [`query`] | reads of a part of a collection |
+//! | [`query`] | reads of a part of a value, here or at an owner |
 //! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
 //! | [`across`] | requests that carry data between keys |
 //! | [`transaction`] | MULTI and EXEC |

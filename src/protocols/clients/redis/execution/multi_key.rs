@@ -26,7 +26,7 @@ use crate::commands::{Action, Command as KeyCommand, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::{ApiError, Context, Pipeline};
-use crate::store::PREFETCHED_MAX;
+use crate::store::{PREFETCHED_MAX, ValueIn};
 
 /// The most keys that one step writes. More would only queue up, and use up their time to wait.
 const STEP_KEYS_MAX: usize = 2048;
@@ -196,7 +196,11 @@ pub fn combined(call: Call<'_, '_>, translate: Translate, combine: Combine) -> C
                 next += 1;
                 bytes += args.from(1).map(<[u8]>::len).sum::<usize>();
                 if let Ok(key) = keys::stored(&database, args.get(1)) {
-                    let (action, _) = action(translate, args, &moment)?;
+                    let action = match action(translate, args, &moment)? {
+                        // An empty request asks for nothing of the value.
+                        (Action::Get, _) => Action::Query(ValueIn::Bytes(&[])),
+                        (action, _) => action,
+                    };
                     asked.push(fanout.ask(KeyCommand::new(&key, action, level)));
                 }
             }

@@ -1,20 +1,31 @@
 //! Reads that compute their reply from the value and the request, such as HGET and ZRANGE.
 //!
-//! They take the path of a GET. Only one that has to wait for another core copies its request.
+//! They take the path of a GET. Only one that has to wait for another core copies its request. If
+//! another node has the key, the request goes there, and a large value stays:
+//!
+//! ```text
+//! request   whether RESP3 u8, seed u64, value limit u64; for each argument its length u32 and bytes
+//! ```
+//!
+//! An empty request asks for nothing of the value, and has an empty reply.
 
 use std::sync::Arc;
 
 use super::effect::Query;
-use super::{Call, Called, Lookup};
-use crate::clients;
-use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::render::{RedisFormat, Reply, over_budget};
+use super::{Call, Called, Effect, Lookup, Table};
+use crate::bytes::Reader;
+use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
+use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::commands::{Action, Command, Outcome};
-use crate::server::pipeline::Replier;
+use crate::clients::{self, Read};
+use crate::commands::{Action, Command, Found, Outcome};
+use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Responses};
 use crate::store::ValueView;
+
+/// A longer request stays here, and the value comes to it.
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// Reads the key, and replies with what `query` makes of it.
 #[inline]
@@ -40,10 +51,105 @@ pub fn run(call: Call<'_, '_>, query: Query) -> Called {
         call.cluster,
         call.pipeline,
         call.context,
-        |outcome, responses| question.answer(args, outcome, responses),
-        || Arc::new(Waiting(question, OwnedArgs::new(args))),
+        Read {
+            answer: |outcome: Outcome<ValueView<'_>>, responses: &mut Responses| {
+                question.answer(args, outcome, responses);
+            },
+            request: |out: &mut Vec<u8>| encode(args, resp, question.seed, call.context, out),
+            replier: || Some(Arc::new(Waiting(question, OwnedArgs::new(args))) as _),
+        },
     );
     Ok(None)
+}
+
+/// Reads the key for a reply other than its whole value, such as its length or its TTL.
+#[inline(never)]
+pub fn describe(call: Call<'_, '_>, reply: Reply) -> Called {
+    let key = match call.session.stored(call.command.key(call.args)) {
+        Ok(key) => key,
+        Err(error) => return call.miss(error),
+    };
+    let (args, resp, context) = (call.args, call.session.resp, call.context);
+    let format = RedisFormat { reply, resp };
+    clients::read(
+        &Command::new(&key, Action::Get, call.read_level()),
+        format,
+        call.cluster,
+        call.pipeline,
+        context,
+        Read {
+            answer: |outcome: Outcome<ValueView<'_>>, responses: &mut Responses| {
+                format.write(&key, outcome, responses, context);
+            },
+            request: |out: &mut Vec<u8>| {
+                !reply.needs_value() || encode(args, resp, 0, context, out)
+            },
+            replier: || None,
+        },
+    );
+    Ok(None)
+}
+
+/// Appends the request for an owner. Returns false if it is too long.
+fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mut Vec<u8>) -> bool {
+    if args.size() > REQUEST_BYTES_MAX {
+        return false;
+    }
+    out.push(u8::from(resp == Resp::V3));
+    out.extend(seed.to_le_bytes());
+    out.extend(context.settings.value_limit.0.to_le_bytes());
+    for argument in args.from(0) {
+        out.extend((argument.len() as u32).to_le_bytes());
+        out.extend_from_slice(argument);
+    }
+    true
+}
+
+/// Computes the reply to another node's request. That node writes errors itself, to count them.
+pub fn answer_peer(
+    table: &Table,
+    request: &[u8],
+    key: &[u8],
+    item: Found<ValueView<'_>>,
+) -> Option<Vec<u8>> {
+    let (mut reader, mut reply) = (Reader(request), Vec::new());
+    let resp = match reader.u8() {
+        Ok(0) => Resp::V2,
+        Ok(_) => Resp::V3,
+        Err(_) => return Some(reply),
+    };
+    let seed = reader.u64().ok()?;
+    let moment = Moment::timeless(reader.u64().ok()?);
+    let mut args = ArgsBuffer::default();
+    while let Ok(length) = reader.u32() {
+        args.push(reader.take(length as usize).ok()?);
+    }
+    let args = args.get();
+    match (table.find)(args.get(0)).ok()?.part(args, &moment).ok()? {
+        Effect::Queried(query) => {
+            let lookup = Lookup {
+                args,
+                present: Some(item.present()),
+                rope: None,
+                moment,
+                resp,
+                seed,
+            };
+            query(&lookup, &mut reply).ok()?;
+        }
+        Effect::Action(Action::Get, returns) => {
+            let format = RedisFormat {
+                reply: returns,
+                resp,
+            };
+            // Without shared bodies, which only a connection can write.
+            let value = ValueView::Bytes(item.value.bytes());
+            let outcome = Outcome::Found(Found { value, ..item });
+            format.push(key, outcome, &moment, &mut reply);
+        }
+        _ => return None,
+    }
+    (!reply.starts_with(b"-")).then_some(reply)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +166,7 @@ impl Question {
         let present = match outcome {
             Outcome::Found(found) => Some(found.present()),
             Outcome::Missing => None,
+            Outcome::Computed(found) => return computed(responses, found.value.bytes()),
             Outcome::OverBudget => return over_budget(responses),
             failed => {
                 let error = Error::of(&failed, false);
