@@ -247,6 +247,58 @@ tests:
               description: "Break the latency down by the operation and via labels."
               runbook: docs/operations.md#slow-requests
 
+  - name: one refusal on each of two nodes is one alert, for an hour
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="script_keys", setting="HYPERCACHE_SCRIPTS=multi-key"}', values: '0x9 1x70'}
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="b", reason="script_keys", setting="HYPERCACHE_SCRIPTS=multi-key"}', values: '4x9 5x70'}
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="keyspace_events", setting="none"}', values: '0x80'}
+      - {series: 'process_start_time_seconds{job="hypercache", instance="a"}', values: '-9000x80'}
+      - {series: 'process_start_time_seconds{job="hypercache", instance="b"}', values: '-9000x80'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: HypercacheRequestsRefused}
+      - eval_time: 10m
+        alertname: HypercacheRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS=multi-key}
+            exp_annotations:
+              summary: "hypercache has refused Redis requests in the last hour: script_keys"
+              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS=multi-key."
+              runbook: docs/operations.md#refused-requests
+      - eval_time: 65m
+        alertname: HypercacheRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS=multi-key}
+            exp_annotations:
+              summary: "hypercache has refused Redis requests in the last hour: script_keys"
+              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS=multi-key."
+              runbook: docs/operations.md#refused-requests
+      - {eval_time: 75m, alertname: HypercacheRequestsRefused}
+
+  - name: a refusal before the first scrape, also after a restart that leaves the counter at 1
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="keyspace_events", setting="none"}', values: '1x90'}
+      - {series: 'process_start_time_seconds{job="hypercache", instance="a"}', values: '0x79 4800x10'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: HypercacheRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, reason: keyspace_events, setting: none}
+            exp_annotations:
+              summary: "hypercache has refused Redis requests in the last hour: keyspace_events"
+              description: "The application may hide the error. No setting allows such requests."
+              runbook: docs/operations.md#refused-requests
+      - {eval_time: 70m, alertname: HypercacheRequestsRefused}
+      - eval_time: 81m
+        alertname: HypercacheRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, reason: keyspace_events, setting: none}
+            exp_annotations:
+              summary: "hypercache has refused Redis requests in the last hour: keyspace_events"
+              description: "The application may hide the error. No setting allows such requests."
+              runbook: docs/operations.md#refused-requests
+
   - name: the other alerts of a node
     interval: 15s
     input_series:

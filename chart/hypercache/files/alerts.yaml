@@ -186,6 +186,20 @@ groups:
           description: "Too many connections, or too many bytes in flight."
           runbook: docs/operations.md#hostile-and-broken-clients
 
+      - alert: HypercacheRequestsRefused
+        # increase() misses a refusal that comes before the first scrape of a process.
+        expr: |
+          count by (job, reason, setting) (
+            increase(hypercache_redis_refusals_total[1h]) > 0
+              or (hypercache_redis_refusals_total > 0 and on (job, instance) time() - process_start_time_seconds < 3600))
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has refused Redis requests in the last hour: {{ $labels.reason }}"
+          description: >-
+            The application may hide the error.
+            {{ if eq $labels.setting "none" }}No setting allows such requests.{{ else }}The setting that allows them is {{ $labels.setting }}.{{ end }}
+          runbook: docs/operations.md#refused-requests
+
       - alert: HypercacheCertificateEnds
         expr: |
           hypercache_certificate_expires_timestamp_seconds > 0

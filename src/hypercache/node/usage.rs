@@ -6,6 +6,7 @@ use super::LocalNode;
 use crate::clients::counted::command_names;
 use crate::store::CURVE_FACTORS;
 use crate::telemetry::commands::{self, CommandUsage};
+use crate::telemetry::refusals::{self, RefusalUsage};
 use crate::telemetry::usage::{StoreUsage, name_of};
 
 #[derive(Debug, Serialize)]
@@ -13,6 +14,7 @@ pub struct Report {
     node: String,
     namespaces: Vec<NamespaceRow>,
     commands: Vec<CommandUsage>,
+    refusals: Vec<RefusalUsage>,
     hit_ratio_curve: Curve,
 }
 
@@ -70,6 +72,7 @@ impl Report {
             node: node.settings.node_id.clone(),
             namespaces: namespaces.collect(),
             commands: commands::requested(&node.counters, command_names()),
+            refusals: refusals::occurred(command_names()),
             hit_ratio_curve: Curve {
                 reads: usage.curve.reads as u64,
                 sampled_keys: usage.sampled_keys,

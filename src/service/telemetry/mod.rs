@@ -41,6 +41,7 @@ pub mod metric;
 pub mod otlp;
 pub mod prometheus;
 pub mod protocols;
+pub mod refusals;
 pub mod slow_log;
 pub mod snapshot;
 pub mod table;

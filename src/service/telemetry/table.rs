@@ -11,6 +11,7 @@ use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
 use super::metric::{Kind, Labels, Metric, Point, Read, Unit, Value, label};
 use super::protocols::{self, Route};
+use super::refusals;
 use super::snapshot::Snapshot;
 use super::work::{LONG, Work, WorkCells};
 use crate::cluster::membership::{Stage, State};
@@ -77,6 +78,7 @@ const OTHERS: &[Metric] = &[
     gauge("connection_buffer_max", "Memory that the requests and responses of one client connection may use", Node(|s| s.facts().connection_bytes_max)).unit(Unit::BYTES),
     counter("copies_refused", "Values not copied between cores because requests in flight were over the memory budget", Node(|s| s.buffers().grants_refused() as u64)),
     counter("scripts_stopped", "Runs of Lua scripts that exceeded their CPU time or memory", Node(|_| protocols::stopped_scripts())),
+    counter("redis_refusals", "Redis requests that were refused although Redis would serve them, by reason and by the setting that would allow them, or none", Points(|_| refusals::points())),
     counter("redis_split_transactions", "Keys on which a transaction exceeded the work limit, and so was not atomic", Node(|_| protocols::split_transactions())),
     counter("log_lines_lost", "Log lines lost because standard error was read too slowly", Node(|_| logs::lost())),
     gauge("clock_offset", "Clock skew between this machine and most members", Node(|s| s.node.clock_offset_ms)).unit(Unit::MS),

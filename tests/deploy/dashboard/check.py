@@ -125,6 +125,17 @@ def shows_who_uses_the_cache(page):
     expect(page.locator("#curve-answer")).to_have_text(re.compile("^(Yes|Hardly)"))
 
 
+def shows_what_was_refused(page, cluster):
+    table = "Refused Redis requests"
+    expect(cell(page, table, "unsupported_command", "Commands")).to_have_text("xadd")
+    expect(cell(page, table, "unsupported_command", "Allowed by")).to_have_text("no setting")
+    for node in (2, 3):
+        with Redis(cluster.address(node, REDIS)) as redis:
+            redis("EVAL", "return redis.pcall('get', KEYS[2])", "2", "a", "b")
+    expect(cell(page, table, "script_keys", "Total")).to_have_text("2")
+    expect(cell(page, table, "script_keys", "Allowed by")).to_have_text("HYPERCACHE_SCRIPTS=multi-key")
+
+
 def shows_the_use_of_quotas(page):
     def shows_its_share():
         memory, quota = row(page, "Namespaces", "search").locator("td").all_inner_texts()[:2]
@@ -204,8 +215,8 @@ def is_understood_by_readers(page):
     for role in ("main", "banner", "contentinfo"):
         expect(page.get_by_role(role)).to_have_count(1)
     assert page.get_by_role("heading", level=2).all_inner_texts()[1:] == [
-        "Cluster totals", "Members", "Namespaces", "Largest prefixes", "Hot keys", "Busiest clients", "Slow requests",
-        "Commands", "Would more memory help?", "Key inspector"]
+        "Cluster totals", "Refused Redis requests", "Members", "Namespaces", "Largest prefixes", "Hot keys",
+        "Busiest clients", "Slow requests", "Commands", "Would more memory help?", "Key inspector"]
     for table in page.get_by_role("table").all():
         assert table.locator("caption").inner_text().strip()
         assert table.locator("thead th:not([scope=col]), tbody tr > :first-child:not(th[scope=row])").count() == 0
@@ -346,6 +357,7 @@ def in_use(work, browser):
             with Shop(cluster, redis_node=2, http_node=3):
                 step(shows_the_load_of_other_members, page)
                 step(shows_who_uses_the_cache, page)
+                step(shows_what_was_refused, page, cluster)
                 step(shows_the_use_of_quotas, page)
                 step(inspects_a_hot_key, page)
                 step(is_legible, page, "healthy")

@@ -10,6 +10,7 @@ mod many_keys;
 mod monitoring;
 mod pipelines;
 mod pubsub;
+mod refusals;
 mod replication;
 mod scripts;
 mod scripts_on_several_keys;

@@ -39,6 +39,7 @@ function countersOf({ stats, metrics, usage }) {
   }
   for (const namespace of usage.namespaces) add(`namespace ${namespace.name} `, namespace);
   for (const row of usage.commands) for (const prefix of ["command ", `${row.protocol} ${row.command} `]) add(prefix, row);
+  for (const row of usage.refusals ?? []) add(`refusal ${row.reason} `, row);
   return counters;
 }
 

@@ -77,6 +77,8 @@ interface StatsReport {
       evictions: number;
     }[];
     commands: { protocol: string; command: string; requests: number; errors: number; refused: number }[];
+    /** Members of release 0.3.0 have none. */
+    refusals?: { reason: string; what: string; setting: string | null; commands: string[]; count: number }[];
     hit_ratio_curve: {
       reads: number;
       points: { factor: number; memory_bytes: number; hit_ratio: number | null }[];
@@ -153,7 +155,7 @@ interface Verdict {
 interface Column<R> {
   head: string;
   text: (row: R) => string;
-  /** `number` aligns to the right, `name` shortens long text, `code` is monospaced. */
+  /** `number` aligns to the right, `name` shortens long text, `prose` wraps it, `code` is monospaced. */
   style?: string;
   /** A bar beside the text, filled to this share. */
   bar?: (row: R) => Figure;

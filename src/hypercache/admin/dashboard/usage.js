@@ -78,6 +78,22 @@ const commands = new Table("commands", "Commands", [
   figures("Failed", count, row => row.failed, { level: row => row.failed ? "warn" : "off" }),
 ], ROWS_SHOWN);
 
+/** @param {Model} model */
+const refusalRows = model =>
+  merge(model.reports.flatMap(report => report.usage.refusals ?? []), row => row.reason, row => row.count)
+    .map(row => ({ ...row, rate: model.rate(`refusal ${row.reason} count`) }));
+
+/** @type {Table<ReturnType<typeof refusalRows>[0]>} */
+const refusals = new Table("refusals", "Refused Redis requests", [
+  { head: "Reason", style: "code", text: row => row.reason },
+  { head: "Request", style: "prose", text: row => row.what },
+  { head: "Commands", style: "prose code",
+    text: row => [...new Set(row.all.flatMap(it => it.commands))].sort().join(", ") || UNKNOWN },
+  { head: "Allowed by", text: row => row.setting ?? "no setting" },
+  figures("Refused /s", rate, row => row.rate),
+  figures("Total", count, row => row.size, { level: () => "bad" }),
+]);
+
 /** @param {DebugReport[]} reports */
 const prefixRows = reports =>
   merge(reports.flatMap(it => it.usage.prefixes), row => `${row.namespace} ${row.prefix}`, row => row.bytes);
@@ -162,6 +178,9 @@ export function drawUsage(model) {
   namespaces.draw(namespaceRows(model), "Sums over all replicas. Requests that name no namespace use 0." + partial, none);
   commands.draw(commandRows(model), "Refused commands first. Totals are since each member's start." + partial,
     "No commands yet.");
+  const refused = refusalRows(model);
+  $("refused").hidden = !refused.length;
+  refusals.draw(refused, "Applications may hide these errors. Totals are since each member's start." + partial);
   drawCurve(model);
 
   const members = model.debug?.members ?? [], reports = members.flatMap(member => member.report ?? []);

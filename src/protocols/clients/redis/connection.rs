@@ -38,6 +38,7 @@ use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::Route;
+use crate::telemetry::refusals::Refusal;
 use crate::telemetry::trace;
 
 /// The size limit for commands that need no scope, and for buffering before authorization.
@@ -218,7 +219,12 @@ impl Connection {
             }
             (Ok(None), Some(needed)) => return Handled::Part(needed),
             (Ok(None), None) => {
-                Error::new(format!("the request exceeds the limit of {length} bytes"))
+                let error = Error::new(format!("the request exceeds the limit of {length} bytes"));
+                // A request that runs key by key has a larger limit, from another setting.
+                error.refused(match length > self.request_bytes_max {
+                    true => Refusal::BufferLimit,
+                    false => Refusal::BodyLimit,
+                })
             }
             (Err(error), _) => error,
         };
@@ -230,8 +236,24 @@ impl Connection {
 /// Answers and counts a request that does not run.
 #[cold]
 fn refuse(name: &[u8], error: &Error, session: &mut Session, pipeline: &mut Pipeline<RedisFormat>) {
-    let command = unsupported::index_of(name);
-    pipeline.responses.events.refuse(command);
+    let index = match table::find(name).map_err(|_| unsupported::find(name)) {
+        Ok(command) => {
+            let counted = table::TABLE.counted(command);
+            // Healthy clients read what they may not when they connect, and exporters try SLOWLOG.
+            if error.is_forbidden() && command.writes() && command.name != "slowlog" {
+                Refusal::ForbiddenWrite.report(Some(counted));
+            }
+            counted.0
+        }
+        Err(Some((index, name))) => {
+            if unsupported::is_on_data(name) {
+                Refusal::UnsupportedCommand.report(Some((index, name)));
+            }
+            index
+        }
+        Err(None) => CommandIndex::OTHER_REDIS,
+    };
+    pipeline.responses.events.refuse(index);
     session.refuse(error, pipeline);
 }
 

@@ -5,13 +5,13 @@
 //! | part | |
 //! |---|---|
 //! | [`connection`], [`login`], [`pushing`] | the requests of one connection, their authorization, and pushes between them |
-//! | [`unsupported`] | the names under which refused requests are counted |
 //! | [`table`] | one row for each command |
 //! | [`commands`] | one function for each command, by family |
 //! | [`execution`] | runs a command: alone, on many keys, in a transaction or in a script |
 //! | [`cluster`] | the slot map, and redirects |
 //! | [`messaging`] | subscriptions and client tracking |
 //! | [`render`], [`lua`] | outcomes as replies; the script interpreter |
+//! | [`unsupported`] | the commands of Redis that this server lacks |
 //! | [`time`], [`decimal`] | expiries, decimal numbers |
 //! | [`parser`], [`reply`] | the wire format |
 //!
@@ -41,7 +41,7 @@ mod unsupported;
 pub use connection::Connection;
 pub use execution::Job;
 pub use render::RedisFormat;
-pub use unsupported::command_names;
+pub use table::command_names;
 
 /// Answers the queries of other nodes.
 pub const ANSWER_QUERY: crate::commands::AnswerQuery =

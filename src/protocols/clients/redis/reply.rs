@@ -7,6 +7,7 @@ use crate::http::{push_line, push_signed};
 use crate::server::{ApiError, Responses};
 use crate::store::ValueView;
 use crate::telemetry::protocols::Event;
+use crate::telemetry::refusals::Refusal;
 
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +47,7 @@ const RETRIED_CODES: [&str; 4] = ["LOADING", "NOREPLICAS", "READONLY", "TRYAGAIN
 pub struct Error {
     code: &'static str,
     message: Cow<'static, str>,
+    refusal: Option<Refusal>,
 }
 
 impl Error {
@@ -56,8 +58,19 @@ impl Error {
 
     /// An error with a specific code.
     pub fn coded(code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
-        let message = message.into();
-        Self { code, message }
+        Self {
+            code,
+            message: message.into(),
+            refusal: None,
+        }
+    }
+
+    /// Marks an error that Redis would not give. It is reported when it is written, to a client or to
+    /// a script that may catch it, so one that only leads to another attempt is not.
+    #[must_use]
+    pub fn refused(mut self, refusal: Refusal) -> Self {
+        self.refusal = Some(refusal);
+        self
     }
 
     /// An error that a script raised. Its first word is its code, which may be any.
@@ -88,6 +101,11 @@ impl Error {
         self.code == "UNKNOWN"
     }
 
+    /// Whether the client lacks a scope.
+    pub fn is_forbidden(&self) -> bool {
+        self.code == "NOPERM"
+    }
+
     /// This node has not joined the cluster yet, so its data may be out of date.
     pub fn joining() -> Self {
         Self::coded("LOADING", ApiError::joining().message)
@@ -111,7 +129,8 @@ impl Error {
             Outcome::OverRequestLimit => {
                 Self::new("the requested values exceed the total size limit; request fewer keys")
             }
-            Outcome::TooLarge(_) | Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),
+            Outcome::TooLarge(_) => Self::from(error()).refused(Refusal::ValueLimit),
+            Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),
             Outcome::TooFewOwners { .. } => Self::coded("NOREPLICAS", error().message),
             Outcome::Joining => Self::joining(),
         })
@@ -119,9 +138,9 @@ impl Error {
 
     /// Adds a warning that a multi-key write may have been partly applied.
     #[must_use]
-    pub fn of_some_keys(self) -> Self {
-        let warning = "; other keys in this request may have been changed";
-        Self::coded(self.code, self.message + warning).without_retry()
+    pub fn of_some_keys(mut self) -> Self {
+        self.message += "; other keys in this request may have been changed";
+        self.without_retry()
     }
 
     /// Moves a code that clients retry on to the end of the message.
@@ -156,6 +175,9 @@ impl Error {
 
     /// Writes the error as it is. The caller knows that a retry repeats no work.
     pub fn write_with_code(&self, out: &mut Vec<u8>) {
+        if let Some(refusal) = self.refusal {
+            refusal.report(None);
+        }
         out.push(b'-');
         if !self.code.is_empty() {
             out.extend_from_slice(self.code.as_bytes());

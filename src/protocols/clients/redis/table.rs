@@ -20,7 +20,9 @@ use super::execution::command::Run::{
 };
 use super::execution::{Command, Table};
 use super::reply::Error;
+use super::unsupported;
 use crate::auth::Scope::{Admin, Read, Write};
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
 
 /// The table, as execution sees it.
@@ -438,6 +440,12 @@ pub fn position(command: &Command) -> usize {
     TABLE.commands.element_offset(command).unwrap_or(0)
 }
 
+/// The commands that are counted apart, supported or not.
+pub fn command_names() -> impl Iterator<Item = (CommandIndex, &'static str)> {
+    let supported = TABLE.commands.iter().map(|it| TABLE.counted(it));
+    supported.chain(unsupported::all())
+}
+
 #[cold]
 fn unknown(name: &[u8]) -> Error {
     if let Some(advice) = monitoring::equivalent(name) {
@@ -457,6 +465,13 @@ mod tests {
     #[test]
     fn commands_are_sorted_and_listed_once() {
         assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
+    }
+
+    #[test]
+    fn no_command_is_listed_as_unsupported() {
+        for (_, name) in unsupported::all() {
+            assert!(find(name.as_bytes()).is_err(), "{name}");
+        }
     }
 
     #[test]

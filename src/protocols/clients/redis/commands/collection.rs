@@ -16,6 +16,7 @@ use crate::clients::redis::reply::{
 use crate::cluster::rng::Rng;
 use crate::commands::change::{LOCK_BYTES_MAX, Made, Present};
 use crate::store::Attributes;
+use crate::telemetry::refusals::Refusal;
 
 /// The limit on the length of a MATCH pattern times the size of the collection.
 const COMPARISONS_MAX: usize = 1 << 28;
@@ -72,7 +73,7 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
         return Err(Error::new(format!(
             "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_VALUE_LIMIT",
             kind.name()
-        )));
+        )).refused(Refusal::ValueLimit));
     }
     let attributes = lookup
         .present

@@ -10,6 +10,7 @@ use crate::clients::redis::reply::{
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::server::ApiError;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
 
 /// What a confirmation takes besides its name.
 const CONFIRMATION_BYTES: usize = 32;
@@ -65,6 +66,13 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
     let (caller, budget, cores) = (call.context.caller, call.budget, call.counters);
     call.messaging()
         .admit(topic, args.from(1), caller, budget, cores)?;
+    if args
+        .from(1)
+        .any(|name| channels::is_for_keyspace_events(topic, name))
+    {
+        // It succeeds, as in a Redis that has them turned off.
+        Refusal::KeyspaceEvents.report(None);
+    }
     let (command, resp, uptime) = (call.command.name, call.session.resp, (call.uptime)());
     for name in args.from(1) {
         let messaging = call.messaging();

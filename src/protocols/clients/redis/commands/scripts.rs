@@ -9,6 +9,7 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, push_array};
 use crate::commands::{Action, Command, Consistency};
 use crate::namespace::Namespace;
+use crate::telemetry::refusals::Refusal;
 
 /// EVAL and EVAL_RO
 pub fn eval(args: Args<'_>) -> Source<'_> {
@@ -46,7 +47,8 @@ pub fn script(call: Call<'_, '_>) -> Called {
                 return Err(Error::coded(
                     "NOPERM",
                     "SCRIPT FLUSH affects all clients and requires the write scope for all keys",
-                ));
+                )
+                .refused(Refusal::ForbiddenWrite));
             }
             flush::flush(&call, 2, Some(Namespace::SCRIPTS))
         }

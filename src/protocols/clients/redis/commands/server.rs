@@ -11,6 +11,7 @@ use crate::clients::redis::reply::{
 };
 use crate::clients::redis::time::push_time;
 use crate::namespace::Namespace;
+use crate::telemetry::refusals::Refusal;
 use crate::telemetry::slow_log::SLOW_LOG_MAX;
 
 /// The Redis version reported to clients, which use it to choose their commands.
@@ -31,10 +32,10 @@ pub fn flushdb(call: Call<'_, '_>) -> Called {
     let is_common = database == Namespace::DEFAULT;
     let caller = call.context.caller;
     if is_common && !caller.is_some_and(|caller| caller.scopes.contains(Scope::Admin)) {
-        return Err(Error::coded(
-            "NOPERM",
-            "flushing database 0 requires the admin scope",
-        ));
+        return Err(
+            Error::coded("NOPERM", "flushing database 0 requires the admin scope")
+                .refused(Refusal::ForbiddenWrite),
+        );
     }
     flush(&call, 1, Some(database))
 }
@@ -62,6 +63,10 @@ pub fn acl(call: Call<'_, '_>) -> Called {
 /// CONFIG
 pub fn config(call: Call<'_, '_>) -> Called {
     if !call.args.get(1).eq_ignore_ascii_case(b"GET") || call.args.len() < 3 {
+        let asks_for_events = |word: &[u8]| word.eq_ignore_ascii_case(b"notify-keyspace-events");
+        if call.args.from(2).any(asks_for_events) {
+            Refusal::KeyspaceEvents.report(None);
+        }
         return Err(Error::new(
             "only CONFIG GET pattern is supported; configure nodes with flags or environment variables",
         ));

@@ -14,6 +14,7 @@ use crate::commands::change::LOCK_BYTES_MAX;
 use crate::commands::change::Made;
 use crate::commands::{Action, Change, Condition};
 use crate::store::{Attributes, ValueIn};
+use crate::telemetry::refusals::Refusal;
 
 /// GET
 pub fn get<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
@@ -307,7 +308,8 @@ pub fn setrange<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision
     if end as u64 > limit {
         return Err(Error::new(format!(
             "the value would have {end} bytes, more than {limit}"
-        )));
+        ))
+        .refused(Refusal::ValueLimit));
     }
     let mut value = former.to_vec();
     value.resize(value.len().max(end), 0);

@@ -7,6 +7,7 @@ use crate::clients::redis::reply::{
 };
 use crate::server::ApiError;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
 
 /// CLIENT TRACKING
 pub fn tracking(mut call: Call<'_, '_>) -> Called {
@@ -22,7 +23,7 @@ pub fn tracking(mut call: Call<'_, '_>) -> Called {
             (b"BCAST" | b"PREFIX" | b"REDIRECT", _) => {
                 return Err(Error::new(
                     "CLIENT TRACKING supports OPTIN, OPTOUT and NOLOOP on a RESP3 connection, but not BCAST, PREFIX or REDIRECT",
-                ));
+                ).refused(Refusal::TrackingMode));
             }
             _ => return Err(Error::syntax()),
         }
@@ -39,7 +40,8 @@ pub fn tracking(mut call: Call<'_, '_>) -> Called {
         }
         b"ON" if call.session.resp == Resp::V2 => Err(Error::new(
             "CLIENT TRACKING needs RESP3; send HELLO 3 first",
-        )),
+        )
+        .refused(Refusal::TrackingMode)),
         b"ON" if (call.endpoint)().is_anonymous => Err(ApiError::unauthorized().into()),
         b"ON" => {
             let tracking = call.messaging().start_tracking();

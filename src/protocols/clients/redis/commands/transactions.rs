@@ -9,6 +9,7 @@ use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
+use crate::telemetry::refusals::Refusal;
 
 /// MULTI
 pub fn multi(call: Call<'_, '_>) -> Called {
@@ -73,7 +74,8 @@ pub fn watch(call: Call<'_, '_>) -> Called {
     if call.args.len() > 2 || watched.is_some_and(|watched| *watched.key != *key) {
         return Err(Error::new(
             "WATCH supports only one key: multi-key transactions are not atomic",
-        ));
+        )
+        .refused(Refusal::WatchedKeys));
     }
     if watched.is_some() {
         // Watching the key again keeps the version seen first.

@@ -22,6 +22,7 @@ use crate::server::{ApiError, Context, Pipeline};
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
 
 /// A request and everything that its handler needs.
 pub struct Call<'a, 'c> {
@@ -250,9 +251,10 @@ impl Call<'_, '_> {
     pub fn check_keys(&self, keys: usize) -> Result<(), Error> {
         let most = self.context.settings.batch_limit;
         if keys > most {
-            return Err(Error::new(format!(
-                "the request has {keys} keys, more than {most}"
-            )));
+            return Err(
+                Error::new(format!("the request has {keys} keys, more than {most}"))
+                    .refused(Refusal::BatchLimit),
+            );
         }
         match self.budget.may_grow(keys * ITEM_BYTES) {
             true => Ok(()),

@@ -11,6 +11,7 @@ use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::namespace::Namespace;
+use crate::telemetry::commands::CommandIndex;
 
 /// All commands, for those that name others: scripts and COMMAND.
 #[derive(Debug)]
@@ -19,6 +20,14 @@ pub struct Table {
     pub commands: &'static [Command],
     /// Looks up a command by name, ignoring case.
     pub find: fn(&[u8]) -> Result<&'static Command, Error>,
+}
+
+impl Table {
+    /// The counters and the name of one of its commands.
+    pub fn counted(&self, command: &Command) -> (CommandIndex, &'static str) {
+        let position = self.commands.element_offset(command).unwrap_or(0);
+        (CommandIndex::redis(position), command.name)
+    }
 }
 
 /// A row of the command table.

@@ -18,6 +18,7 @@ use crate::commands::{Action, Found, Outcome};
 use crate::hash::splitmix64;
 use crate::server::ApiError;
 use crate::store::{Attributes, TooLarge, ValueView};
+use crate::telemetry::refusals::Refusal;
 
 /// The fixed cost charged per request, even if it fails.
 const REQUEST_BYTES: usize = 1 << 10;
@@ -118,7 +119,7 @@ impl<'a> Draft<'a> {
         let left = self.bytes_left.checked_sub(bytes);
         self.bytes_left = left.unwrap_or(0);
         left.map(drop)
-            .ok_or_else(|| Error::new("the script or transaction runs too many commands or copies too much data; nothing was changed"))
+            .ok_or_else(|| Error::new("the script or transaction runs too many commands or copies too much data; nothing was changed").refused(Refusal::WorkLimit))
     }
 
     /// How many bytes may still be copied.
@@ -379,9 +380,8 @@ impl<'a> Draft<'a> {
         );
         if bytes > bytes_max {
             // Fail this command now, or the store would refuse its neighbours' work with it.
-            return Err(
-                ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false).into(),
-            );
+            let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
+            return Err(Error::from(error).refused(Refusal::ValueLimit));
         }
         self.charge(reply_bytes + bytes)?;
         if let Some(made) = made {

@@ -47,6 +47,7 @@ use crate::namespace::Namespace;
 use crate::settings::Scripts;
 use crate::store::{Attributes, ValueIn};
 use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
 
 /// The stored key of the script with this SHA-1.
 pub fn script_key(hash: &[u8]) -> Vec<u8> {
@@ -72,7 +73,8 @@ pub fn check_enabled(moment: &Moment) -> Result<(), Error> {
     match moment.scripts {
         Scripts::Off => Err(Error::new(
             "scripts are turned off on this server; see HYPERCACHE_SCRIPTS",
-        )),
+        )
+        .refused(Refusal::ScriptsOff)),
         Scripts::SingleKey | Scripts::MultiKey => Ok(()),
     }
 }

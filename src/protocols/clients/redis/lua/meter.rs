@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use crate::clients::redis::reply::Error;
 use crate::runtime::thread_cpu_time;
 use crate::settings::ScriptCpuLimit;
+use crate::telemetry::refusals::Refusal;
 
 /// What a run may allocate, besides room for its inputs.
 pub const MEMORY_BYTES_MAX: usize = 32 << 20;
@@ -149,7 +150,7 @@ pub fn command<R>(run: impl FnOnce() -> R) -> R {
 pub fn out_of_time(limit: Duration) -> Error {
     Error::new(format!(
         "the script was stopped after {limit:?} of CPU time, and nothing was changed; see HYPERCACHE_SCRIPT_CPU_LIMIT"
-    ))
+    )).refused(Refusal::ScriptCpu)
 }
 
 pub fn out_of_memory() -> Error {
@@ -157,4 +158,5 @@ pub fn out_of_memory() -> Error {
     Error::new(format!(
         "the script was stopped because it needs more than {mib} MiB, and nothing was changed"
     ))
+    .refused(Refusal::WorkLimit)
 }

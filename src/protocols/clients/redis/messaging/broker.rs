@@ -14,6 +14,7 @@ use crate::clients::redis::reply::{Error, Resp, push_bulk, push_length};
 use crate::cluster::pubsub::{Census, Message, Question, Selection, Topic};
 use crate::server::pushes::{NotQueued, Pushes, SharedPayload};
 use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::refusals::Refusal;
 
 /// From this size on, subscribers share a payload instead of copying it.
 const SHARED_BYTES_MIN: usize = 8 << 10;
@@ -114,7 +115,7 @@ impl Broker {
         Err(Error::new(format!(
             "too many subscriptions: those of this {whose} would take more than {} bytes, 1/{share} of HYPERCACHE_BUFFER_LIMIT; none was added",
             limit / share
-        )))
+        )).refused(Refusal::BufferLimit))
     }
 
     pub(super) fn release(&self, bytes: usize) {

@@ -9,6 +9,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 use crate::cluster::pubsub::{CHANNEL_BYTES_MAX, Message, Topic};
 use crate::namespace::Namespace;
+use crate::telemetry::refusals::Refusal;
 
 /// Checks the length of a channel name or pattern.
 ///
@@ -22,6 +23,13 @@ pub fn check(name: &[u8]) -> Result<&[u8], Error> {
             "a channel name or pattern is limited to {CHANNEL_BYTES_MAX} bytes"
         ))),
     }
+}
+
+/// Whether a subscription is meant for Redis's keyspace notifications. `*` is not, but `__key*` is.
+pub fn is_for_keyspace_events(topic: Topic, name: &[u8]) -> bool {
+    name.starts_with(b"__keyspace")
+        || name.starts_with(b"__keyevent")
+        || topic == Topic::Pattern && name[..literal_len(name)] == *b"__key"
 }
 
 pub fn may_publish(caller: &Identity, channel: &[u8]) -> bool {
@@ -44,10 +52,10 @@ impl Publisher {
     pub fn check(&self, channel: &[u8]) -> Result<(), Error> {
         match self.0.as_ref().is_none_or(|it| may_publish(it, channel)) {
             true => Ok(()),
-            false => Err(Error::coded(
-                "NOPERM",
-                "this identity may not publish to that channel",
-            )),
+            false => Err(
+                Error::coded("NOPERM", "this identity may not publish to that channel")
+                    .refused(Refusal::ForbiddenWrite),
+            ),
         }
     }
 }

@@ -10,9 +10,11 @@ use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::{Moment, push_time};
+use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
 use crate::runtime::wall_micros;
 use crate::settings::Scripts;
+use crate::telemetry::refusals::Refusal;
 
 /// What a command without a key is charged, so that a loop of them ends like any other.
 const KEYLESS_BYTES: usize = 256;
@@ -121,6 +123,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         };
         check(command, args)?;
         if command.check_part().is_err() {
+            Refusal::ScriptUnsupported.report(Some(self.table.counted(command)));
             return Err(Error::new("This Redis command is not allowed from script").into());
         }
         if command.writes() {
@@ -154,6 +157,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 _ => push_bulk(reply, args.get(1)),
             }
         } else {
+            Refusal::UnsupportedCommand.report(unsupported::find(name));
             let name = name[..name.len().min(64)].escape_ascii();
             let message = format!("Unknown Redis command called from script ('{name}')");
             return Err(Error::new(message).into());
@@ -255,6 +259,11 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     #[cold]
     fn refusal(&self, is_declared: bool) -> Error {
+        let refusal = match (is_declared, self.drafts[0].moment().scripts) {
+            (false, _) => Refusal::ScriptUnsupported,
+            (true, Scripts::MultiKey) => Refusal::WatchedKeys,
+            (true, _) => Refusal::ScriptKeys,
+        };
         Error::new(match (is_declared, self.drafts[0].moment().scripts) {
             (false, _) if self.keys.len() == 1 => "a script may access only KEYS[1]",
             (false, _) => "a script may access only keys that it declares in KEYS",
@@ -264,7 +273,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                  keys, but gives up atomicity: each key is committed on its own, so other clients can \
                  see some of its writes without the others"
             }
-        })
+        }).refused(refusal)
     }
 }
 

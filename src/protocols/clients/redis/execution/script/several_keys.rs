@@ -26,6 +26,7 @@ use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome};
+use crate::telemetry::refusals::Refusal;
 
 /// How many keys such a script may declare.
 const KEYS_MAX: usize = 128;
@@ -48,7 +49,8 @@ impl Keys {
         if count > KEYS_MAX {
             return Self(Err(Error::new(format!(
                 "a script on several keys may declare {KEYS_MAX} keys, not {count}"
-            ))));
+            ))
+            .refused(Refusal::ScriptUnsupported)));
         }
         let stored = |key| {
             let database = &call.session.database;
@@ -58,7 +60,8 @@ impl Keys {
                 false => Err(Error::coded(
                     "NOPERM",
                     "this identity may not access every key that the script declares",
-                )),
+                )
+                .refused(Refusal::ForbiddenWrite)),
             }
         };
         Self(keys.from(0).map(stored).collect())

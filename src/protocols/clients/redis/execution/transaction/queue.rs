@@ -7,6 +7,7 @@ use crate::clients::redis::execution::{Command, Session};
 use crate::clients::redis::parser::{Args, ArgsList};
 use crate::clients::redis::reply::Error;
 use crate::server::ApiError;
+use crate::telemetry::refusals::Refusal;
 
 /// Requests that are waiting for EXEC.
 #[derive(Debug, Default)]
@@ -85,7 +86,8 @@ impl Session {
                 let name = command.name;
                 return Err(Error::new(format!(
                     "'{name}' is not allowed in a transaction after WATCH"
-                )));
+                ))
+                .refused(Refusal::WatchedKeys));
             }
             let is_watched = || {
                 command.has_one_key(args)
@@ -94,7 +96,8 @@ impl Session {
             if command.uses_data() && !command.is_script_without_keys(args) && !is_watched() {
                 return Err(Error::new(
                     "after WATCH, a transaction may access only the watched key",
-                ));
+                )
+                .refused(Refusal::WatchedKeys));
             }
         }
         if !budget.may_grow(args.size()) {

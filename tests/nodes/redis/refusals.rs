@@ -1,0 +1,191 @@
+//! Refusals that an application may hide reach the metrics, the log and the dashboard's report.
+
+use serde_json::{Value, json};
+
+use super::client::{Client, LISTENS, request};
+use crate::support::files::Folder;
+use crate::support::node::Node;
+
+const LOGGED: &str = "a Redis request was refused";
+
+fn reported(node: &Node) -> Value {
+    node.connect_management().get("/stats/usage").json()["refusals"].take()
+}
+
+/// The lines of the metric that are not 0, without its name.
+fn counted(metrics: &str) -> Vec<&str> {
+    let lines = metrics.lines();
+    let series = lines.filter_map(|line| line.strip_prefix("hypercache_redis_refusals_total"));
+    series.filter(|line| !line.ends_with(" 0")).collect()
+}
+
+/// Sends requests on a new connection, and expects that they count once, for this reason alone.
+#[track_caller]
+fn assert_counts(node: &Node, reason: &str, requests: &[&str]) {
+    let count = || {
+        let rows = reported(node);
+        let mut rows = rows.as_array().unwrap().iter();
+        let row = rows.find(|row| row["reason"] == reason);
+        let count = row.map_or(0, |row| row["count"].as_u64().unwrap());
+        (count, node.metric("redis_refusals_total"))
+    };
+    let (before, mut client) = (count(), Client::of(node));
+    let replies = Vec::from_iter(requests.iter().map(|request| client.ask(request)));
+    let expected = (before.0 + 1, before.1 + 1);
+    assert_eq!(count(), expected, "{requests:?}: {replies:?}");
+}
+
+#[test]
+fn each_refusal_counts_under_its_reason() {
+    let node = Node::start(&[
+        LISTENS,
+        ("HYPERCACHE_VALUE_LIMIT", "100"),
+        ("HYPERCACHE_BATCH_LIMIT", "2"),
+    ]);
+    let large = |command: &str| format!("{command} {}", "x".repeat(101));
+    for (reason, request) in [
+        ("unsupported_command", "BLPOP jobs 0"),
+        ("unsupported_command", "JSON.GET doc"),
+        ("keyspace_events", "SUBSCRIBE __keyevent@0__:expired"),
+        ("keyspace_events", "PSUBSCRIBE __key*__:*"),
+        ("keyspace_events", "CONFIG SET notify-keyspace-events Ex"),
+        ("tracking_mode", "CLIENT TRACKING ON BCAST"),
+        ("watched_keys", "WATCH a b"),
+        ("script_cpu", r#"EVAL "while true do end" 1 a"#),
+        ("work_limit", r#"EVAL "return string.rep('x', 1e8)" 1 a"#),
+        ("value_limit", &large("SET a")),
+        ("value_limit", &large("SADD tags")),
+        ("batch_limit", "SUNION a b c"),
+    ] {
+        assert_counts(&node, reason, &[request]);
+    }
+    let off = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", "off")]);
+    assert_counts(&off, "scripts_off", &[r#"EVAL "return 1" 0"#]);
+}
+
+#[test]
+fn a_refusal_counts_although_its_script_catches_it() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "100")]);
+    for (reason, call) in [
+        ("unsupported_command", "redis.pcall('xadd', KEYS[1])"),
+        ("unsupported_command", "pcall(redis.call, 'nothing')"),
+        ("script_unsupported", "redis.pcall('flushall')"),
+        ("script_keys", "pcall(redis.call, 'incr', KEYS[2])"),
+        (
+            "value_limit",
+            "redis.pcall('set', KEYS[1], string.rep('x', 101))",
+        ),
+    ] {
+        assert_counts(
+            &node,
+            reason,
+            &[&format!(r#"EVAL "{call} return 1" 2 a b"#)],
+        );
+    }
+}
+
+#[test]
+fn a_refusal_counts_inside_a_transaction() {
+    let node = Node::start(&[LISTENS]);
+    let script = r#"EVAL "return redis.call('incr', KEYS[2])" 2 a b"#;
+    assert_counts(&node, "unsupported_command", &["MULTI", "XLEN a", "EXEC"]);
+    assert_counts(&node, "script_keys", &["MULTI", script, "EXEC"]);
+    assert_counts(&node, "script_keys", &["MULTI", "INCR a", script, "EXEC"]);
+    assert_counts(
+        &node,
+        "watched_keys",
+        &["WATCH a", "MULTI", "INCR b", "EXEC"],
+    );
+}
+
+#[test]
+fn a_request_that_is_too_large_to_be_read_counts() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    client.send(request(["SET", "a", &"x".repeat(5 << 20)]));
+    assert!(client.reply().starts_with("-ERR the request exceeds"));
+    let expected = r#"{reason="body_limit",setting="HYPERCACHE_BODY_LIMIT"} 1"#;
+    assert_eq!(counted(&node.metrics()), [expected]);
+}
+
+#[test]
+fn probes_typos_and_allowed_scripts_do_not_count() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", "multi-key")]);
+    let mut client = Client::of(&node);
+    for probe in [
+        "HELLO 4",
+        "CLIENT MAINT_NOTIFICATIONS ON",
+        "CLIENT NO-TOUCH ON",
+        "CLUSTER SHARDS",
+        "CONFIG SET timeout 0",
+        "LATENCY LATEST",
+        "MODULE LIST",
+        "COMMANDLOG LEN slow",
+        "EVALSHA 0000000000000000000000000000000000000000 0",
+        "GTE a",
+    ] {
+        assert!(client.ask(probe).starts_with('-'), "{probe}");
+    }
+    let script = r#"EVAL "return redis.call('incr', KEYS[2])" 2 a b"#;
+    assert_eq!(client.ask(script), "1");
+    assert_eq!(client.ask("PSUBSCRIBE *"), "[psubscribe * 1]");
+    // The series are there before the first refusal.
+    assert_eq!(node.metric("redis_refusals_total"), 0);
+    assert_eq!(reported(&node), json!([]));
+}
+
+#[test]
+fn forbidden_writes_count_but_not_reads_or_missing_logins() {
+    let folder = Folder::new();
+    let shop = "{id: shop, token: s, scopes: ['read:0/shop:', 'write:0/shop:']}";
+    let policy = format!("tokens: [{shop}, {{id: all, token: a, scopes: [read]}}]");
+    let policy = folder.file("policy.yaml", &policy);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let mut client = Client::of(&node);
+    assert!(client.ask("SET a 1").starts_with("-NOAUTH"));
+    assert_eq!(client.ask("AUTH s"), "OK");
+    for request in ["GET a", "SLOWLOG LEN", "DEL a", "FLUSHALL"] {
+        assert!(client.ask(request).starts_with("-NOPERM"), "{request}");
+    }
+    let usage = node.connect_management().get_as("/stats/usage", "a").json();
+    let [row] = &usage["refusals"].as_array().unwrap()[..] else {
+        panic!("{usage}");
+    };
+    assert_eq!(row["setting"], "HYPERCACHE_AUTH_CONFIG");
+    assert_eq!(row["commands"], json!(["del", "flushall"]));
+}
+
+#[test]
+fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for round in 0..20 {
+        client.ask(&format!("XADD secret{round} * secret secret"));
+        client.ask(&format!("FT.secret{round}"));
+        client.ask(&format!(r#"EVAL "redis.pcall('secret{round}')" 0"#));
+    }
+    client.ask(r#"EVAL "redis.call('incr', KEYS[2]) -- secret" 2 secret1 secret2"#);
+    assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_SCRIPTS=multi-key""#));
+    assert_eq!(node.times_logged(LOGGED), 4);
+    assert_eq!(node.times_logged(r#""command":"xadd","setting":"none""#), 1);
+
+    let (metrics, report) = (node.metrics(), reported(&node));
+    let expected = [
+        r#"{reason="unsupported_command",setting="none"} 60"#,
+        r#"{reason="script_keys",setting="HYPERCACHE_SCRIPTS=multi-key"} 1"#,
+    ];
+    assert_eq!(counted(&metrics), expected);
+    assert_eq!(report[0]["commands"], json!(["ft.*", "xadd"]));
+    assert!(!node.has_logged("secret") && !format!("{metrics}{report}").contains("secret"));
+}
+
+#[test]
+fn the_runbook_has_every_reason_with_its_setting() {
+    let runbooks = include_str!("../../../docs/operations.md");
+    for refusal in hypercache::telemetry::refusals::Refusal::ALL {
+        let start = format!("| `{}` |", refusal.name());
+        let row = runbooks.lines().find(|line| line.starts_with(&start));
+        let setting = refusal.explained().1.unwrap_or("no setting");
+        assert!(row.is_some_and(|row| row.contains(setting)), "{start}");
+    }
+}
