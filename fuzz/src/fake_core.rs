@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hypercache::auth::{Identity, Scope};
 use hypercache::budget::{Budget, CoreBudget};
+use hypercache::clients::commit_order::Ticket;
 use hypercache::clients::connected::{Query, Selected};
 use hypercache::clients::expect_keys;
 use hypercache::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
@@ -223,7 +224,7 @@ impl<F, C> JobService for Runner<'_, F, C> {
         self.step(Err(NotCleared::Busy))
     }
 
-    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts> {
+    fn publish(&mut self, messages: Arc<Messages>, _: Option<Ticket>) -> Boxed<'_, Counts> {
         self.step(Counts::zeros(messages.len()))
     }
 

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::commit_order::Ticket;
 use super::connected::{Query, Selected};
 use super::keyspace::scan::{self, KeyScan};
 use crate::budget::{ConnectionBudget, CoreBudget};
@@ -51,8 +52,8 @@ pub trait JobService {
         names: Vec<Name>,
     ) -> Boxed<'_, Result<(Version, bool), NotCleared>>;
 
-    /// Delivers messages to the subscribers of all nodes.
-    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts>;
+    /// Delivers messages to the subscribers of all nodes. With a ticket, they wait for their turn.
+    fn publish(&mut self, messages: Arc<Messages>, ticket: Option<Ticket>) -> Boxed<'_, Counts>;
 
     /// Counts the subscribers of all nodes.
     fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census>;

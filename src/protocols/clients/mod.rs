@@ -25,6 +25,7 @@
 //! expresses, add an [`Action`] that all protocols can use.
 
 pub mod collections;
+pub mod commit_order;
 pub mod connected;
 pub mod counted;
 pub mod http;

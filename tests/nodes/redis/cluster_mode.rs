@@ -24,7 +24,7 @@ fn launch(cluster: &mut Cluster, node: usize, env: &[(&str, &str)]) {
     cluster.launch_with(node, &[&[(SEED.0, &*seed)], env].concat());
 }
 
-fn start(count: usize, env: &[(&str, &str)]) -> Cluster {
+pub fn start(count: usize, env: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare(count, &[&[SLOTS, TWO_CORES, LISTENS], env].concat());
     (0..count).for_each(|node| launch(&mut cluster, node, &[]));
     cluster.settle();
@@ -33,7 +33,7 @@ fn start(count: usize, env: &[(&str, &str)]) -> Cluster {
 
 /// The address of each range's shard, by the range's last slot.
 #[derive(Debug, PartialEq)]
-struct Map(BTreeMap<u16, String>);
+pub struct Map(BTreeMap<u16, String>);
 
 impl Map {
     fn of(node: &Node) -> Self {
@@ -50,7 +50,7 @@ impl Map {
     }
 
     /// Waits until a node announces so many shards.
-    fn with_shards(node: &Node, count: usize) -> Self {
+    pub fn with_shards(node: &Node, count: usize) -> Self {
         eventually(|| Self::of(node), |map| map.shards().len() == count)
     }
 
@@ -58,7 +58,7 @@ impl Map {
         self.0.values().map(|shard| &**shard).collect()
     }
 
-    fn shard_of(&self, key: &str) -> &str {
+    pub fn shard_of(&self, key: &str) -> &str {
         self.0.range(slot_of(key.as_bytes())..).next().unwrap().1
     }
 

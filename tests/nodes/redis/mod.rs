@@ -7,6 +7,7 @@ pub mod collections;
 mod connections;
 mod errors;
 mod many_keys;
+mod message_order;
 mod monitoring;
 mod pipelines;
 mod pubsub;

@@ -410,7 +410,7 @@ fn a_message_does_not_overtake_the_write_before_it() {
     writer.send("MULTI\r\nSETEX k 600 result\r\nPUBLISH c done\r\nEXEC\r\n");
     let mut other = Client::of(cluster.node(0));
     until("the write has begun", || {
-        other.ask("INFO commandstats").contains("cmdstat_setex")
+        other.ask("INFO commandstats").contains("cmdstat_exec")
     });
     assert_eq!(subscriber.ask("PING"), "[pong ]");
     (1..=2).for_each(|node| cluster.node(node).signal(libc::SIGCONT));

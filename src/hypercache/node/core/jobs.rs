@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::meter::Piece;
 use super::other_cores::ConnectionState;
 use super::{Core, LocalView};
+use crate::clients::commit_order::Ticket;
 use crate::clients::connected::{Query, Selected};
 use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
 use crate::clients::keyspace::scan::{self, KeyScan};
@@ -135,9 +136,9 @@ impl JobService for Runner<'_> {
         }))
     }
 
-    fn publish(&mut self, messages: Arc<Messages>) -> Boxed<'_, Counts> {
+    fn publish(&mut self, messages: Arc<Messages>, ticket: Option<Ticket>) -> Boxed<'_, Counts> {
         let Self { core, state, .. } = *self;
-        Box::pin(self.step(|| core.publish_messages(state, messages)))
+        Box::pin(self.step(|| core.publish_messages(state, messages, ticket)))
     }
 
     fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::Core;
 use super::other_cores::{ConnectionState, Credits};
 use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::clients::commit_order::Ticket;
 use crate::clients::redis::messaging::Broker;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
@@ -144,7 +145,11 @@ impl Core {
         self: &Rc<Self>,
         state: &ConnectionState,
         messages: Arc<Messages>,
+        mut ticket: Option<Ticket>,
     ) -> Counts {
+        if let Some(ticket) = &mut ticket {
+            ticket.wait(self.id).await;
+        }
         self.counters.messages_published.add(messages.len() as u64);
         let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.uptime_ms());
         if batch.is_some() {
@@ -152,6 +157,7 @@ impl Core {
         }
         let here = self.ask_subscribed_cores(state, Request::Deliver(messages));
         let mut counts = here.await.counts;
+        let _until_other_nodes_have_them = ticket.map(|ticket| ticket.delivered(self.id));
         if let Some(batch) = batch {
             counts.add(&self.counts_elsewhere(batch).await.0);
         }

@@ -528,9 +528,18 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
             service.begin_span(pipeline, || traced(session, "batch"));
             return Handled::Job(0, commit.job(session.is_tracked()));
         }
-        // Counts the request.
-        Turn::Replied => service.with_cluster(state, pipeline, |_, _, _| ()),
-        Turn::Publish(messages) => return Handled::Job(0, script::publish_job(messages)),
+        Turn::Replied(messages) => {
+            if let Some(core) = service.counters().get(service.core_index()) {
+                core.protocols.commands[table::position(exec.answered())]
+                    .calls
+                    .add(1);
+            }
+            match messages {
+                Some(messages) => return Handled::Job(0, script::publish_job(messages, None)),
+                // Counts the request.
+                None => service.with_cluster(state, pipeline, |_, _, _| ()),
+            }
+        }
         Turn::Done => session.exec = None,
     }
     Handled::Done(0)

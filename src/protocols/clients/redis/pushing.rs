@@ -190,7 +190,7 @@ pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
     rest: &[u8],
 ) -> Option<(Job, usize)> {
     let rest = &rest[..rest.len().min(BATCH_BYTES_MAX)];
-    if rest.is_empty() || !publishes(first) || args.size() > BATCH_BYTES_MAX {
+    if rest.is_empty() || !first.publishes() || args.size() > BATCH_BYTES_MAX {
         return None;
     }
     // The first request was authorized just now, so this only finds out who has partial scopes.
@@ -209,7 +209,7 @@ pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
         && let args = parser.args(&rest[taken..])
         && args.len() == 3
         && let Ok(command) = table::find(args.get(0))
-        && publishes(command)
+        && command.publishes()
         && let Ok(message) = channels::message(command.name, args)
         && (restricted.as_ref()).is_none_or(|it| channels::may_publish(it, message.channel))
     {
@@ -222,8 +222,4 @@ pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     Some((pubsub::publish_all(messages), taken))
-}
-
-fn publishes(command: &Command) -> bool {
-    matches!(command.name, "publish" | "spublish")
 }

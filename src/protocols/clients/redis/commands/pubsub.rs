@@ -30,7 +30,7 @@ pub fn publish_all(messages: Messages) -> Job {
     // The messages, and a copy on their way to another node.
     let weight = 2 * messages.held();
     Job::new(Operation::Put, weight, async |steps| {
-        for count in steps.core.publish(Arc::new(messages)).await.0 {
+        for count in steps.core.publish(Arc::new(messages), None).await.0 {
             push_integer(&mut steps.pipeline.responses.bytes, count.into());
         }
     })

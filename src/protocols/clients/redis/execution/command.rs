@@ -481,6 +481,11 @@ impl Command {
         !matches!(self.scope, None | Some(Scope::Read))
     }
 
+    /// Whether it is PUBLISH or SPUBLISH.
+    pub fn publishes(&self) -> bool {
+        matches!(self.name, "publish" | "spublish")
+    }
+
     /// The syntax of each argument.
     pub fn arguments(&self) -> impl Iterator<Item = &'static str> {
         let mut depth = 0;

@@ -31,6 +31,7 @@ pub use recent::Recent;
 use self::invocation::Invocation;
 use super::command::Run;
 use super::{Call, Called, Command as Row, Job, Steps, Table, job};
+use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{self, Script};
 pub use crate::clients::redis::lua::{HASH_DIGITS, hash_of};
@@ -198,23 +199,23 @@ pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
 }
 
 /// Sends a script's messages. That comes last, once it is committed and has replied.
-async fn publish(messages: Messages, steps: &mut Steps<'_>) {
+async fn publish(messages: Messages, ticket: Option<Ticket>, steps: &mut Steps<'_>) {
     if !messages.is_empty() {
-        steps.core.publish(Arc::new(messages)).await;
+        steps.core.publish(Arc::new(messages), ticket).await;
     }
 }
 
 /// The job that sends the messages of a script that has replied.
-pub fn publish_job(messages: Messages) -> Job {
+pub fn publish_job(messages: Messages, ticket: Option<Ticket>) -> Job {
     Job::new(Operation::Put, 0, async |steps| {
-        publish(messages, steps).await
+        publish(messages, ticket, steps).await
     })
 }
 
 /// What is left to do for a script that has replied, if anything.
 fn after_reply(invocation: &Invocation) -> Option<Job> {
     let messages = invocation.take_messages();
-    (!messages.is_empty()).then(|| publish_job(messages))
+    (!messages.is_empty()).then(|| publish_job(messages, invocation.take_ticket()))
 }
 
 impl ToRun {
@@ -291,7 +292,7 @@ impl ToRun {
         }
         // It replies in the pipeline, and only then has its messages.
         Ok(Some(Job::new(Operation::Put, 0, async move |steps| {
-            publish(invocation.take_messages(), steps).await;
+            publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
         })))
     }
 
@@ -310,12 +311,13 @@ impl ToRun {
             (None, None) => invocation.run_without_keys(&mut steps.pipeline.responses),
             (None, Some(_)) => {}
         }
+        let ticket = invocation.take_ticket();
         let messages = match several.filter(|_| key.is_none() || invocation.wants_other_keys()) {
             // Boxed, or a script on one key would pay for its size.
             Some(keys) => Box::pin(several_keys::run(invocation, keys, steps)).await?,
             None => invocation.take_messages(),
         };
-        publish(messages, steps).await;
+        publish(messages, ticket, steps).await;
         Ok(())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::declared_keys;
 use super::host::{Commands, Effects};
+use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Input, Script};
@@ -129,8 +130,8 @@ pub struct Invocation {
 
 #[derive(Debug)]
 enum Ended {
-    /// With the messages that it has published.
-    Replied(Vec<u8>, Messages),
+    /// With the messages that it has published, and their place among those of its key.
+    Replied(Vec<u8>, Messages, Option<Ticket>),
     Failed(Error),
     /// It exceeded a limit. That is final: another run would hold the core as long again.
     Stopped(Error),
@@ -145,7 +146,7 @@ impl Invocation {
             moment,
             bad_key,
             may_go_on: false,
-            ended: Ended::Replied(Vec::new(), Messages::default()).into(),
+            ended: Ended::Replied(Vec::new(), Messages::default(), None).into(),
         }
     }
 
@@ -163,9 +164,24 @@ impl Invocation {
     /// Takes the messages of the last run. Call it after the reply: a failed write drops them.
     pub fn take_messages(&self) -> Messages {
         match &mut *self.ended.get() {
-            Ended::Replied(_, messages) => std::mem::take(messages),
+            Ended::Replied(_, messages, _) => std::mem::take(messages),
             Ended::Failed(_) | Ended::Stopped(_) | Ended::WantsOtherKeys => Messages::default(),
         }
+    }
+
+    /// Takes the ticket for those messages.
+    pub fn take_ticket(&self) -> Option<Ticket> {
+        match &mut *self.ended.get() {
+            Ended::Replied(.., ticket) => ticket.take(),
+            _ => None,
+        }
+    }
+
+    /// A ticket for the messages of a run. Without a key there is no commit to follow.
+    fn ticket_for(&self, messages: &Messages) -> Option<Ticket> {
+        let (command, args) = (self.request.command, self.args.get());
+        let has_key = || self.bad_key.is_none() && !command.is_script_without_keys(args);
+        (!messages.is_empty() && has_key()).then(|| Ticket::take(command.key(args)))
     }
 
     /// Runs a script that declares no key, or a first one that cannot exist, and writes its reply.
@@ -177,7 +193,7 @@ impl Invocation {
     /// Writes the reply of the last run.
     fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
-            Ended::Replied(reply, _) => responses.bytes.extend_from_slice(reply),
+            Ended::Replied(reply, ..) => responses.bytes.extend_from_slice(reply),
             Ended::Failed(error) | Ended::Stopped(error) => error.answer(responses),
             Ended::WantsOtherKeys => {}
         }
@@ -207,7 +223,10 @@ impl Decide for Invocation {
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
         *self.ended.get() = match ran {
-            Ok(()) => Ended::Replied(reply, effects.messages),
+            Ok(()) => {
+                let ticket = self.ticket_for(&effects.messages);
+                Ended::Replied(reply, effects.messages, ticket)
+            }
             Err(_) if effects.wants_other_keys && self.may_go_on => Ended::WantsOtherKeys,
             Err(error) if lua::exceeded_limit() || draft.is_exhausted() => Ended::Stopped(error),
             Err(error) => Ended::Failed(error),

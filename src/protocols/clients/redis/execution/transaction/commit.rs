@@ -100,7 +100,13 @@ impl Commit {
                 Outcome::Missing => end_read(group, None),
                 // It ran ahead, and reads again in its turn.
                 Outcome::OverBudget if index > 0 => {}
-                outcome => group.end(Error::of(&outcome, false)),
+                outcome => {
+                    let failure = Error::of(&outcome, false);
+                    if failure.is_none() {
+                        group.publish(steps).await;
+                    }
+                    group.end(failure);
+                }
             }
         }
     }

@@ -82,10 +82,8 @@ pub enum Turn {
     /// Run this request as if it had just arrived, then call [`Exec::advance`].
     Request(usize),
     Run(Commit),
-    /// A reply was written.
-    Replied,
-    /// The reply of a script was written, and these are its messages.
-    Publish(Messages),
+    /// A reply was written. If it is a script's, that may have messages to send.
+    Replied(Option<Messages>),
     Done,
 }
 
@@ -190,7 +188,7 @@ impl Exec {
         if self.stage == Stage::Refusing {
             Error::from(ApiError::over_budget()).write(out);
             self.advance();
-            return Turn::Replied;
+            return Turn::Replied(None);
         }
         self.reply(out)
     }
@@ -231,18 +229,43 @@ impl Exec {
             error.write(out);
         }
         self.advance();
-        messages.map_or(Turn::Replied, Turn::Publish)
+        Turn::Replied(messages)
     }
 
-    /// The requests of a segment that must be part of groups: those with a key that is used twice.
+    /// The command of the request that was answered last.
+    pub fn answered(&self) -> &'static Command {
+        self.requests.get(self.next - 1).0
+    }
+
+    /// The key of a segment that may publish, and changes that key and uses no other.
+    fn publishes_for(&self, segment: Range<usize>) -> Option<&[u8]> {
+        let requests = || segment.clone().map(|index| self.requests.get(index));
+        let is_script = |command: &Command| matches!(command.run, Run::Script(_));
+        requests().find(|(command, _)| command.publishes() || is_script(command))?;
+        let mut writes = requests().filter(|(command, _)| command.writes());
+        let key = writes.find_map(|(command, args)| keys_of(command, args).next())?;
+        // A script without keys publishes in its turn, and the group must not overtake it.
+        let is_on_key = requests().all(|(command, args)| {
+            !command.is_script_without_keys(args) && keys_of(command, args).all(|it| it == key)
+        });
+        // The messages travel as one batch.
+        let publishes = requests().filter(|(command, _)| command.publishes());
+        let bytes: usize = publishes.map(|(_, args)| args.size()).sum();
+        (is_on_key && bytes as u64 <= self.moment.value_bytes_max).then_some(key)
+    }
+
+    /// The requests of a segment that must be part of groups: those with a key that is used twice, or
+    /// all that [one key publishes for](Self::publishes_for).
     pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
         let hashes = |index| {
             let (command, args) = self.requests.get(index);
             keys_of(command, args).map(|key| KeyHash::of(key).0)
         };
-        if self.stage == Stage::Watching {
+        let publishes = self.publishes_for(segment.clone()).is_some();
+        if publishes || self.stage == Stage::Watching {
+            let is_message = |index| publishes && self.requests.get(index).0.publishes();
             return segment
-                .filter(|&index| hashes(index).next().is_some())
+                .filter(|&index| hashes(index).next().is_some() || is_message(index))
                 .collect();
         }
         // Keys that merely share a hash get a group each, which does no harm.
@@ -306,7 +329,20 @@ impl Exec {
         });
         let watched = self.watched.take();
         let watched = watched.map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
-        let (groups, parts) = group_by_key(&common, watched, grouped, database);
+        let (mut groups, mut parts) = group_by_key(&common, watched, grouped, database);
+        // Without a write that is valid and authorized, each PUBLISH runs alone.
+        if let (Some(key), [group]) = (self.publishes_for(segment.clone()), &mut groups[..])
+            && matches!(group.access, Access::Change | Access::Watched(_))
+        {
+            let messages =
+                (grouped.iter()).filter(|&&index| self.requests.get(index).0.publishes());
+            group
+                .parts
+                .extend(messages.map(|&request| Part { request, key: 0 }));
+            group.parts.sort_by_key(|part| part.request);
+            group.publishes_for = Some(key.into());
+            parts = group.parts.iter().map(|&part| (part, 0)).collect();
+        }
         self.segment = Some(Segment {
             scripts: scripts_of(&common, segment, grouped),
             common,

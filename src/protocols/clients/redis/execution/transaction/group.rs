@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Requests;
 use crate::budget::RESPONSE_BYTES_ALWAYS;
-use crate::clients::redis::execution::Table;
+use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::{self, Source};
+use crate::clients::redis::execution::{Steps, Table};
 use crate::clients::redis::lua;
-use crate::clients::redis::messaging::channels::Publisher;
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::messaging::channels::{self, Publisher};
+use crate::clients::redis::reply::{Error, Resp, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
@@ -71,6 +72,8 @@ pub struct Group {
     pub access: Access,
     /// Whether it must wait until the requests before it are answered.
     pub is_ordered: bool,
+    /// If it sends the segment's messages itself: its key as the client names it.
+    pub publishes_for: Option<Box<[u8]>>,
     common: Arc<Common>,
     progress: Shared<Progress>,
 }
@@ -101,9 +104,11 @@ struct Progress {
     replies: VecDeque<PartReply>,
     /// The replies of the last decision, which count once it is committed.
     decided: Vec<PartReply>,
-    /// The messages of scripts, each with its request: of the last decision, and final ones.
+    /// The messages, each with its request: of the last decision, and final ones.
     published: Vec<(usize, Messages)>,
     messages: VecDeque<(usize, Messages)>,
+    /// For the messages of the last decision, if the group sends them itself.
+    ticket: Option<Ticket>,
     aborted: Option<Aborted>,
     /// By request: the error of each script that exceeded a limit, and what its run was charged.
     /// Later decisions do not run it again.
@@ -139,6 +144,7 @@ impl Group {
             parts: Vec::new(),
             access,
             is_ordered: false,
+            publishes_for: None,
             common: Arc::clone(common),
             progress: Shared::default(),
         }
@@ -160,11 +166,39 @@ impl Group {
         (progress.room, progress.spare_taken) = (room, 0);
     }
 
+    /// Sends the messages of a decision that is committed, if that is up to the group. It cannot leave
+    /// them to their turn: other publishers would wait while the client reads the replies before.
+    pub async fn publish(&self, steps: &mut Steps<'_>) {
+        let Some(ticket) = self.progress.get().ticket.take() else {
+            return;
+        };
+        let published = std::mem::take(&mut self.progress.get().published);
+        let (mut all, mut requests) = (Messages::default(), Vec::new());
+        for (request, messages) in published {
+            messages.iter().for_each(|message| all.push(message));
+            requests.resize(all.len(), request);
+        }
+        let mut memory = steps.memory();
+        memory.hold(all.held());
+        let counts = steps.core.publish(Arc::new(all), Some(ticket)).await;
+        let progress = &mut *self.progress.get();
+        let parts = &self.parts[progress.done..];
+        for (request, count) in requests.into_iter().zip(counts.0) {
+            let position = parts.partition_point(|part| part.request < request);
+            if self.common.requests.get(request).0.publishes()
+                && let Some(Ok(applied)) = progress.decided.get_mut(position)
+            {
+                push_integer(&mut applied.reply, count.into());
+            }
+        }
+    }
+
     /// Ends a run: the last decision holds, unless the write has failed.
     pub fn end(&self, failure: Option<Error>) {
         let progress = &mut *self.progress.get();
         let mut replies = std::mem::take(&mut progress.decided);
         let published = std::mem::take(&mut progress.published);
+        progress.ticket = None;
         if failure.is_none() {
             progress.messages.extend(published);
         }
@@ -252,6 +286,12 @@ impl Group {
                 let published = (!messages.is_empty()).then_some((part.request, messages));
                 progress.published.extend(published);
             }
+            // Its reply is written when the message has been sent.
+            _ if command.publishes() => {
+                let mut messages = Messages::default();
+                messages.push(channels::message(command.name, args)?);
+                progress.published.push((part.request, messages));
+            }
             _ => draft.request(command, args, &mut reply)?,
         }
         Ok(Applied { reply, existed })
@@ -315,6 +355,7 @@ impl Decide for Group {
         let progress = &mut *self.progress.get();
         progress.decided.clear();
         progress.published.clear();
+        progress.ticket = None;
         progress.aborted = None;
         let taken = std::mem::take(&mut progress.spare_taken);
         self.common.spare_bytes.fetch_add(taken, Relaxed);
@@ -325,7 +366,13 @@ impl Decide for Group {
         }
         let mut draft = Draft::new(present, self.common.moment.at(now), self.common.resp);
         let error = match self.apply_rest(progress, &mut draft) {
-            Ok(()) if self.reserve(progress) => return draft.finish().ok_or(Unchanged::Unmet),
+            Ok(()) if self.reserve(progress) => {
+                let key = self.publishes_for.as_deref();
+                progress.ticket = key
+                    .filter(|_| !progress.published.is_empty())
+                    .map(Ticket::take);
+                return draft.finish().ok_or(Unchanged::Unmet);
+            }
             Ok(()) => ApiError::over_budget().into(),
             Err(error) => error,
         };

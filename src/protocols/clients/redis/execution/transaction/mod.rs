@@ -12,6 +12,10 @@
 //!
 //! A [barrier](super::Command::is_barrier) ends a segment, and groups do not reach across it.
 //!
+//! If a segment changes only one key, its PUBLISH requests join that key's group, which sends all
+//! messages right after its write, in [the order of commits](crate::clients::commit_order). Otherwise
+//! each message is sent in its request's turn.
+//!
 //! After WATCH there is one segment and one group, which commits only if the key is unchanged.
 //!
 //! | file | |

@@ -1,0 +1,134 @@
+//! Keeps published messages in the order of their commits.
+//!
+//! The key's core decides its changes one after another, and each that has messages takes a
+//! [`Ticket`] there. The messages are still sent by their connection's core, because other nodes keep
+//! only one core's messages in order, and the connection's next ones must not overtake them. That
+//! core waits until the ticket before has been used or dropped.
+//!
+//! A request must hold one ticket at most, or two could wait for each other. And it must not wait
+//! for its client meanwhile.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+
+use crate::hash::{CoreId, KeyHash};
+use crate::runtime::oneshot::{self, Receiver, Sender};
+
+thread_local! {
+    /// The end of each line on this core. Keys share the line of their partition, which bounds this map.
+    static LAST: RefCell<HashMap<usize, Receiver<Handover>>> = RefCell::default();
+}
+
+/// What a ticket tells the next one. If it tells nothing, there is nothing to wait for.
+#[derive(Debug)]
+enum Handover {
+    /// It was dropped, so the next one waits for the one before.
+    Skipped(Receiver<Handover>),
+    /// This node's subscribers have its messages. The receiver ends once the prompt nodes have them.
+    Delivered(CoreId, Receiver<()>),
+}
+
+/// A place in the line of a key's publishers.
+#[derive(Debug)]
+pub struct Ticket {
+    before: Option<Receiver<Handover>>,
+    next: Option<Sender<Handover>>,
+}
+
+impl Ticket {
+    /// Call it while deciding a change of `key`. A later decision takes a new ticket.
+    pub fn take(key: &[u8]) -> Self {
+        let (next, end) = oneshot::channel();
+        let line = KeyHash::of(key).partition().index();
+        Self {
+            before: LAST.with_borrow_mut(|last| last.insert(line, end)),
+            next: Some(next),
+        }
+    }
+
+    /// Waits until messages that `core` sends cannot overtake those of earlier tickets.
+    pub async fn wait(&mut self, core: CoreId) {
+        while let Some(before) = self.before.take() {
+            match before.await {
+                Ok(Handover::Skipped(earlier)) => self.before = Some(earlier),
+                // One core's messages reach other nodes in order, so its publishers can share a frame.
+                Ok(Handover::Delivered(other, elsewhere)) if other != core => drop(elsewhere.await),
+                Ok(Handover::Delivered(..)) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Tells that this node's subscribers have the messages. Drop the result once other nodes have them.
+    pub fn delivered(mut self, core: CoreId) -> Sender<()> {
+        let (guard, elsewhere) = oneshot::channel();
+        self.hand_over(Handover::Delivered(core, elsewhere));
+        guard
+    }
+
+    fn hand_over(&mut self, handover: Handover) {
+        if let Some(next) = self.next.take() {
+            let _ = next.send(handover);
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        // Passes over those that were dropped too, or failing writes would leave an endless chain.
+        while let Some(mut before) = self.before.take() {
+            match before.try_recv() {
+                Ok(Some(Handover::Skipped(earlier))) => self.before = Some(earlier),
+                Ok(Some(delivered)) => self.hand_over(delivered),
+                Ok(None) => self.hand_over(Handover::Skipped(before)),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn is_ready(wait: Pin<&mut impl Future>) -> bool {
+        wait.poll(&mut Context::from_waker(Waker::noop()))
+            .is_ready()
+    }
+
+    #[test]
+    fn a_ticket_waits_for_those_before_dropped_ones() {
+        let [first, second, third, mut last] = [(); 4].map(|()| Ticket::take(b"key"));
+        drop((second, third));
+        let mut wait = pin!(last.wait(CoreId::new(0)));
+        assert!(!is_ready(wait.as_mut()));
+        drop(first);
+        assert!(is_ready(wait));
+    }
+
+    #[test]
+    fn only_a_ticket_on_another_core_waits_for_other_nodes() {
+        for core in [0, 1] {
+            let [first, dropped, mut last] = [(); 3].map(|()| Ticket::take(b"key"));
+            let elsewhere = first.delivered(CoreId::new(0));
+            drop(dropped);
+            let mut wait = pin!(last.wait(CoreId::new(core)));
+            assert_eq!(is_ready(wait.as_mut()), core == 0);
+            drop(elsewhere);
+            assert!(core == 0 || is_ready(wait));
+        }
+    }
+
+    #[test]
+    fn dropped_tickets_leave_no_chain() {
+        let _first = Ticket::take(b"key");
+        (0..100).for_each(|_| drop(Ticket::take(b"key")));
+        let before = Ticket::take(b"key").before.take().unwrap().try_recv();
+        let Ok(Some(Handover::Skipped(mut first))) = before else {
+            panic!("{before:?}");
+        };
+        assert!(matches!(first.try_recv(), Ok(None)));
+    }
+}
