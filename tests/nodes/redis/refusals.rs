@@ -143,6 +143,7 @@ fn forbidden_writes_count_but_not_reads_or_missing_logins() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
     let mut client = Client::of(&node);
     assert!(client.ask("SET a 1").starts_with("-NOAUTH"));
+    assert!(client.ask("XADD a * b c").starts_with('-'));
     assert_eq!(client.ask("AUTH s"), "OK");
     for request in ["GET a", "SLOWLOG LEN", "DEL a", "FLUSHALL"] {
         assert!(client.ask(request).starts_with("-NOPERM"), "{request}");

@@ -175,7 +175,7 @@ impl Connection {
             }
             Err(error) => error,
         };
-        refuse(args.get(0), &error, session, pipeline);
+        refuse(service, state, args.get(0), &error, session, pipeline);
         Handled::Done(length)
     }
 
@@ -228,14 +228,28 @@ impl Connection {
             }
             (Err(error), _) => error,
         };
-        refuse(args.get(0), &error, &mut self.session, pipeline);
+        refuse(
+            service,
+            state,
+            args.get(0),
+            &error,
+            &mut self.session,
+            pipeline,
+        );
         Handled::Done(self.parser.pass_over())
     }
 }
 
 /// Answers and counts a request that does not run.
 #[cold]
-fn refuse(name: &[u8], error: &Error, session: &mut Session, pipeline: &mut Pipeline<RedisFormat>) {
+fn refuse<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    name: &[u8],
+    error: &Error,
+    session: &mut Session,
+    pipeline: &mut Pipeline<RedisFormat>,
+) {
     let index = match table::find(name).map_err(|_| unsupported::find(name)) {
         Ok(command) => {
             let counted = table::TABLE.counted(command);
@@ -246,7 +260,8 @@ fn refuse(name: &[u8], error: &Error, session: &mut Session, pipeline: &mut Pipe
             counted.0
         }
         Err(Some((index, name))) => {
-            if unsupported::is_on_data(name) {
+            // This is refused before the login, but a stranger must not raise an alert.
+            if unsupported::is_on_data(name) && !service.endpoint(state).is_anonymous {
                 Refusal::UnsupportedCommand.report(Some((index, name)));
             }
             index
@@ -521,7 +536,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
             match handled {
                 Ok(handled) => return handled,
-                Err(error) => refuse(args.get(0), &error, session, pipeline),
+                Err(error) => refuse(service, state, args.get(0), &error, session, pipeline),
             }
         }
         Turn::Run(commit) => {
