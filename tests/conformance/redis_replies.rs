@@ -65,6 +65,9 @@ fn compare(exchanges: &[(&str, &str)], replies: Vec<u8>) {
     assert_eq!(rest, "");
 }
 
+const OTHER_KEY: &str = "-ERR a script may access only KEYS[1], and delete other keys; HYPERCACHE_SCRIPTS=multi-key allows all keys, \
+    but gives up atomicity: each key is committed on its own, so other clients can see some of its writes without the others";
+
 #[test]
 fn a_value_is_set_and_read_in_every_way() {
     converse(&[
@@ -405,10 +408,7 @@ fn locks_are_kept_by_the_scripts_of_their_libraries() {
             "EVAL 'return 1' -1",
             "-ERR Number of keys can't be negative",
         ),
-        (
-            "EVAL 'return redis.call(\"get\", \"\")' 0",
-            "-ERR a script may access only keys that it declares in KEYS",
-        ),
+        ("EVAL 'return redis.call(\"get\", \"\")' 0", OTHER_KEY),
         ("FUNCTION FLUSH", "+OK"),
         ("FUNCTION LIST", "*0"),
         ("SCRIPT KILL", "-NOTBUSY No scripts in execution right now."),
@@ -564,10 +564,7 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
     converse(&[
         (&format!("SCRIPT EXISTS {hash}"), "*1 :0"),
         (&format!("EVAL {count} 1 n 7"), "*3 :7 $1 7 :1"),
-        (
-            &format!("EVAL {count} 1 n 7"),
-            "-ERR a script may access only KEYS[1]",
-        ),
+        (&format!("EVAL {count} 1 n 7"), OTHER_KEY),
         ("GET n", "$1 7"),
         (&format!("EVALSHA {hash} 1 n 1"), "*3 :8 $1 1 :1"),
         (&format!("SCRIPT EXISTS {hash} x"), "*2 :1 :0"),
@@ -577,7 +574,7 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
         ),
         (
             "EVAL 'return redis.call(\"del\", KEYS[1], \"other\")' 1 n",
-            "-ERR a script may access only KEYS[1]",
+            ":1",
         ),
         (
             "SCRIPT LOAD 'while true do'",

@@ -196,9 +196,9 @@ settings! {
     }
 
     "Scripts" {
-        pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "single-key",
-            accepts("single-key, multi-key or off", scripts),
-            "which Lua scripts Redis clients may run; multi-key commits each key on its own, so such scripts are not atomic";
+        pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
+            accepts("auto, single-key, multi-key or off", scripts),
+            "which keys Lua scripts may use; single-key is their first; auto also lets them list keys and delete any; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
         pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
             accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
             "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 20ms, and 35ms for commands";

@@ -371,15 +371,26 @@ pub enum Scripts {
     Off,
     /// A script accesses only its first key, atomically.
     SingleKey,
-    /// It may access all its declared keys, and each is committed on its own.
+    /// It may also list keys, and delete those that it does not read.
+    Auto,
+    /// It may access any key, and each is committed on its own.
     MultiKey,
 }
 
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
-    use Scripts::{MultiKey, Off, SingleKey};
+    use Scripts::{Auto, MultiKey, Off, SingleKey};
     // YAML turns an unquoted `off` into `false`.
-    let switched = boolean(text).map(|is_on| if is_on { SingleKey } else { Off });
-    switched.or_else(|| word(text, &[("single-key", SingleKey), ("multi-key", MultiKey)]))
+    let switched = boolean(text).map(|is_on| if is_on { Auto } else { Off });
+    switched.or_else(|| {
+        word(
+            text,
+            &[
+                ("auto", Auto),
+                ("single-key", SingleKey),
+                ("multi-key", MultiKey),
+            ],
+        )
+    })
 }
 
 /// How much CPU time scripts may take.

@@ -15,6 +15,7 @@ mod refusals;
 mod replication;
 mod scripts;
 mod scripts_on_several_keys;
+mod scripts_that_clean_up;
 mod slow_node;
 mod tracking;
 mod transactions;

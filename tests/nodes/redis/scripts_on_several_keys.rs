@@ -4,6 +4,7 @@ use std::thread;
 
 use super::client::{Client, LISTENS};
 use super::scripts::eval;
+use super::scripts_that_clean_up::{PATIENT, fill};
 use crate::support::cluster::Cluster;
 use crate::support::files::Folder;
 use crate::support::node::Node;
@@ -53,10 +54,14 @@ fn by_default_a_second_key_is_refused_with_the_setting_and_its_price() {
 fn a_script_that_fails_writes_none_of_its_keys() {
     let node = Node::start(&[LISTENS, MULTI_KEY]);
     let mut client = Client::of(&node);
-    for end in ["error('no')", "while true do end", "redis.call('get', 'c')"] {
+    for end in [
+        "error('no')",
+        "while true do end",
+        "redis.call('incr', 'c') error('no')",
+    ] {
         let script = format!("redis.call('mset', KEYS[1], 1, KEYS[2], 2) {end}");
         assert!(eval(&mut client, &script, &["a", "b"]).starts_with("-ERR "));
-        assert_eq!(client.ask("MGET a b"), "[nil nil]");
+        assert_eq!(client.ask("MGET a b c"), "[nil nil nil]");
     }
 }
 
@@ -95,6 +100,75 @@ fn a_partly_committed_script_says_so_and_never_runs_again() {
 }
 
 #[test]
+fn undeclared_keys_are_read_and_written() {
+    let node = Node::start(&[LISTENS, MULTI_KEY, PATIENT]);
+    let mut client = Client::of(&node);
+    fill(&mut client, "n:", 500);
+    let sum = "local sum = 0
+        for i = 0, 499 do sum = sum + (redis.call('get', 'n:' .. i) or 0) end
+        redis.call('set', 'sum', sum)
+        redis.call('del', 'n:7', 'gone')
+        redis.call('rename', 'n:8', 'gone')
+        return redis.call('mget', 'sum', 'n:7')";
+    assert_eq!(eval(&mut client, sum, &[]), "[124750 nil]");
+    assert_eq!(client.ask("MGET sum n:7 n:8 gone"), "[124750 nil nil 8]");
+}
+
+#[test]
+fn a_run_on_guessed_keys_changes_and_publishes_nothing() {
+    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(&node));
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
+    assert_eq!(client.ask("MSET guard 1 a 1"), "OK");
+    let script = "if not redis.call('get', 'guard') or redis.call('del', 'none') == 1 then
+            redis.call('del', 'a') redis.call('set', 'b', 1) redis.call('publish', 'news', 'wrong')
+            redis.call('keys', '*')
+        end
+        redis.call('publish', 'news', 'right')";
+    assert_eq!(eval(&mut client, script, &[]), "nil");
+    assert_eq!(client.ask("MGET a b"), "[1 nil]");
+    assert_eq!(subscriber.reply(), "[message news right]");
+}
+
+#[test]
+fn the_keys_and_the_runs_of_a_script_are_limited() {
+    let node = Node::start(&[LISTENS, MULTI_KEY, PATIENT]);
+    let mut client = Client::of(&node);
+    for link in 0..20 {
+        assert_eq!(client.ask(&format!("SET {link} {}", link + 1)), "OK");
+    }
+    let follow = |links| {
+        format!("local at = 0 for _ = 1, {links} do at = redis.call('get', at) end return at")
+    };
+    assert_eq!(eval(&mut client, &follow(15), &[]), "15");
+    let reply = eval(&mut client, &follow(16), &[]);
+    assert!(reply.contains("after 16 runs"), "{reply}");
+
+    let store = |keys| format!("for i = 1, {keys} do redis.call('set', 'k' .. i, 1) end");
+    let reply = eval(&mut client, &store(1025), &[]);
+    assert!(reply.contains("at most 1024 keys"), "{reply}");
+    assert_eq!(client.ask("DBSIZE"), "20");
+    assert_eq!(eval(&mut client, &store(1024), &[]), "nil");
+    assert_eq!(client.ask("DBSIZE"), "1044");
+}
+
+#[test]
+fn many_clients_add_their_keys_to_one_tag() {
+    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
+    let script = "local page = KEYS[1] .. redis.call('incr', KEYS[1])
+        redis.call('sadd', 'tag', page)
+        return page";
+    let replies = replies_to(&cluster, |client, number| {
+        eval(client, script, &[&format!("page:{number}:")])
+    });
+    assert!(
+        replies.iter().all(|it| it.starts_with("page:")),
+        "{replies:?}"
+    );
+    assert_eq!(Client::of(cluster.node(0)).ask("SCARD tag"), "120");
+}
+
+#[test]
 fn in_a_transaction_it_runs_between_the_commands_around_it() {
     let node = Node::start(&[LISTENS, MULTI_KEY]);
     let mut client = Client::of(&node);
@@ -105,7 +179,7 @@ fn in_a_transaction_it_runs_between_the_commands_around_it() {
     assert_eq!(client.ask("WATCH a"), "OK");
     assert_eq!(
         client.transaction(&[&script, "EVAL 'return 1' 0", "GET a"]),
-        "[-ERR after WATCH, a script may access only KEYS[1] 1 3]"
+        "[-ERR after WATCH, or in a transaction that uses a key twice, a script may access only KEYS[1] 1 3]"
     );
 }
 

@@ -114,10 +114,9 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
     let hash = client.ask(&format!("SCRIPT LOAD {incr}"));
     let fails = "EVAL 'redis.call(\"incr\", KEYS[1]) return redis.call(\"get\", \"x\")' 1 n";
     let lines = ["SET n 5", &format!("EVALSHA {hash} 1 n"), fails, "GET n"];
-    assert_eq!(
-        client.transaction(&lines),
-        "[OK 6 -ERR a script may access only KEYS[1] 6]"
-    );
+    let reply = client.transaction(&lines);
+    let is_refused = reply.starts_with("[OK 6 -ERR a script may access only KEYS[1], ");
+    assert!(is_refused && reply.ends_with(" 6]"), "{reply}");
 
     assert_eq!(client.ask("SCRIPT FLUSH"), "OK");
     let by_hash = format!("EVALSHA {hash} 1 n");

@@ -32,7 +32,9 @@ fn row(command: &Command) -> String {
         ReturnsValue::Always => " and read",
         ReturnsValue::IfAsked => "; with `GET` also read",
     };
-    let is_callable = command.check_part().is_ok() || script::runs_without_key(command);
+    let is_callable = command.check_part().is_ok()
+        || script::runs_without_key(command)
+        || script::lists_keys(command);
     let in_scripts = if is_callable { "yes" } else { "" };
     let (syntax, summary) = (syntax.replace('|', "\\|"), command.summary);
     format!("| `{syntax}` | {summary} | {scope}{also} | {in_scripts} |\n")

@@ -143,6 +143,21 @@ impl Error {
         self.without_retry()
     }
 
+    /// The error of a script that has committed some of its changes.
+    #[must_use]
+    pub fn after_changes(self) -> Self {
+        let remain = "the script's earlier changes remain";
+        let message = match self.message.contains("nothing was changed") {
+            true => self.message.replacen("nothing was changed", remain, 1),
+            false => format!("{}; {remain}", self.message.trim_end_matches('.')),
+        };
+        Self {
+            message: message.into(),
+            ..self
+        }
+        .without_retry()
+    }
+
     /// Moves a code that clients retry on to the end of the message.
     fn without_retry(&self) -> Self {
         match RETRIED_CODES.contains(&self.code) {

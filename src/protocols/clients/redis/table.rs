@@ -29,6 +29,7 @@ use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
 pub static TABLE: Table = Table {
     commands: COMMANDS,
     find,
+    scan_options: keys::scan_options,
 };
 
 const fn row(group: Group, syntax: &'static str, run: Run, summary: &'static str) -> Command {

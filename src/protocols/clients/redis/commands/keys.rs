@@ -4,7 +4,9 @@ use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
 use crate::clients::keyspace::scan::position_of;
 use crate::clients::redis::execution::effect::read;
-use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE, Listing, push_page};
+use crate::clients::redis::execution::listing::{
+    self, KEYS_AT_ONCE, Listing, ScanOptions, push_page,
+};
 use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -85,15 +87,34 @@ pub fn randomkey(call: Call<'_, '_>) -> Called {
 
 /// SCAN
 pub fn scan(call: Call<'_, '_>) -> Called {
-    let cursor = std::str::from_utf8(call.args.get(1)).ok();
+    let ScanOptions {
+        next,
+        pattern,
+        count,
+        only,
+    } = scan_options(call.args, &call.moment())?;
+    if next == Position::END {
+        push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
+        return Ok(None);
+    }
+    let routing = call.session.routing.as_ref();
+    let scope = routing.and_then(|it| it.scanned(call.context.now));
+    listing::start(&call, pattern, next, count, async move |it, steps| {
+        it.page(scope, only, steps).await
+    })
+}
+
+/// Parses a request for SCAN.
+pub fn scan_options<'a>(args: Args<'a>, moment: &Moment) -> Result<ScanOptions<'a>, Error> {
+    let cursor = std::str::from_utf8(args.get(1)).ok();
     let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
     let cursor = cursor.ok_or_else(|| Error::new("invalid cursor"))?;
     let (mut pattern, mut count, mut type_name) = (&b"*"[..], 0, None);
-    for index in (2..call.args.len()).step_by(2) {
-        let argument = call.args.get(index + 1);
-        asks_for_names(call.args.get(index), None)?;
-        match call.args.get(index).to_ascii_uppercase().as_slice() {
-            _ if index + 1 == call.args.len() => return Err(Error::syntax()),
+    for index in (2..args.len()).step_by(2) {
+        let argument = args.get(index + 1);
+        asks_for_names(args.get(index), None)?;
+        match args.get(index).to_ascii_uppercase().as_slice() {
+            _ if index + 1 == args.len() => return Err(Error::syntax()),
             b"MATCH" => pattern = argument,
             b"COUNT" => {
                 let number = integer(argument)?;
@@ -112,13 +133,9 @@ pub fn scan(call: Call<'_, '_>) -> Called {
     }
     let next = position_of(usize::try_from(cursor).unwrap_or(usize::MAX));
     let only = type_name.and_then(known_type);
-    if next == Position::END || type_name.is_some() && only.is_none() {
-        push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
-        return Ok(None);
-    }
-    let count = count.clamp(SCANNED_MIN, KEYS_AT_ONCE);
+    let is_over = next == Position::END || type_name.is_some() && only.is_none();
     let only = match only {
-        _ if call.moment().knows_collections => only,
+        _ if moment.knows_collections || is_over => only,
         None | Some("string") => None,
         Some(_) => {
             return Err(Error::new(
@@ -126,9 +143,10 @@ pub fn scan(call: Call<'_, '_>) -> Called {
             ));
         }
     };
-    let routing = call.session.routing.as_ref();
-    let scope = routing.and_then(|it| it.scanned(call.context.now));
-    listing::start(&call, pattern, next, count, async move |it, steps| {
-        it.page(scope, only, steps).await
+    Ok(ScanOptions {
+        next: if is_over { Position::END } else { next },
+        pattern,
+        count: count.clamp(SCANNED_MIN, KEYS_AT_ONCE),
+        only,
     })
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use super::across::Procedure;
 use super::call::Respond;
 use super::effect::{Decide, Effect, Query, Translate, Translated};
+use super::listing::ScanOptions;
 use super::script::Source;
 use crate::auth::Scope;
 use crate::clients::redis::parser::{Args, integer};
@@ -20,6 +21,7 @@ pub struct Table {
     pub commands: &'static [Command],
     /// Looks up a command by name, ignoring case.
     pub find: fn(&[u8]) -> Result<&'static Command, Error>,
+    pub scan_options: for<'a> fn(Args<'a>, &Moment) -> Result<ScanOptions<'a>, Error>,
 }
 
 impl Table {
@@ -372,7 +374,7 @@ impl Command {
         }
     }
 
-    /// Whether the request runs a script that declares no key, and so can access none.
+    /// Whether the request runs a script that declares no key.
     pub fn is_script_without_keys(&self, args: Args<'_>) -> bool {
         matches!(self.keys, Keys::OfScript) && args.get(2) == b"0"
     }

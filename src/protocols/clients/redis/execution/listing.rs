@@ -12,8 +12,9 @@ use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, is_in};
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
+use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
-use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
+use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
 use crate::store::Position;
 use crate::telemetry::latency::Operation;
@@ -38,6 +39,41 @@ pub struct Listing {
     partitions: usize,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
+}
+
+/// The arguments of SCAN.
+pub struct ScanOptions<'a> {
+    /// [`Position::END`] if no key can match.
+    pub next: Position,
+    pub pattern: &'a [u8],
+    pub count: usize,
+    /// The only type to list; `None` for all.
+    pub only: Option<&'static str>,
+}
+
+/// How many keys one core has. A job that has begun cannot ask the core.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    core: CoreId,
+    cores: CoreCount,
+    keys: usize,
+}
+
+impl Sample {
+    pub fn of(cluster: &Coordinator) -> Self {
+        Self {
+            core: cluster.config().core,
+            cores: cluster.config().cores,
+            keys: cluster.local().shard().len(),
+        }
+    }
+
+    /// How many partitions have about so many keys.
+    pub fn partitions_for(self, keys: usize, view: &View) -> usize {
+        let is_own = |&one: &PartitionId| one.core(self.cores) == self.core && view.owns(one);
+        let own = PartitionId::all().filter(is_own).count();
+        (keys * own / self.keys.max(1)).clamp(1, PARTITION_COUNT)
+    }
 }
 
 /// What the cores and nodes have found in one round.
@@ -104,6 +140,43 @@ pub fn start(
 }
 
 impl Listing {
+    /// A listing of all partitions, for a job that takes its rounds with [`Listing::next_keys`].
+    ///
+    /// # Errors
+    ///
+    /// If the pattern is too long.
+    pub fn new(
+        database: Namespace,
+        options: &ScanOptions<'_>,
+        partitions: usize,
+    ) -> Result<Self, Error> {
+        Ok(Self {
+            database,
+            pattern: scan::check_pattern(options.pattern)?.into(),
+            scope: None,
+            goal: Goal::resumable(Placement::chosen(), options.count),
+            next: options.next,
+            partitions,
+            type_name: options.only,
+        })
+    }
+
+    /// Where the next round begins.
+    pub fn position(&self) -> Position {
+        self.next
+    }
+
+    /// The keys of the next round; `None` after the last.
+    pub async fn next_keys(
+        &mut self,
+        steps: &mut Steps<'_>,
+    ) -> Result<Option<Vec<Box<[u8]>>>, Error> {
+        match self.next < Position::END {
+            true => Ok(Some(self.advance(steps).await?.keys)),
+            false => Ok(None),
+        }
+    }
+
     /// SCAN: one page and the next cursor, perhaps only of one type. It has a `scope` of its own.
     pub async fn page(
         mut self,
@@ -120,8 +193,7 @@ impl Listing {
     /// KEYS
     pub async fn all(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
         let (mut replies, mut count, mut memory) = (Vec::new(), 0, steps.memory());
-        while self.next < Position::END {
-            let keys = self.advance(steps).await?.keys;
+        while let Some(keys) = self.next_keys(steps).await? {
             count += keys.len();
             keys.iter().for_each(|key| push_bulk(&mut replies, key));
             // The budget counts these bytes already, but they are copied into the response.

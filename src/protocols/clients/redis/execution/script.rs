@@ -4,7 +4,9 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`several_keys`] | commits a script key by key, if the operator allows that |
+//! | [`several_keys`] | commits a script key by key, if it uses more than its first |
+//! | [`stream`] | runs a script that lists keys, in steps |
+//! | [`known`] | the keys that these two have read, and their deletes |
 //! | [`recent`] | the scripts that a connection need not look up again |
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
@@ -12,24 +14,28 @@
 //! programs that generate scripts would fill the protected share. Both outlive FLUSHALL.
 //!
 //! ```text
-//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► on all its keys
+//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► on several, or as a stream
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 
 mod host;
 mod invocation;
+mod known;
 mod recent;
 mod several_keys;
+mod stream;
 
 use std::sync::Arc;
 
 #[cfg(test)]
-pub use host::runs_without_key;
+pub use host::{lists_keys, runs_without_key};
 pub use invocation::{Request, fresh_seed};
 pub use recent::Recent;
 
+use self::host::Restart;
 use self::invocation::Invocation;
 use super::command::Run;
+use super::listing::Sample;
 use super::{Call, Called, Command as Row, Job, Steps, Table, job};
 use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
@@ -76,7 +82,7 @@ pub fn check_enabled(moment: &Moment) -> Result<(), Error> {
             "scripts are turned off on this server; see HYPERCACHE_SCRIPTS",
         )
         .refused(Refusal::ScriptsOff)),
-        Scripts::SingleKey | Scripts::MultiKey => Ok(()),
+        Scripts::SingleKey | Scripts::Auto | Scripts::MultiKey => Ok(()),
     }
 }
 
@@ -106,11 +112,18 @@ pub fn declared_keys(args: Args<'_>) -> Result<Args<'_>, Error> {
     }
 }
 
-/// Whether a request runs a script that may access more than its first key.
+/// Whether a request runs a script that may write several of its declared keys.
 pub fn may_span_keys(command: &Row, args: Args<'_>, moment: &Moment) -> bool {
     moment.scripts == Scripts::MultiKey
         && matches!(command.run, Run::Script(_))
         && declared_keys(args).is_ok_and(|keys| keys.len() > 1)
+}
+
+/// What a script needs to reach keys besides its first.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    database: Namespace,
+    sample: Sample,
 }
 
 /// All that a run needs besides its script.
@@ -120,8 +133,8 @@ struct ToRun {
     key: Option<Box<[u8]>>,
     /// Why the first key cannot exist. The script may still run, as long as it stores nothing there.
     bad_key: Option<Error>,
-    /// All keys, if the script may access more than the first.
-    several: Option<several_keys::Keys>,
+    /// `None` if its transaction limits it to that key.
+    place: Option<Place>,
     command: &'static Row,
     args: OwnedArgs,
     table: &'static Table,
@@ -212,21 +225,63 @@ pub fn publish_job(messages: Messages, ticket: Option<Ticket>) -> Job {
     })
 }
 
-/// What is left to do for a script that has replied, if anything.
-fn after_reply(invocation: &Invocation) -> Option<Job> {
+/// What is left to do for a script that has run on its first key, if anything.
+fn after_first_run(invocation: Arc<Invocation>, place: Option<Place>) -> Option<Job> {
+    if invocation.restart().is_some() {
+        return Some(finish_job(invocation, place));
+    }
     let messages = invocation.take_messages();
     (!messages.is_empty()).then(|| publish_job(messages, invocation.take_ticket()))
+}
+
+fn finish_job(invocation: Arc<Invocation>, place: Option<Place>) -> Job {
+    Job::new(Operation::Put, 0, async move |steps| {
+        if let Err(error) = finish(invocation, place, steps).await {
+            error.answer(&mut steps.pipeline.responses);
+        }
+    })
+}
+
+/// Follows the run on the first key. A script that needs other keys starts over with them.
+async fn finish(
+    invocation: Arc<Invocation>,
+    place: Option<Place>,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    let (Some(restart), Some(place)) = (invocation.restart(), place) else {
+        publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
+        return Ok(());
+    };
+    // Both are boxed, or a script on one key would pay for their size.
+    if restart == Restart::OnSeveralKeys
+        && let Some(messages) = Box::pin(several_keys::run(
+            Arc::clone(&invocation),
+            place.database,
+            steps,
+        ))
+        .await?
+    {
+        publish(messages, None, steps).await;
+        return Ok(());
+    }
+    Box::pin(stream::run(invocation, place, steps)).await
 }
 
 impl ToRun {
     fn of(call: &Call<'_, '_>, moment: Moment) -> Result<Self, Error> {
         let keys = declared_keys(call.args)?;
         let first = keys.from(0).next().map(|key| call.session.stored(key));
-        let may_span = may_span_keys(call.command, call.args, &moment);
+        let exec = call.session.exec.as_ref();
+        let place = exec
+            .is_none_or(|it| it.lets_scripts_reach())
+            .then(|| Place {
+                database: call.session.database,
+                sample: Sample::of(call.cluster),
+            });
         Ok(Self {
             bad_key: first.clone().and_then(Result::err),
             key: first.and_then(Result::ok).map(|key| (&*key).into()),
-            several: may_span.then(|| several_keys::Keys::of(call, keys)),
+            place,
             command: call.command,
             args: OwnedArgs::new(call.args),
             table: call.table,
@@ -251,6 +306,7 @@ impl ToRun {
             seed: fresh_seed(),
         };
         Invocation::new(request, self.args, self.moment, self.bad_key)
+            .going_on_if(self.place.is_some())
     }
 
     /// Runs the script at once, if that needs no other core or node and overtakes no request.
@@ -260,14 +316,14 @@ impl ToRun {
             return self.job(script);
         }
         let (pipeline, config) = (call.pipeline, call.cluster.config());
-        if self.key.is_none() && self.several.is_none() {
-            let invocation = self.invocation(script);
+        let place = self.place;
+        if self.key.is_none() {
+            let invocation = Arc::new(self.invocation(script));
             invocation.run_without_keys(&mut pipeline.responses);
-            return Ok(after_reply(&invocation));
+            return Ok(after_first_run(invocation, place));
         }
         let is_here = |key: &mut Box<[u8]>| {
             call.context.view.solo()
-                && self.several.is_none()
                 && !pipeline.is_waiting()
                 && KeyHash::of(key).partition().core(config.cores) == config.core
         };
@@ -288,12 +344,10 @@ impl ToRun {
             call.context,
         );
         if !pipeline.is_waiting() {
-            return Ok(after_reply(&invocation));
+            return Ok(after_first_run(invocation, place));
         }
-        // It replies in the pipeline, and only then has its messages.
-        Ok(Some(Job::new(Operation::Put, 0, async move |steps| {
-            publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
-        })))
+        // It runs in the pipeline, and only then is it known what is left.
+        Ok(Some(finish_job(invocation, place)))
     }
 
     fn job(self, script: Arc<Script>) -> Called {
@@ -302,22 +356,13 @@ impl ToRun {
         })
     }
 
-    /// Runs the script on its first key. If it wants the others too, it starts over with them.
     async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let (key, several) = (self.key.take(), self.several.take());
-        let invocation = Arc::new(self.invocation(script).going_on_if(several.is_some()));
-        match (&key, &several) {
-            (Some(key), _) => update::run(key, &invocation, steps).await,
-            (None, None) => invocation.run_without_keys(&mut steps.pipeline.responses),
-            (None, Some(_)) => {}
+        let (key, place) = (self.key.take(), self.place);
+        let invocation = Arc::new(self.invocation(script));
+        match &key {
+            Some(key) => update::run(key, &invocation, steps).await,
+            None => invocation.run_without_keys(&mut steps.pipeline.responses),
         }
-        let ticket = invocation.take_ticket();
-        let messages = match several.filter(|_| key.is_none() || invocation.wants_other_keys()) {
-            // Boxed, or a script on one key would pay for its size.
-            Some(keys) => Box::pin(several_keys::run(invocation, keys, steps)).await?,
-            None => invocation.take_messages(),
-        };
-        publish(messages, ticket, steps).await;
-        Ok(())
+        finish(invocation, place, steps).await
     }
 }

@@ -21,7 +21,7 @@ pub const FUNCTIONS: &[Native] = &[
 
 /// What a script has set. It lasts for its run only.
 #[derive(Clone, Copy)]
-struct Options {
+pub struct Options {
     digits: usize,
     /// Whether a sparse array becomes an object, instead of an error.
     converts_sparse: bool,
@@ -55,6 +55,14 @@ fn expect_one_argument(stack: &Stack, function: &str) -> Result<(), String> {
             "bad argument #1 to '{function}' (expected 1 argument)"
         )),
     }
+}
+
+pub fn options() -> Options {
+    OPTIONS.get()
+}
+
+pub fn set_options(options: Options) {
+    OPTIONS.set(options);
 }
 
 pub fn reset_options() {

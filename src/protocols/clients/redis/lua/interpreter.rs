@@ -1,4 +1,7 @@
 //! The interpreter of this thread. It is made when the thread first sees a script.
+//!
+//! A script that pauses is a [`Coroutine`] in an interpreter of its own. So its memory is known and
+//! limited however many others run, and is returned when it ends.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -6,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mlua::chunk::{ChunkMode, Compiler};
-use mlua::{Function, Lua};
+use mlua::{Function, Lua, Thread};
 
 use super::garbage::{SCHEDULE, Schedule};
+use super::library::Saved;
 use super::meter::{self, MEMORY_BYTES_MAX, Stop};
 use super::script::{Hash, Script};
-use super::stack::{self, Functions, Item, Stack};
+use super::stack::{self, Answer, Functions, Item, Stack};
 use super::values::{Writer, push_reply};
 use super::{Host, Input, adapters, lenient, library, numbers, varargs};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
@@ -40,6 +44,13 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 /// Where [`Stack::call`] leaves its result.
 const RESULT: i32 = 2;
 
+/// The function of a coroutine. It is loaded before the prelude replaces `xpcall`.
+const COROUTINE: &str = "local xpcall = xpcall
+return function(on_error, script, keys, arguments)
+    local has_succeeded, result = xpcall(script, on_error, keys, arguments)
+    return has_succeeded, result
+end";
+
 thread_local! {
     static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
 }
@@ -59,6 +70,80 @@ struct Interpreter {
 struct Buffers {
     request: ArgsBuffer,
     reply: Vec<u8>,
+}
+
+/// How far a run has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    Replied,
+    /// Its host [waits](Host::waits).
+    Paused,
+}
+
+/// A run that pauses when its host asks for that. Each step has the CPU time of a whole run.
+pub struct Coroutine {
+    script: Arc<Script>,
+    paused: Paused,
+    interpreter: Interpreter,
+}
+
+struct Paused {
+    thread: Thread,
+    /// `None` before the first step.
+    state: Option<(Saved, Schedule)>,
+    /// The memory limit, which all steps share.
+    limit: Option<usize>,
+}
+
+impl Coroutine {
+    /// # Errors
+    ///
+    /// If there is no memory for it.
+    pub fn new(script: Arc<Script>) -> Result<Self, Error> {
+        let make = || {
+            let lua = library::interpreter()?;
+            let chunk = lua.load(COROUTINE);
+            let function = chunk
+                .set_compiler(Compiler::new().set_debug_level(0))
+                .call(())?;
+            let thread = lua.create_thread(function)?;
+            Ok((thread, Interpreter::of(lua)?))
+        };
+        let (thread, interpreter) = make().map_err(internal)?;
+        Ok(Self {
+            script,
+            paused: Paused {
+                thread,
+                state: None,
+                limit: None,
+            },
+            interpreter,
+        })
+    }
+
+    /// Runs the next step, and appends the script's reply if it is the last.
+    ///
+    /// # Errors
+    ///
+    /// As [`run`].
+    pub fn resume(
+        &mut self,
+        input: Input<'_>,
+        host: &mut dyn Host,
+        reply: &mut Vec<u8>,
+    ) -> Result<Progress, Error> {
+        let paused = Some(&mut self.paused);
+        let progress = self
+            .interpreter
+            .run(&self.script, paused, input, host, reply);
+        self.interpreter.buffers = Buffers::default();
+        progress
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        self.interpreter.lua.used_memory()
+    }
 }
 
 /// Compiles a text whose SHA-1 is `hash`, unless this thread has it already.
@@ -90,9 +175,9 @@ pub fn run(
     reply: &mut Vec<u8>,
 ) -> Result<(), Error> {
     with_interpreter(|interpreter| {
-        let result = interpreter.run(script, input, host, reply);
+        let result = interpreter.run(script, None, input, host, reply);
         interpreter.tidy();
-        result
+        result.map(drop)
     })
 }
 
@@ -115,7 +200,10 @@ fn internal(error: mlua::Error) -> Error {
 
 impl Interpreter {
     fn new() -> mlua::Result<Self> {
-        let lua = library::interpreter()?;
+        Self::of(library::interpreter()?)
+    }
+
+    fn of(lua: Lua) -> mlua::Result<Self> {
         let functions = Functions::new(&lua)?;
         library::install(&lua, &functions)?;
         stack::meter_steps(&lua);
@@ -153,39 +241,58 @@ impl Interpreter {
     fn run(
         &mut self,
         script: &Arc<Script>,
+        mut paused: Option<&mut Paused>,
         input: Input<'_>,
         host: &mut dyn Host,
         reply: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    ) -> Result<Progress, Error> {
         let Some((_, function)) = self.compiled.get(&script.hash) else {
             self.add(script)?;
-            return self.run(script, input, host, reply);
+            return self.run(script, paused, input, host, reply);
         };
         let (lua, buffers) = (&self.lua, &mut self.buffers);
         let bytes_max = MEMORY_BYTES_MAX + VALUES_MAX * input.value_bytes_max;
         // The arguments of a command are addressed with 32 bits.
         let bytes_max = bytes_max.min(i32::MAX as usize);
-        let (mut result, mut refusal) = (Ok(()), None);
-        library::begin_run(input.seed);
+        let (mut result, mut refusal) = (Ok(Progress::Paused), None);
+        let (may_pause, resumed) = (paused.is_some(), paused.as_ref().and_then(|it| it.state));
+        match resumed {
+            Some((saved, _)) => saved.restore(),
+            None => library::begin_run(input.seed),
+        }
         adapters::begin_run(input.keys.len() + input.arguments.len() > 0);
         let ran = stack::with(lua, &self.on_error, function, |stack| {
-            push_texts(stack, input.keys);
-            push_texts(stack, input.arguments);
+            let schedule = resumed.map(|(_, schedule)| schedule).unwrap_or_else(|| {
+                push_texts(stack, input.keys);
+                push_texts(stack, input.arguments);
+                Schedule::new(stack.heap_bytes(), bytes_max)
+            });
+            let limit = match &mut paused {
+                Some(paused) => *paused.limit.get_or_insert(lua.used_memory() + bytes_max),
+                None => lua.used_memory() + bytes_max,
+            };
             // This fails only for an allocator that is not mlua's.
-            let _ = lua.set_memory_limit(lua.used_memory() + bytes_max);
-            SCHEDULE.set(Some(Schedule::new(stack.heap_bytes(), bytes_max)));
+            let _ = lua.set_memory_limit(limit);
+            SCHEDULE.set(Some(schedule));
             meter::start(input.cpu_limit);
-            let ended = stack.call(&mut |stack| {
-                let called = meter::command(|| buffers.command(stack, host, bytes_max));
+            let mut on_command = |stack: &mut Stack| {
+                let called = meter::command(|| buffers.command(stack, host, bytes_max, may_pause));
                 called.unwrap_or_else(|error| {
                     meter::stop(Stop::Refused);
                     refusal.get_or_insert(error);
                     stack.push(Item::Nil);
-                    true
+                    Answer::Error
                 })
-            });
+            };
+            let ended = match &paused {
+                Some(paused) => stack.resume(&paused.thread, &mut on_command),
+                None => Some(stack.call(&mut on_command)),
+            };
             let _ = lua.set_memory_limit(0);
-            SCHEDULE.set(None);
+            let schedule = SCHEDULE.take();
+            if let Some(paused) = paused {
+                paused.state = schedule.map(|schedule| (Saved::now(), schedule));
+            }
             let mut writer = Writer {
                 host,
                 resp: input.resp,
@@ -193,8 +300,9 @@ impl Interpreter {
                 out: reply,
             };
             result = match ended {
-                Ok(()) => writer.value(stack, RESULT, 0),
-                Err(line) => Err(raised(stack, script, line)),
+                Some(Ok(())) => writer.value(stack, RESULT, 0).map(|()| Progress::Replied),
+                Some(Err(line)) => Err(raised(stack, script, line)),
+                None => Ok(Progress::Paused),
             };
         });
         if meter::stopped().is_some() && refusal.is_none() {
@@ -244,13 +352,14 @@ fn push_texts(stack: &mut Stack, texts: Args<'_>) {
 }
 
 impl Buffers {
-    /// Runs the command on the stack and pushes its reply. Returns whether that is an error.
+    /// Runs the command on the stack and pushes its reply.
     fn command(
         &mut self,
         stack: &mut Stack,
         host: &mut dyn Host,
         bytes_max: usize,
-    ) -> Result<bool, Error> {
+        may_pause: bool,
+    ) -> Result<Answer, Error> {
         self.request.clear();
         self.reply.clear();
         let mut mistake = (stack.top() == 0)
@@ -267,10 +376,16 @@ impl Buffers {
         }
         match mistake {
             Some(mistake) => Error::new(mistake).write(&mut self.reply),
+            None if may_pause && stack.can_yield() && host.waits(self.request.get()) => {
+                return Ok(Answer::Later);
+            }
             None => host.call(self.request.get(), library::script_resp(), &mut self.reply)?,
         }
         push_reply(stack, &mut &self.reply[..]);
-        Ok(self.reply.starts_with(b"-"))
+        Ok(match self.reply.starts_with(b"-") {
+            true => Answer::Error,
+            false => Answer::Reply,
+        })
     }
 }
 

@@ -44,6 +44,22 @@ pub fn begin_run(seed: u64) {
     cjson::reset_options();
 }
 
+/// All that a script has set. One that pauses takes it along, because others run meanwhile.
+#[derive(Clone, Copy)]
+pub struct Saved(Resp, u64, cjson::Options);
+
+impl Saved {
+    pub fn now() -> Self {
+        Self(SCRIPT_RESP.get(), RANDOM.get(), cjson::options())
+    }
+
+    pub fn restore(self) {
+        SCRIPT_RESP.set(self.0);
+        RANDOM.set(self.1);
+        cjson::set_options(self.2);
+    }
+}
+
 /// The protocol version in which the running script reads replies.
 pub fn script_resp() -> Resp {
     SCRIPT_RESP.get()

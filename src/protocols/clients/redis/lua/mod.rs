@@ -3,7 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | [`script`], [`lenient`], [`varargs`], [`tokens`] | a script's text, and the source that is compiled for it |
-//! | [`interpreter`] | one interpreter for each thread, with its compiled scripts |
+//! | [`interpreter`] | one interpreter for each thread, with its compiled scripts; and one for each script that pauses |
 //! | [`values`] | replies as Lua values, and Lua values as replies |
 //! | [`library`], `prelude.lua` | the globals that scripts see |
 //! | [`adapters`] | library functions whose arguments Luau reads otherwise |
@@ -40,7 +40,7 @@ mod tokens;
 mod values;
 mod varargs;
 
-pub use interpreter::{compile, run};
+pub use interpreter::{Coroutine, Progress, compile, run};
 pub use meter::{exceeded_limit, last_cpu_time};
 pub use script::{HASH_DIGITS, Script, hash_of};
 
@@ -56,6 +56,11 @@ pub trait Host {
     ///
     /// To end the script: it cannot catch these.
     fn call(&mut self, request: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// Whether a [`Coroutine`] should pause before this command.
+    fn waits(&mut self, _request: Args<'_>) -> bool {
+        false
+    }
 
     /// Accounts for a part of the script's own reply.
     ///

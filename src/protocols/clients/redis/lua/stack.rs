@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 
-use mlua::{Function, Lua, Table, ffi};
+use mlua::{Function, Lua, Table, Thread, ffi};
 
 use super::garbage::SCHEDULE;
 use super::meter::{self, Stop};
@@ -36,12 +36,22 @@ pub enum Item<'a> {
     Other,
 }
 
-/// Runs the command whose arguments are on the stack, and pushes its reply. Returns whether that is
-/// an error.
-type OnCommand<'a> = &'a mut dyn FnMut(&mut Stack) -> bool;
+/// Runs the command whose arguments are on the stack.
+type OnCommand<'a> = &'a mut dyn FnMut(&mut Stack) -> Answer;
+
+/// What has become of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Answer {
+    /// Its reply is on the stack.
+    Reply,
+    /// The same, but the reply is an error.
+    Error,
+    /// The stack is unchanged. The coroutine yields, and asks again when it is resumed.
+    Later,
+}
 
 thread_local! {
-    /// Points to the [`OnCommand`] of [`Stack::call`], while that runs and it is not in use.
+    /// Points to the [`OnCommand`] of [`Stack::call`] or [`Stack::resume`], while that runs and it is not in use.
     static ON_COMMAND: Cell<*mut c_void> = const { Cell::new(ptr::null_mut()) };
     /// The line of the script at which the last uncaught error was raised, or 0.
     static FAILED_LINE: Cell<u32> = const { Cell::new(0) };
@@ -71,8 +81,8 @@ impl Functions {
         // SAFETY: each of them follows the protocol of a C function, and returns what it pushed.
         unsafe {
             Ok(Self {
-                call: lua.create_c_function(command::<true>)?,
-                pcall: lua.create_c_function(command::<false>)?,
+                call: lua.exec_raw((), push_command::<true>)?,
+                pcall: lua.exec_raw((), push_command::<false>)?,
                 on_error: lua.create_c_function(note_line)?,
             })
         }
@@ -313,19 +323,80 @@ impl Stack {
             _ => Err(FAILED_LINE.get()),
         }
     }
+
+    /// Like [`Stack::call`], but `None` if the coroutine has yielded. Its function gets the values on
+    /// the stack when it starts, and returns whether it has succeeded and one result.
+    pub fn resume(
+        &mut self,
+        coroutine: &Thread,
+        mut on_command: OnCommand<'_>,
+    ) -> Option<Result<(), u32>> {
+        assert!(self.top() <= ffi::LUA_MINSTACK / 2);
+        let _restore = Restore(ON_COMMAND.replace((&raw mut on_command).cast()));
+        FAILED_LINE.set(0);
+        let inner = coroutine.state();
+        // SAFETY: the handle keeps the coroutine alive. A new one has room for these few values, and
+        // so has this stack for two. Luau refuses to resume one that has ended.
+        unsafe {
+            assert!(ffi::lua_mainthread(inner) == ffi::lua_mainthread(self.0));
+            let is_new = ffi::lua_status(inner) == ffi::LUA_OK;
+            let count = if is_new { self.top() } else { 0 };
+            ffi::lua_xmove(self.0, inner, count);
+            self.truncate(0);
+            let results = match ffi::lua_resume_(inner, self.0, count) {
+                ffi::LUA_YIELD => return None,
+                ffi::LUA_OK => 2,
+                _ => {
+                    self.push(Item::Boolean(false));
+                    1
+                }
+            };
+            assert!(ffi::lua_gettop(inner) >= results);
+            ffi::lua_xmove(inner, self.0, results);
+        }
+        let has_succeeded = self.get(1) == Item::Boolean(true);
+        Some(has_succeeded.then_some(()).ok_or(FAILED_LINE.get()))
+    }
+
+    /// Whether the running function may answer [`Answer::Later`]. It may not below a metamethod, or a
+    /// callback of a function in C.
+    pub fn can_yield(&self) -> bool {
+        // SAFETY: the state is that of a running function.
+        unsafe { ffi::lua_isyieldable(self.0) != 0 }
+    }
+}
+
+fn push_command<const RAISES: bool>(state: *mut ffi::lua_State) {
+    extern "C-unwind" fn again<const RAISES: bool>(state: *mut ffi::lua_State, _: c_int) -> c_int {
+        command::<RAISES>(state)
+    }
+    // SAFETY: a new frame has room for one value. A continuation gets the stack that has yielded.
+    unsafe {
+        ffi::lua_pushcclosurek(
+            state,
+            command::<RAISES>,
+            ptr::null(),
+            0,
+            Some(again::<RAISES>),
+        )
+    }
 }
 
 extern "C-unwind" fn command<const RAISES: bool>(state: *mut ffi::lua_State) -> c_int {
     let taken = Restore(ON_COMMAND.replace(ptr::null_mut()));
-    // SAFETY: `Stack::call` is running and does not use what it lent. No other call can: it is taken.
+    // SAFETY: the lender is running and does not use what it lent. No other call can: it is taken.
     let Some(on_command) = (unsafe { taken.0.cast::<OnCommand<'_>>().as_mut() }) else {
         return 0;
     };
     let mut stack = Stack(state);
-    let has_failed = on_command(&mut stack);
+    let answer = on_command(&mut stack);
     drop(taken);
+    if answer == Answer::Later {
+        // SAFETY: Luau checks that the thread can yield.
+        return unsafe { ffi::lua_yield(state, 0) };
+    }
     assert!(stack.top() > 0);
-    if RAISES && has_failed {
+    if RAISES && answer == Answer::Error {
         // SAFETY: the error is on the stack.
         unsafe { ffi::lua_error(state) }
     }

@@ -42,8 +42,15 @@ pub struct Publisher(Option<Box<Identity>>);
 
 impl Publisher {
     pub fn of(caller: Option<&Identity>) -> Self {
-        let restricted = caller.filter(|caller| !caller.scopes.contains(Scope::Write));
+        let restricted = caller.filter(|caller| {
+            !caller.scopes.contains(Scope::Write) || !caller.scopes.contains(Scope::Read)
+        });
         Self(restricted.cloned().map(Box::new))
+    }
+
+    /// The caller, unless it may read and write all keys.
+    pub fn restricted(&self) -> Option<&Identity> {
+        self.0.as_deref()
     }
 
     /// # Errors

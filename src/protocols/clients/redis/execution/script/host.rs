@@ -1,13 +1,17 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::known::{DELETES_AT_ONCE, Known, Name, STAND_IN};
+use crate::auth::Scope;
 use crate::clients::redis::execution::across::{self, Drafts, Procedure};
 use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
-use crate::clients::redis::lua::Host;
+use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
-use crate::clients::redis::parser::Args;
+use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::{Moment, push_time};
 use crate::clients::redis::unsupported;
@@ -19,17 +23,53 @@ use crate::telemetry::refusals::Refusal;
 /// What a command without a key is charged, so that a loop of them ends like any other.
 const KEYLESS_BYTES: usize = 256;
 
+/// What the delete of a key without a draft is charged, besides the key.
+const DELETE_BYTES: usize = 64;
+
+/// A script that deletes more keys without reading them runs as a stream.
+const DELETES_MAX: usize = 5000;
+
+/// A stream pauses at its next command once it has used this part of a run's CPU time or work.
+const STEP_DIVISOR: u32 = 4;
+
 /// A stored time that is further ahead means that the clocks were set back. TIME then follows them,
 /// as in Redis: otherwise it would stand still until they had caught up.
 const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
+
+/// The keys that a run has drafts of.
+#[derive(Clone, Copy)]
+pub enum Reach<'a> {
+    FirstKey,
+    /// It takes other keys for missing, and for present if it only deletes them.
+    Guessing(&'a Known),
+    /// It pauses for other keys. The reply is that of the listing for which it has paused.
+    Stream(&'a Known, Option<&'a [u8]>),
+}
+
+/// How a script has to start over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    OnSeveralKeys,
+    AsStream,
+}
 
 /// What a run did besides changing its drafts.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The position of the key that it wrote first.
     pub first_written: Option<usize>,
-    /// Whether it ended at a declared key that has no draft.
-    pub wants_other_keys: bool,
+    /// Set if it ended at a command beyond its [`Reach`] that the operator allows.
+    pub restart: Option<Restart>,
+    /// The keys that it deletes without a draft, and whether it was told that they existed.
+    pub deletes: BTreeMap<Name, bool>,
+    /// The keys whose values it has guessed, or waits for.
+    pub to_read: BTreeSet<Name>,
+    /// The same for keys of which it only needs to know whether they exist.
+    pub to_look_for: Vec<Name>,
+    /// The SCAN or KEYS that it waits for.
+    pub to_list: Option<OwnedArgs>,
+    /// What TIME replies. The first one sets it.
+    pub time: Option<u64>,
     /// What it has published. They are sent only if this run is committed.
     pub messages: Messages,
 }
@@ -38,7 +78,8 @@ pub struct Effects {
 pub struct Commands<'a, 'd> {
     table: &'a Table,
     keys: Args<'a>,
-    /// By position in `keys`. A key that is declared twice uses its first position.
+    reach: Reach<'a>,
+    /// That of the first key, or one for each position of [`Known`].
     drafts: &'a mut [Draft<'d>],
     /// The draft that has the budget which all of them share.
     current: usize,
@@ -46,8 +87,6 @@ pub struct Commands<'a, 'd> {
     publisher: &'a Publisher,
     /// The latest [`Draft::script_time`] when the run began.
     stored_time: Option<u64>,
-    /// Set by the first TIME.
-    time: Option<u64>,
     effects: &'a mut Effects,
 }
 
@@ -72,6 +111,15 @@ pub fn runs_without_key(command: &Command) -> bool {
     )
 }
 
+/// Whether a script that calls the command runs as a stream.
+pub fn lists_keys(command: &Command) -> bool {
+    matches!(command.name, "scan" | "keys")
+}
+
+fn only_deletes(command: &Command) -> bool {
+    matches!(command.name, "del" | "unlink")
+}
+
 /// What TIME replies in a script, in Unix microseconds: the wall clock, but later than `stored`, the
 /// time that the key's last script saw. That one may have run on a machine whose clock is ahead.
 fn time_after(stored: Option<u64>, moment: &Moment) -> u64 {
@@ -85,6 +133,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     pub fn new(
         table: &'a Table,
         keys: Args<'a>,
+        reach: Reach<'a>,
         drafts: &'a mut [Draft<'d>],
         may_write: bool,
         publisher: &'a Publisher,
@@ -93,12 +142,12 @@ impl<'a, 'd> Commands<'a, 'd> {
         Self {
             table,
             keys,
+            reach,
             stored_time: drafts.iter().filter_map(Draft::script_time).max(),
             drafts,
             current: 0,
             may_write,
             publisher,
-            time: None,
             effects,
         }
     }
@@ -110,7 +159,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         }
         for draft in self.drafts.iter_mut() {
             draft.protect_lock();
-            if let Some(time) = self.time.or(self.stored_time) {
+            if let Some(time) = self.effects.time.or(self.stored_time) {
                 draft.note_script_time(time);
             }
         }
@@ -123,11 +172,23 @@ impl<'a, 'd> Commands<'a, 'd> {
         };
         check(command, args)?;
         if command.check_part().is_err() {
+            if lists_keys(command) {
+                return self.list(reply);
+            }
             Refusal::ScriptUnsupported.report(Some(self.table.counted(command)));
             return Err(Error::new("This Redis command is not allowed from script").into());
         }
         if command.writes() {
             self.check_may_write()?;
+        }
+        if !self.is_authorized(command, args) {
+            return Err(Failure::Fatal(
+                Error::coded(
+                    "NOPERM",
+                    "this identity may not access every key that the script uses",
+                )
+                .refused(Refusal::ForbiddenWrite),
+            ));
         }
         match command.run {
             Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
@@ -151,7 +212,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 ("time", _) => {
                     let moment = self.drafts[0].moment();
                     let first = || time_after(self.stored_time, &moment);
-                    push_time(*self.time.get_or_insert_with(first), reply);
+                    push_time(*self.effects.time.get_or_insert_with(first), reply);
                 }
                 (_, 1) => push_word(reply, "PONG"),
                 _ => push_bulk(reply, args.get(1)),
@@ -168,6 +229,65 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn check_may_write(&self) -> Result<(), Error> {
         let refusal = || Error::new("Write commands are not allowed from read-only scripts.");
         self.may_write.then_some(()).ok_or_else(refusal)
+    }
+
+    fn known(&self) -> Option<&'a Known> {
+        match self.reach {
+            Reach::FirstKey => None,
+            Reach::Guessing(known) | Reach::Stream(known, _) => Some(known),
+        }
+    }
+
+    fn scripts(&self) -> Scripts {
+        self.drafts[0].moment().scripts
+    }
+
+    /// Whether the caller has the scopes for a command's keys. The connection has checked the first key.
+    fn is_authorized(&self, command: &Command, args: Args<'_>) -> bool {
+        let (Some(known), Some(caller)) = (self.known(), self.publisher.restricted()) else {
+            return true;
+        };
+        command.concerns(args).all(|key| {
+            let may = |scope| caller.may(scope, &known.database, key);
+            (only_deletes(command) || may(Scope::Read)) && (!command.writes() || may(Scope::Write))
+        })
+    }
+
+    /// SCAN and KEYS
+    fn list(&mut self, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        if self.scripts() == Scripts::SingleKey {
+            return Err(Failure::Reply(Error::new(
+                "This Redis command is not allowed from script; HYPERCACHE_SCRIPTS=auto allows it",
+            ).refused(Refusal::ScriptKeys)));
+        }
+        match &mut self.reach {
+            Reach::Stream(_, listed) => {
+                reply.extend_from_slice(listed.take().ok_or_else(cannot_pause)?)
+            }
+            _ => return Err(self.restart(Restart::AsStream)),
+        }
+        Ok(())
+    }
+
+    /// Deletes a key that has no draft, and returns whether it existed.
+    fn delete_unread(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        self.charge(DELETE_BYTES + key.len())?;
+        if self.effects.deletes.contains_key(key) {
+            return Ok(false);
+        }
+        let existed = match self.reach {
+            Reach::FirstKey => return Err(self.restart(Restart::OnSeveralKeys)),
+            Reach::Guessing(_) if self.effects.deletes.len() == DELETES_MAX => {
+                return Err(self.restart(Restart::AsStream));
+            }
+            Reach::Guessing(known) => known.exists(key).unwrap_or_else(|| {
+                self.effects.to_look_for.push(key.into());
+                true
+            }),
+            Reach::Stream(known, _) => known.exists(key).ok_or_else(cannot_pause)?,
+        };
+        self.effects.deletes.insert(key.into(), existed);
+        Ok(existed)
     }
 
     fn publish(
@@ -196,6 +316,11 @@ impl<'a, 'd> Commands<'a, 'd> {
         let keys = command.key_count(args)?;
         let mut combined = Combined::begin(combine, keys, reply);
         for args in (0..keys).map(|index| command.for_key(args, index)) {
+            let is_unread = only_deletes(command) && self.position(args.get(1)).is_none();
+            if is_unread && self.scripts() != Scripts::SingleKey {
+                combined.add(self.delete_unread(args.get(1))?);
+                continue;
+            }
             let apply = |draft: &mut Draft<'d>| draft.request_for_key(command, args, reply);
             combined.add(self.run_on_key(command, args, resp, apply)?);
         }
@@ -211,7 +336,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         reply: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         self.charge(KEYLESS_BYTES + args.size())?;
-        // A key without a draft ends the script before the first step.
+        // A key that the script must not use ends it before the first step.
         for key in command.concerns(args) {
             self.draft_of(key)?;
         }
@@ -243,12 +368,27 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(applied)
     }
 
+    fn position(&self, key: &[u8]) -> Option<usize> {
+        match self.known() {
+            None => self.is_first(key).then_some(0),
+            Some(known) => known.position(key),
+        }
+    }
+
+    fn is_first(&self, key: &[u8]) -> bool {
+        self.keys.len() > 0 && self.keys.get(0) == key
+    }
+
+    /// Whether the operator lets the script do more with a key than delete it.
+    fn may_read(&self, key: &[u8]) -> bool {
+        self.scripts() == Scripts::MultiKey || self.is_first(key)
+    }
+
     /// Makes a key's draft the current one.
     fn draft_of(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Failure> {
-        let position = self.keys.from(0).position(|declared| declared == key);
-        let Some(position) = position.filter(|&position| position < self.drafts.len()) else {
-            self.effects.wants_other_keys = position.is_some();
-            return Err(Failure::Fatal(self.refusal(position.is_some())));
+        let position = match self.position(key) {
+            Some(position) => position,
+            None => self.guess(key)?,
         };
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
             to.take_budget_of(from);
@@ -257,24 +397,62 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(&mut self.drafts[position])
     }
 
+    /// The position of an empty draft for a key that is not read yet. The run then only finds keys.
     #[cold]
-    fn refusal(&self, is_declared: bool) -> Error {
-        let refusal = match (is_declared, self.drafts[0].moment().scripts) {
-            (false, _) => Refusal::ScriptUnsupported,
-            (true, Scripts::MultiKey) => Refusal::WatchedKeys,
-            (true, _) => Refusal::ScriptKeys,
+    fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
+        match self.reach {
+            _ if !self.may_read(key) => return Err(Failure::Fatal(self.refusal())),
+            Reach::FirstKey => return Err(self.restart(Restart::OnSeveralKeys)),
+            Reach::Stream(..) => return Err(cannot_pause()),
+            Reach::Guessing(_) => self.effects.to_read.insert(key.into()),
         };
-        Error::new(match (is_declared, self.drafts[0].moment().scripts) {
-            (false, _) if self.keys.len() == 1 => "a script may access only KEYS[1]",
-            (false, _) => "a script may access only keys that it declares in KEYS",
-            (true, Scripts::MultiKey) => "after WATCH, a script may access only KEYS[1]",
-            (true, _) => {
-                "a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=multi-key allows all its declared \
-                 keys, but gives up atomicity: each key is committed on its own, so other clients can \
-                 see some of its writes without the others"
-            }
-        }).refused(refusal)
+        let mut missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);
+        missing.take_budget_of(&self.drafts[self.current]);
+        self.drafts[STAND_IN] = missing;
+        Ok(STAND_IN)
     }
+
+    /// Ends the run. The error is the reply where the script cannot start over.
+    #[cold]
+    fn restart(&mut self, restart: Restart) -> Failure {
+        self.effects.restart = Some(restart);
+        Failure::Fatal(Error::new(
+            "after WATCH, or in a transaction that uses a key twice, a script may access only KEYS[1]",
+        ).refused(Refusal::ScriptUnsupported))
+    }
+
+    /// The error for a key that the operator does not allow.
+    #[cold]
+    fn refusal(&self) -> Error {
+        let but = match self.scripts() {
+            Scripts::SingleKey => "; HYPERCACHE_SCRIPTS=auto lets it delete other keys",
+            _ => ", and delete other keys",
+        };
+        Error::new(format!(
+            "a script may access only KEYS[1]{but}; HYPERCACHE_SCRIPTS=multi-key allows all keys, but \
+             gives up atomicity: each key is committed on its own, so other clients can see some of its \
+             writes without the others"
+        )).refused(Refusal::ScriptKeys)
+    }
+
+    /// Whether a stream should commit what it has done, and let the core serve others.
+    fn is_step_full(&self) -> bool {
+        let draft = &self.drafts[self.current];
+        let (work, limit) = (
+            draft.moment().work_bytes_max(),
+            draft.moment().script_cpu_limit,
+        );
+        self.effects.deletes.len() >= DELETES_AT_ONCE
+            || work - draft.bytes_left() > work / STEP_DIVISOR as usize
+            || lua::last_cpu_time().is_some_and(|took| took > limit.run() / STEP_DIVISOR)
+    }
+}
+
+fn cannot_pause() -> Failure {
+    Failure::Fatal(Error::new(
+        "a script that lists keys cannot wait for a command inside a metamethod, or inside a function \
+         that table.foreach, table.sort, string.gsub or a failed xpcall calls; use a loop",
+    ).refused(Refusal::ScriptUnsupported))
 }
 
 fn check(command: &Command, args: Args<'_>) -> Result<(), Error> {
@@ -301,6 +479,45 @@ impl Host for Commands<'_, '_> {
             }
             Err(Failure::Reply(error) | Failure::Fatal(error)) => Err(error),
         }
+    }
+
+    fn waits(&mut self, request: Args<'_>) -> bool {
+        let Reach::Stream(known, listed) = self.reach else {
+            return false;
+        };
+        if listed.is_some() {
+            return false;
+        }
+        if self.is_step_full() {
+            return true;
+        }
+        // A command that will be refused waits for nothing.
+        let command = (self.table.find)(request.get(0)).ok();
+        let Some(command) = command.filter(|command| check(command, request).is_ok()) else {
+            return false;
+        };
+        if lists_keys(command) {
+            self.effects.to_list = Some(OwnedArgs::new(request));
+            return true;
+        }
+        let is_allowed = command.check_part().is_ok() && (self.may_write || !command.writes());
+        if !is_allowed || !self.is_authorized(command, request) {
+            return false;
+        }
+        let mut unread = command
+            .concerns(request)
+            .filter(|key| known.position(key).is_none());
+        if only_deletes(command) {
+            let unseen = unread.filter(|key| known.exists(key).is_none());
+            self.effects.to_look_for.extend(unseen.map(Name::from));
+        } else if unread.next().is_some() && command.concerns(request).all(|key| self.may_read(key))
+        {
+            // All of them, because the job may forget some to make room for the others.
+            self.effects
+                .to_read
+                .extend(command.concerns(request).map(Name::from));
+        }
+        !self.effects.to_look_for.is_empty() || !self.effects.to_read.is_empty()
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use super::declared_keys;
-use super::host::{Commands, Effects};
+use super::host::{Commands, Effects, Reach, Restart};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
@@ -80,17 +80,41 @@ impl Request {
         effects: &mut Effects,
         reply: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        draft.as_script(|draft| self.run_on(args, std::slice::from_mut(draft), effects, reply))
+        draft.as_script(|draft| {
+            self.run_on(
+                args,
+                Reach::FirstKey,
+                std::slice::from_mut(draft),
+                effects,
+                reply,
+            )
+        })
     }
 
-    /// Runs the script on drafts of its first keys. There is at least one draft, even without keys.
+    /// Runs the script on drafts. There is at least one, even without keys.
     pub(super) fn run_on(
         &self,
         args: Args<'_>,
+        reach: Reach<'_>,
         drafts: &mut [Draft<'_>],
         effects: &mut Effects,
         reply: &mut Vec<u8>,
     ) -> Result<(), Error> {
+        let (input, mut commands) = self.prepare(args, reach, drafts, effects)?;
+        lua::run(&self.script, input, &mut commands, reply)?;
+        commands.finish();
+        Ok(())
+    }
+
+    /// What the interpreter needs for a run, or for a step of one.
+    #[inline]
+    pub(super) fn prepare<'a, 'd>(
+        &'a self,
+        args: Args<'a>,
+        reach: Reach<'a>,
+        drafts: &'a mut [Draft<'d>],
+        effects: &'a mut Effects,
+    ) -> Result<(Input<'a>, Commands<'a, 'd>), Error> {
         let (keys, moment) = (declared_keys(args)?, drafts[0].moment());
         let input = Input {
             keys,
@@ -101,17 +125,11 @@ impl Request {
             value_bytes_max: moment.value_bytes_max as usize,
         };
         let may_write = self.command.writes() && !self.script.is_read_only;
-        let mut commands = Commands::new(
-            self.table,
-            keys,
-            drafts,
-            may_write,
-            &self.publisher,
-            effects,
+        let publisher = &self.publisher;
+        let commands = Commands::new(
+            self.table, keys, reach, drafts, may_write, publisher, effects,
         );
-        lua::run(&self.script, input, &mut commands, reply)?;
-        commands.finish();
-        Ok(())
+        Ok((input, commands))
     }
 }
 
@@ -123,7 +141,7 @@ pub struct Invocation {
     moment: Moment,
     /// Why its first key cannot exist.
     bad_key: Option<Error>,
-    /// Whether its job goes on if the script turns to a second key.
+    /// Whether its job goes on if the script needs more than its first key.
     may_go_on: bool,
     ended: Shared<Ended>,
 }
@@ -135,7 +153,7 @@ enum Ended {
     Failed(Error),
     /// It exceeded a limit. That is final: another run would hold the core as long again.
     Stopped(Error),
-    WantsOtherKeys,
+    Restarts(Restart),
 }
 
 impl Invocation {
@@ -150,22 +168,25 @@ impl Invocation {
         }
     }
 
-    /// Leaves the reply to the job, if the script turns to a second key.
+    /// Leaves the reply to the job, if the script needs more than its first key.
     #[must_use]
     pub fn going_on_if(self, may_go_on: bool) -> Self {
         Self { may_go_on, ..self }
     }
 
-    /// Whether it has done nothing and not replied, because it needs more than its first key.
-    pub fn wants_other_keys(&self) -> bool {
-        matches!(*self.ended.get(), Ended::WantsOtherKeys)
+    /// `Some` if it has done nothing and not replied, because it needs more than its first key.
+    pub fn restart(&self) -> Option<Restart> {
+        match *self.ended.get() {
+            Ended::Restarts(restart) => Some(restart),
+            _ => None,
+        }
     }
 
     /// Takes the messages of the last run. Call it after the reply: a failed write drops them.
     pub fn take_messages(&self) -> Messages {
         match &mut *self.ended.get() {
             Ended::Replied(_, messages, _) => std::mem::take(messages),
-            Ended::Failed(_) | Ended::Stopped(_) | Ended::WantsOtherKeys => Messages::default(),
+            Ended::Failed(_) | Ended::Stopped(_) | Ended::Restarts(_) => Messages::default(),
         }
     }
 
@@ -195,7 +216,7 @@ impl Invocation {
         match &*self.ended.get() {
             Ended::Replied(reply, ..) => responses.bytes.extend_from_slice(reply),
             Ended::Failed(error) | Ended::Stopped(error) => error.answer(responses),
-            Ended::WantsOtherKeys => {}
+            Ended::Restarts(_) => {}
         }
     }
 }
@@ -222,14 +243,16 @@ impl Decide for Invocation {
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
-        *self.ended.get() = match ran {
-            Ok(()) => {
+        *self.ended.get() = match (ran, effects.restart) {
+            (Ok(()), _) => {
                 let ticket = self.ticket_for(&effects.messages);
                 Ended::Replied(reply, effects.messages, ticket)
             }
-            Err(_) if effects.wants_other_keys && self.may_go_on => Ended::WantsOtherKeys,
-            Err(error) if lua::exceeded_limit() || draft.is_exhausted() => Ended::Stopped(error),
-            Err(error) => Ended::Failed(error),
+            (Err(_), Some(restart)) if self.may_go_on => Ended::Restarts(restart),
+            (Err(error), _) if lua::exceeded_limit() || draft.is_exhausted() => {
+                Ended::Stopped(error)
+            }
+            (Err(error), _) => Ended::Failed(error),
         };
         draft.finish().ok_or(Unchanged::Unmet)
     }

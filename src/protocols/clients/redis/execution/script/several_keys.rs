@@ -2,71 +2,57 @@
 //! clients can see one key's write without the others.
 //!
 //! ```text
-//!  read all keys ─► run ─► write the first written key ─► write the others ─► reply
+//!            ┌─ it has guessed keys
+//!            ▼      │
+//!  read the keys ─► run ─► write the first written key ─► write the others ─► delete ─► reply
 //!        ▲                   │ it has changed                │ one has changed, or failed
 //!        └───────────────────┘                               └─► a partial result: an error
 //! ```
 //!
-//! Once a key is written the script never runs again, because that would apply it twice.
+//! Once a key is written the script never starts over, because that would apply it twice.
+//!
+//! The keys that it deletes without reading them come last. If a tag's set went after its members,
+//! a member that is stored again in between would stay without its tag.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::host::Effects;
+use super::declared_keys;
+use super::host::{Effects, Reach, Restart};
 use super::invocation::Invocation;
+use super::known::{Key, Known, Name};
 use crate::auth::Scope;
+use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::across::Item;
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::{Call, Steps};
-use crate::clients::redis::parser::Args;
+use crate::clients::redis::lua;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::{self, Shared};
 use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
-use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome};
+use crate::commands::{CommandId, Fanout, Outcome};
+use crate::namespace::Namespace;
+use crate::settings::Scripts;
 use crate::telemetry::refusals::Refusal;
 
-/// How many keys such a script may declare.
-const KEYS_MAX: usize = 128;
+/// Up to so many declared keys are read before the first run. A script that declares more is likely
+/// to delete them.
+const DECLARED_READ_MAX: usize = 128;
 
-/// How often it starts over before it gives up.
+/// How often it starts over for other clients' changes before it gives up.
 const ATTEMPTS_MAX: usize = 200;
 
-/// The declared keys of a script in stored form, or why it must not access them all.
-#[derive(Debug)]
-pub struct Keys(Result<Arc<[Key]>, Error>);
+/// How many runs of one attempt may find further keys.
+const RUNS_MAX: usize = 16;
 
-/// A key in stored form, or why it cannot exist.
-type Key = Result<Box<[u8]>, Error>;
-
-impl Keys {
-    /// Checks every key. The connection has authorized only the first, which is all that a script
-    /// needs as long as it accesses no other.
-    pub fn of(call: &Call<'_, '_>, keys: Args<'_>) -> Self {
-        let count = keys.len();
-        if count > KEYS_MAX {
-            return Self(Err(Error::new(format!(
-                "a script on several keys may declare {KEYS_MAX} keys, not {count}"
-            ))
-            .refused(Refusal::ScriptUnsupported)));
-        }
-        let stored = |key| {
-            let database = &call.session.database;
-            let may = |scope| (call.context.caller).is_some_and(|it| it.may(scope, database, key));
-            match may(Scope::Read) && (may(Scope::Write) || !call.command.writes()) {
-                true => Ok(call.session.stored(key).map(|key| (&*key).into())),
-                false => Err(Error::coded(
-                    "NOPERM",
-                    "this identity may not access every key that the script declares",
-                )
-                .refused(Refusal::ForbiddenWrite)),
-            }
-        };
-        Self(keys.from(0).map(stored).collect())
-    }
-}
+/// A script that writes up to so many keys runs again for each of them that has changed.
+const RERUNS_MAX: usize = 32;
 
 /// Whether a script cannot tell two states of a key apart. Versions are not compared: repairs change
 /// them, and changes that are committed together have none yet.
@@ -78,44 +64,138 @@ fn is_same(one: Option<Present<'_>>, other: Option<Present<'_>>) -> bool {
 }
 
 /// One reading of the keys.
-#[derive(Debug)]
-struct Attempt {
-    invocation: Arc<Invocation>,
-    keys: Arc<[Key]>,
-    /// By the position of their keys.
-    items: Vec<Option<Item>>,
-    moment: Moment,
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    pub invocation: Arc<Invocation>,
+    pub known: Known,
+    pub moment: Moment,
 }
 
 /// What a run wants.
-struct Ran {
-    /// With the messages that it has published.
-    reply: Result<(Vec<u8>, Messages), Error>,
+#[derive(Debug)]
+pub struct Ran {
+    pub reply: Result<Vec<u8>, Error>,
+    pub effects: Effects,
     /// Each with the position of its key. The key that was written first comes first.
-    writes: Vec<(usize, Made<'static>)>,
+    pub writes: Vec<(usize, Made<'static>)>,
 }
 
-impl Attempt {
-    fn present(&self, position: usize) -> Option<Present<'_>> {
-        self.items[position].as_ref().map(Item::present)
-    }
-
-    /// Runs the script on the items that `present` gives for each position.
-    fn run<'a>(&self, present: impl Fn(usize) -> Option<Present<'a>>) -> Ran {
-        let draft = |position| {
-            let draft = Draft::new(present(position), self.moment.in_script(), Resp::V2);
-            draft.with_bad_key(self.keys[position].as_ref().err().cloned())
-        };
-        let mut drafts: Vec<_> = (0..self.items.len()).map(draft).collect();
-        let (mut effects, mut reply) = (Effects::default(), Vec::new());
-        let (request, args) = (&self.invocation.request, self.invocation.args.get());
-        let ran = request.run_on(args, &mut drafts, &mut effects, &mut reply);
-        let drafts = drafts.into_iter().enumerate().filter(|_| ran.is_ok());
+impl Ran {
+    pub fn new(reply: Result<Vec<u8>, Error>, effects: Effects, drafts: Vec<Draft<'_>>) -> Self {
+        let drafts = drafts.into_iter().enumerate();
         let writes = drafts.filter_map(|(position, draft)| Some((position, draft.finish()?)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(position, _)| Some(*position) != effects.first_written);
-        let reply = ran.map(|()| (reply, effects.messages));
-        Ran { reply, writes }
+        Self {
+            reply,
+            effects,
+            writes,
+        }
+    }
+
+    /// Memory use in bytes.
+    pub fn held(&self) -> usize {
+        let written = self
+            .writes
+            .iter()
+            .filter_map(|(_, made)| made.value.as_deref());
+        let deleted = self
+            .effects
+            .deletes
+            .keys()
+            .map(|name| ITEM_BYTES + name.len());
+        written.map(<[u8]>::len).chain(deleted).sum::<usize>()
+            + self.reply.as_ref().map_or(0, Vec::len)
+    }
+
+    pub fn deleted(&self) -> Vec<Name> {
+        self.effects.deletes.keys().cloned().collect()
+    }
+
+    /// Whether it has had all the values that it needs.
+    fn is_whole(&self) -> bool {
+        self.effects.to_read.is_empty() && self.effects.restart.is_none()
+    }
+
+    fn writes_besides(&self, position: usize) -> impl Iterator<Item = &(usize, Made<'static>)> {
+        self.writes
+            .iter()
+            .filter(move |(other, _)| *other != position)
+    }
+
+    fn write_of(&self, position: usize) -> Result<Made<'static>, Unchanged> {
+        let write = self.writes.iter().find(|(other, _)| *other == position);
+        write.map(|(_, made)| made.clone()).ok_or(Unchanged::Unmet)
+    }
+}
+
+impl Attempt {
+    pub fn new(
+        invocation: Arc<Invocation>,
+        database: Namespace,
+        steps: &mut Steps<'_>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            invocation,
+            known: Known::new(database),
+            moment: Moment::of(&steps.core.context()),
+        })
+    }
+
+    /// One for each position.
+    pub fn drafts(&self) -> Vec<Draft<'_>> {
+        let keys = self.known.keys.iter();
+        keys.map(|key| self.draft(key, key.item.as_ref().map(Item::present)))
+            .collect()
+    }
+
+    fn draft<'a>(&self, key: &Key, present: Option<Present<'a>>) -> Draft<'a> {
+        let bad_key = keys::check(&self.known.database, &key.name).err();
+        Draft::new(present, self.moment.in_script(), Resp::V2)
+            .with_bad_key(bad_key.map(Error::from))
+    }
+
+    /// Runs the script. `time` is the reply to TIME, if it must be that of an earlier run.
+    fn run(&self, mut drafts: Vec<Draft<'_>>, time: Option<u64>) -> Ran {
+        let (mut effects, mut reply) = (
+            Effects {
+                time,
+                ..Effects::default()
+            },
+            Vec::new(),
+        );
+        let (request, args) = (&self.invocation.request, self.invocation.args.get());
+        let reach = Reach::Guessing(&self.known);
+        let ran = request.run_on(args, reach, &mut drafts, &mut effects, &mut reply);
+        if ran.is_err() {
+            drafts.clear();
+            effects.deletes.clear();
+        }
+        Ran::new(ran.map(|()| reply), effects, drafts)
+    }
+
+    /// The declared keys that the script may read, and probably will.
+    fn keys_to_begin_with(&self) -> Result<BTreeSet<Name>, Error> {
+        let declared = declared_keys(self.invocation.args.get())?;
+        let are_all =
+            self.moment.scripts == Scripts::MultiKey && declared.len() <= DECLARED_READ_MAX;
+        let caller = self.invocation.request.publisher.restricted();
+        let may_read =
+            |key: &&[u8]| caller.is_none_or(|it| it.may(Scope::Read, &self.known.database, key));
+        let keys = declared
+            .from(0)
+            .take(if are_all { declared.len() } else { 1 });
+        Ok(keys.filter(may_read).map(Name::from).collect())
+    }
+
+    /// How an error names the key at a position.
+    fn label(&self, position: usize) -> String {
+        let name = &*self.known.keys[position].name;
+        let declared = declared_keys(self.invocation.args.get()).ok();
+        match declared.and_then(|keys| keys.from(0).position(|key| key == name)) {
+            Some(index) => format!("KEYS[{}]", index + 1),
+            None => format!("'{}'", name[..name.len().min(64)].escape_ascii()),
+        }
     }
 }
 
@@ -123,92 +203,122 @@ impl Attempt {
 #[derive(Debug)]
 struct Write {
     attempt: Arc<Attempt>,
+    ran: Arc<Ran>,
     position: usize,
-    made: Made<'static>,
-    /// Whether the script writes no other key.
-    is_alone: bool,
+    if_changed: IfChanged,
     verdict: Shared<Verdict>,
 }
 
-#[derive(Clone, Debug)]
+/// When a write runs the script again, on the new value of its key.
+#[derive(Clone, Copy, Debug)]
+pub enum IfChanged {
+    Conflict,
+    /// The script writes no other key, so nothing is written yet. If all clients of a busy counter
+    /// started over instead, only one of them would succeed in each round.
+    RunAlone,
+    /// Other keys are written, so the new run counts only if it agrees on them and on the reply.
+    /// That is so when several clients add their keys to one tag.
+    RunBeside,
+}
+
+#[derive(Debug, Default)]
 enum Verdict {
     Unchanged,
-    /// The key had changed, and the script ran on its new value, with this reply.
-    RanAgain(Result<(Vec<u8>, Messages), Error>),
+    /// The key had changed, and the script ran on its new value. That is kept if the run deletes keys.
+    RanAgain(Box<Ran>, Option<Item>),
+    #[default]
     Conflict,
 }
 
 impl Decide for Write {
+    fn was_slow(&self) -> bool {
+        !matches!(*self.verdict.get(), Verdict::Unchanged) && lua::last_cpu_time().is_some()
+    }
+
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let (attempt, verdict) = (&self.attempt, &mut *self.verdict.get());
-        if is_same(present, attempt.present(self.position)) {
+        let (first, position) = (&self.ran, self.position);
+        let key = &attempt.known.keys[position];
+        if is_same(present, key.item.as_ref().map(Item::present)) {
             *verdict = Verdict::Unchanged;
-            return Ok(self.made.clone());
+            return first.write_of(position);
         }
         *verdict = Verdict::Conflict;
-        if !self.is_alone {
+        let must_agree = match self.if_changed {
+            IfChanged::Conflict => return Err(Unchanged::Unmet),
+            IfChanged::RunAlone => false,
+            IfChanged::RunBeside => true,
+        };
+        let mut drafts = attempt.drafts();
+        drafts[position] = attempt.draft(key, present);
+        let ran = attempt.run(drafts, None);
+        let agrees = || ran.reply == first.reply && ran.effects.messages == first.effects.messages;
+        if !ran.is_whole()
+            || !ran
+                .writes_besides(position)
+                .eq(first.writes_besides(position))
+            || must_agree && !agrees()
+        {
             return Err(Unchanged::Unmet);
         }
-        // Nothing is written yet. If all clients of a busy counter started over instead, only one
-        // of them would succeed in each round.
-        let mut ran = attempt.run(|position| match position == self.position {
-            true => present,
-            false => attempt.present(position),
-        });
-        if ran.writes.iter().any(|(other, _)| *other != self.position) {
-            return Err(Unchanged::Unmet);
-        }
-        *verdict = Verdict::RanAgain(ran.reply);
-        ran.writes
-            .pop()
-            .map(|(_, made)| made)
-            .ok_or(Unchanged::Unmet)
+        let made = ran.write_of(position);
+        let item = present
+            .filter(|_| !ran.effects.deletes.is_empty())
+            .map(Item::of);
+        *verdict = Verdict::RanAgain(Box::new(ran), item);
+        made
     }
 }
 
-/// Runs the script on all its keys, and writes its reply. Returns the messages to publish.
+impl Write {
+    fn new(
+        attempt: &Arc<Attempt>,
+        ran: &Arc<Ran>,
+        position: usize,
+        if_changed: IfChanged,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            attempt: Arc::clone(attempt),
+            ran: Arc::clone(ran),
+            position,
+            if_changed,
+            verdict: Shared::default(),
+        })
+    }
+
+    fn ask(self: &Arc<Self>, fanout: &mut Fanout) -> Option<CommandId> {
+        let known = &self.attempt.known;
+        // The draft of a key that cannot exist has no write.
+        let key = keys::stored(&known.database, &known.keys[self.position].name).ok()?;
+        Some(fanout.ask(update::command(&key, Arc::clone(self) as _)))
+    }
+}
+
+/// Runs the script on all the keys that it uses, and writes its reply. Returns the messages to publish;
+/// `None` if it has done nothing, because it has to run as a stream.
 ///
 /// # Errors
 ///
-/// The script's, if it must not access all its keys, or if a write fails.
+/// The script's, if it uses a key that it must not, or if a write fails.
 pub async fn run(
     invocation: Arc<Invocation>,
-    keys: Keys,
+    database: Namespace,
     steps: &mut Steps<'_>,
-) -> Result<Messages, Error> {
-    let keys = keys.0?;
+) -> Result<Option<Messages>, Error> {
+    let mut attempt = Attempt::new(invocation, database, steps);
+    let (mut to_read, mut memory) = (attempt.keys_to_begin_with()?, steps.memory());
     for _ in 0..ATTEMPTS_MAX {
-        let attempt = Arc::new(Attempt {
-            invocation: Arc::clone(&invocation),
-            keys: Arc::clone(&keys),
-            items: read(&keys, steps).await?,
-            moment: Moment::of(&steps.core.context()),
-        });
-        let Ran { reply, writes } = attempt.run(|position| attempt.present(position));
-        let (mut reply, mut messages) = reply?;
-        let read = (attempt.items.iter().flatten()).map(|item| item.present().value);
-        let written = writes.iter().filter_map(|(_, made)| made.value.as_deref());
-        let mut memory = steps.memory();
-        memory.hold(read.chain(written).map(<[u8]>::len).sum::<usize>() + reply.len());
-        let is_alone = writes.len() == 1;
-        let write = |(position, made)| Write {
-            attempt: Arc::clone(&attempt),
-            position,
-            made,
-            is_alone,
-            verdict: Verdict::Conflict.into(),
-        };
-        let writes: Vec<_> = writes.into_iter().map(write).map(Arc::new).collect();
-        if let [first, others @ ..] = &writes[..] {
-            match write_first(first, steps).await? {
-                Verdict::Unchanged if is_alone => {}
-                Verdict::Unchanged => write_others(others, steps).await?,
-                Verdict::RanAgain(replied) => (reply, messages) = replied?,
-                Verdict::Conflict => continue,
-            }
+        let ran = find_keys(Arc::make_mut(&mut attempt), to_read, &mut memory, steps).await?;
+        if ran.effects.restart == Some(Restart::AsStream) {
+            return Ok(None);
         }
-        steps.pipeline.responses.bytes.extend_from_slice(&reply);
-        return Ok(messages);
+        memory.hold(attempt.known.held() + ran.held());
+        if let Some(ran) = commit(&mut attempt, Arc::new(ran), steps).await? {
+            let reply = ran.reply.as_ref().map_err(Error::clone)?;
+            steps.pipeline.responses.bytes.extend_from_slice(reply);
+            return Ok(Some(ran.effects.messages.clone()));
+        }
+        to_read = Arc::make_mut(&mut attempt).known.forget(|_| true);
     }
     Err(Error::coded(
         "TRYAGAIN",
@@ -216,54 +326,176 @@ pub async fn run(
     ))
 }
 
-async fn read(keys: &[Key], steps: &mut Steps<'_>) -> Result<Vec<Option<Item>>, Error> {
-    let fanout = steps.fanout();
-    let mut read = |key| fanout.ask(Command::new(key, Action::Get, Consistency::Linearizable));
-    let keys = keys.iter().map(|key| key.as_deref().ok());
-    let asked: Vec<_> = keys.map(|key| key.map(&mut read)).collect();
-    steps.run(IfOverBudget::Retry).await;
-    let item = |asked| Item::read(steps.outcome(asked));
-    asked.into_iter().map(item).collect()
-}
-
-fn ask(write: &Arc<Write>, fanout: &mut Fanout) -> Option<CommandId> {
-    // The draft of a key that cannot exist has no write.
-    let key = write.attempt.keys[write.position].as_ref().ok()?;
-    Some(fanout.ask(update::command(key, Arc::clone(write) as _)))
-}
-
-async fn write_first(write: &Arc<Write>, steps: &mut Steps<'_>) -> Result<Verdict, Error> {
-    let asked = ask(write, steps.fanout());
-    steps.run(IfOverBudget::Retry).await;
-    match steps.outcome(asked) {
-        Outcome::Unknown if !write.is_alone => {
-            let first = write.position + 1;
-            Err(Error::coded(
-                "UNKNOWN",
-                format!(
-                    "the script's result may be partial: KEYS[{first}] may have been written, and its other keys were not"
-                ),
-            ))
+/// Runs the script until it has guessed nothing.
+async fn find_keys(
+    attempt: &mut Attempt,
+    mut to_read: BTreeSet<Name>,
+    memory: &mut ConnectionBudget,
+    steps: &mut Steps<'_>,
+) -> Result<Ran, Error> {
+    for _ in 0..RUNS_MAX {
+        attempt.known.read(to_read, memory, steps).await?;
+        attempt.moment = Moment::of(&steps.core.context());
+        let ran = attempt.run(attempt.drafts(), None);
+        let has_guessed = !ran.effects.to_read.is_empty() || !ran.effects.to_look_for.is_empty();
+        // Another run would hold the core as long again.
+        if !has_guessed || lua::exceeded_limit() {
+            return Ok(ran);
         }
-        outcome => Error::of(&outcome, false).map_or_else(|| Ok(write.verdict.get().clone()), Err),
+        let Effects {
+            to_read: guessed,
+            to_look_for,
+            ..
+        } = ran.effects;
+        attempt.known.look_for(&to_look_for, steps).await?;
+        to_read = guessed;
+    }
+    Err(Error::new(format!(
+        "the script still finds further keys after {RUNS_MAX} runs; nothing was changed; declare its keys in KEYS"
+    )).refused(Refusal::ScriptUnsupported))
+}
+
+/// Makes the changes of a run. Returns the run whose reply counts; `None` if it has to start over.
+async fn commit(
+    attempt: &mut Arc<Attempt>,
+    mut ran: Arc<Ran>,
+    steps: &mut Steps<'_>,
+) -> Result<Option<Arc<Ran>>, Error> {
+    let (writes, mut further) = (ran.writes.len(), Vec::new());
+    if let Some(&(position, _)) = ran.writes.first() {
+        match write_first(attempt, &ran, steps).await? {
+            Verdict::Conflict => return Ok(None),
+            Verdict::RanAgain(again, item) => {
+                ran = again.into();
+                if !ran.effects.deletes.is_empty() {
+                    Arc::make_mut(attempt).known.keys[position].item = item;
+                }
+            }
+            Verdict::Unchanged if writes == 1 => {}
+            Verdict::Unchanged => {
+                let if_changed = match writes <= RERUNS_MAX {
+                    true => IfChanged::RunBeside,
+                    false => IfChanged::Conflict,
+                };
+                // The deletes are due even if a write fails: another may have dropped their tag.
+                let written = write_all(attempt, &ran, 1, if_changed, &mut further, steps).await;
+                if let Err(error) = written {
+                    further.extend(ran.deleted());
+                    attempt
+                        .known
+                        .delete(&further, steps)
+                        .await
+                        .map_err(Error::of_some_keys)?;
+                    return Err(error);
+                }
+            }
+        }
+    }
+    let deleted = [ran.deleted(), further].concat();
+    let existed = attempt
+        .known
+        .delete(&deleted, steps)
+        .await
+        .map_err(Error::of_some_keys)?;
+    if ran
+        .effects
+        .deletes
+        .values()
+        .zip(&existed)
+        .all(|(told, was)| told == was)
+    {
+        return Ok(Some(ran));
+    }
+    // Of two scripts that delete one key, only one may reply that it did.
+    let attempt = Arc::make_mut(attempt);
+    for (name, existed) in ran.effects.deletes.keys().zip(existed) {
+        attempt.known.note_existence(name, Some(existed));
+    }
+    let again = attempt.run(attempt.drafts(), ran.effects.time);
+    let is_same_change = again.is_whole()
+        && again.writes == ran.writes
+        && again.effects.deletes.keys().eq(ran.effects.deletes.keys());
+    match is_same_change {
+        true => Ok(Some(Arc::new(again))),
+        false => Err(Error::new(
+            "the script's result is partial: it acted on the reply of a DEL, but another client changed that key; its writes were committed",
+        )),
     }
 }
 
-async fn write_others(writes: &[Arc<Write>], steps: &mut Steps<'_>) -> Result<(), Error> {
-    let fanout = steps.fanout();
-    let asked: Vec<_> = writes.iter().map(|write| ask(write, fanout)).collect();
+async fn write_first(
+    attempt: &Arc<Attempt>,
+    ran: &Arc<Ran>,
+    steps: &mut Steps<'_>,
+) -> Result<Verdict, Error> {
+    let (position, is_alone) = (ran.writes[0].0, ran.writes.len() == 1);
+    let if_changed = if is_alone {
+        IfChanged::RunAlone
+    } else {
+        IfChanged::Conflict
+    };
+    let write = Write::new(attempt, ran, position, if_changed);
+    let asked = write.ask(steps.fanout());
     steps.run(IfOverBudget::Retry).await;
-    let failure = |(write, asked): (&Arc<Write>, _)| {
+    match steps.outcome(asked) {
+        Outcome::Unknown if !is_alone || !ran.effects.deletes.is_empty() => {
+            let first = attempt.label(position);
+            Err(Error::coded(
+                "UNKNOWN",
+                format!(
+                    "the script's result may be partial: {first} may have been written, and its other keys were not"
+                ),
+            ))
+        }
+        outcome => Error::of(&outcome, false)
+            .map_or_else(|| Ok(std::mem::take(&mut *write.verdict.get())), Err),
+    }
+}
+
+/// Makes the writes of a run from number `from` on, at once. Adds the keys that only a repeated run
+/// deletes to `further`.
+///
+/// # Errors
+///
+/// If any of them is not made.
+pub async fn write_all(
+    attempt: &Arc<Attempt>,
+    ran: &Arc<Ran>,
+    from: usize,
+    if_changed: IfChanged,
+    further: &mut Vec<Name>,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    let fanout = steps.fanout();
+    let ask = |&(position, _): &(usize, _)| {
+        let write = Write::new(attempt, ran, position, if_changed);
+        (write.ask(fanout), write)
+    };
+    let asked: Vec<_> = ran.writes[from..].iter().map(ask).collect();
+    steps.run(IfOverBudget::Retry).await;
+    let failure = |(asked, write): (_, Arc<Write>)| {
         let why = match (steps.outcome(asked), &*write.verdict.get()) {
             (Outcome::Unknown, _) => "may not have been written",
             (failed, _) if Error::of(&failed, false).is_some() => "could not be written",
             (_, Verdict::Conflict) => "was not written because another client changed it",
-            _ => return None,
+            (_, Verdict::Unchanged) => return None,
+            (_, Verdict::RanAgain(again, _)) => {
+                let deletes = again.effects.deletes.keys();
+                further.extend(
+                    deletes
+                        .filter(|it| !ran.effects.deletes.contains_key(*it))
+                        .cloned(),
+                );
+                return None;
+            }
         };
-        Some(format!("KEYS[{}] {why}", write.position + 1))
+        Some(format!("{} {why}", attempt.label(write.position)))
     };
-    let failures = writes.iter().zip(asked).filter_map(failure);
-    let failures = failures.collect::<Vec<_>>().join(", ");
+    let failures = asked
+        .into_iter()
+        .filter_map(failure)
+        .collect::<Vec<_>>()
+        .join(", ");
     match failures.is_empty() {
         true => Ok(()),
         false => Err(Error::new(format!(

@@ -141,6 +141,13 @@ impl Exec {
         self.requests.held() + self.segment.as_ref().map_or(0, held)
     }
 
+    /// Whether a script that runs now may access keys besides its first. It may not after WATCH, nor
+    /// if later commands may have run already.
+    pub fn lets_scripts_reach(&self) -> bool {
+        let has_run_ahead = |it: &Segment| !it.last_run.is_empty() && !it.parts.is_empty();
+        !self.moment.has_looked && !self.segment.as_ref().is_some_and(has_run_ahead)
+    }
+
     /// Moves on after a [`Turn::Request`].
     pub fn advance(&mut self) {
         self.next += 1;

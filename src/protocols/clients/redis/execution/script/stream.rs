@@ -1,0 +1,268 @@
+//! Runs a script that lists keys, or deletes very many. It pauses whenever it needs the cluster, so
+//! neither its memory nor the time for which it holds the core grows with the keys.
+//!
+//! ```text
+//!  run a step ─► commit it ─► list or read what the script waits for ─┐
+//!      ▲                                                              │
+//!      └──────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! It runs only once. As in Redis, what it did before an error remains.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::host::{Effects, Reach};
+use super::invocation::Invocation;
+use super::known::{KEYS_MAX, Known, Name};
+use super::several_keys::{Attempt, IfChanged, Ran, write_all};
+use super::{Place, declared_keys, publish};
+use crate::auth::Scope;
+use crate::budget::ConnectionBudget;
+use crate::clients::job::IfOverBudget;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::execution::Steps;
+use crate::clients::redis::execution::listing::{Listing, ScanOptions, push_page};
+use crate::clients::redis::lua::{Coroutine, Progress};
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::{Error, push_array, push_bulk};
+use crate::clients::redis::time::Moment;
+use crate::server::ApiError;
+use crate::store::Position;
+use crate::telemetry::refusals::Refusal;
+
+/// How many keys a round of a listing looks at, whatever COUNT says. Each round asks all nodes.
+const PAGE_KEYS: usize = 2000;
+
+/// The longest reply to KEYS. Its table takes several times as much of the script's memory.
+const KEYS_BYTES_MAX: usize = 16 << 20;
+
+/// How many listed keys it remembers from earlier listings. DEL has to look for the others.
+const LISTED_MAX: usize = 100_000;
+
+/// How many bytes of keys that it has read it remembers.
+const READ_BYTES_MAX: usize = 16 << 20;
+
+/// It may take so many times the CPU time of a run, by the wall clock: a minute by default.
+const DURATION_FACTOR: u32 = 3000;
+
+struct Stream {
+    coroutine: Coroutine,
+    attempt: Arc<Attempt>,
+    /// How many partitions have about [`PAGE_KEYS`] keys.
+    partitions: usize,
+    /// The reply to the listing that the script waits for.
+    listed: Option<Vec<u8>>,
+    has_changed_keys: bool,
+    /// Accounts for the interpreter and the last step, and for the keys that are known.
+    memory: [ConnectionBudget; 2],
+}
+
+/// Runs the script, and writes its reply.
+///
+/// # Errors
+///
+/// The script's, if it exceeds a limit, or if a step fails.
+pub async fn run(
+    invocation: Arc<Invocation>,
+    place: Place,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    let mut stream = Stream {
+        coroutine: Coroutine::new(Arc::clone(&invocation.request.script))?,
+        attempt: Attempt::new(invocation, place.database, steps),
+        partitions: place
+            .sample
+            .partitions_for(PAGE_KEYS, steps.core.context().view),
+        listed: None,
+        has_changed_keys: false,
+        memory: [steps.memory(), steps.memory()],
+    };
+    match stream.run(steps).await {
+        Err(error) if stream.has_changed_keys => Err(error.after_changes()),
+        ended => ended,
+    }
+}
+
+impl Stream {
+    async fn run(&mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let limit = self.attempt.moment.script_cpu_limit.run() * DURATION_FACTOR;
+        let began = Instant::now();
+        while began.elapsed() < limit {
+            Arc::make_mut(&mut self.attempt).moment = Moment::of(&steps.core.context());
+            let (progress, ran) = self.step()?;
+            let ran = Arc::new(ran);
+            self.memory[0].hold(self.coroutine.held() + ran.held());
+            self.commit(&ran, steps).await?;
+            let reply = ran.reply.as_ref().map_err(Error::clone)?;
+            if progress == Progress::Replied {
+                steps.pipeline.responses.bytes.extend_from_slice(reply);
+                return Ok(());
+            }
+            if !self.memory[0].may_grow(PAGE_KEYS * ITEM_BYTES) {
+                return Err(ApiError::over_budget().into());
+            }
+            self.fetch(&ran.effects, steps).await?;
+        }
+        Err(Error::new(format!(
+            "the script was stopped after {limit:?}, and nothing was changed; see HYPERCACHE_SCRIPT_CPU_LIMIT"
+        )).refused(Refusal::ScriptCpu))
+    }
+
+    fn step(&mut self) -> Result<(Progress, Ran), Error> {
+        let Attempt {
+            invocation, known, ..
+        } = &*self.attempt;
+        let (mut drafts, mut effects) = (self.attempt.drafts(), Effects::default());
+        let (listed, mut reply) = (self.listed.take(), Vec::new());
+        let (args, reach) = (
+            invocation.args.get(),
+            Reach::Stream(known, listed.as_deref()),
+        );
+        let (input, mut commands) =
+            invocation
+                .request
+                .prepare(args, reach, &mut drafts, &mut effects)?;
+        let resumed = self.coroutine.resume(input, &mut commands, &mut reply);
+        commands.finish();
+        let progress = resumed.clone().unwrap_or(Progress::Replied);
+        Ok((progress, Ran::new(resumed.map(|_| reply), effects, drafts)))
+    }
+
+    async fn commit(&mut self, ran: &Arc<Ran>, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let deleted = ran.deleted();
+        self.has_changed_keys |= !ran.writes.is_empty() || !deleted.is_empty();
+        let mut written = Ok(());
+        if !ran.writes.is_empty() {
+            let further = &mut Vec::new();
+            written = write_all(&self.attempt, ran, 0, IfChanged::Conflict, further, steps).await;
+        }
+        self.attempt.known.delete(&deleted, steps).await?;
+        written?;
+        publish(ran.effects.messages.clone(), None, steps).await;
+        // The last step's writes share the attempt, which would be copied.
+        steps.fanout();
+        let known = &mut Arc::make_mut(&mut self.attempt).known;
+        let written = ran
+            .writes
+            .iter()
+            .map(|(at, _)| known.keys[*at].name.clone());
+        let written: BTreeSet<Name> = written.collect();
+        if !written.is_empty() {
+            known.forget(|name| written.contains(name));
+        }
+        for name in written.iter().chain(&deleted) {
+            known.note_existence(name, None);
+        }
+        Ok(())
+    }
+
+    /// Gets what the script waits for.
+    async fn fetch(&mut self, effects: &Effects, steps: &mut Steps<'_>) -> Result<(), Error> {
+        if let Some(request) = &effects.to_list {
+            self.listed = Some(self.list(request.get(), steps).await?);
+            return Ok(());
+        }
+        if effects.to_read.is_empty() && effects.to_look_for.is_empty() {
+            // An empty step lets the core serve others.
+            steps.fanout();
+            steps.run(IfOverBudget::Fail).await;
+            return Ok(());
+        }
+        let Attempt {
+            invocation, known, ..
+        } = Arc::make_mut(&mut self.attempt);
+        if known.count() + effects.to_read.len() >= KEYS_MAX || known.read_bytes() > READ_BYTES_MAX
+        {
+            let first = declared_keys(invocation.args.get())?.from(0).next();
+            known.forget(|name| Some(name) != first && !effects.to_read.contains(name));
+        }
+        known
+            .read(effects.to_read.clone(), &mut self.memory[1], steps)
+            .await?;
+        known.look_for(&effects.to_look_for, steps).await
+    }
+
+    /// The reply to SCAN or KEYS.
+    async fn list(&mut self, request: Args<'_>, steps: &mut Steps<'_>) -> Result<Vec<u8>, Error> {
+        let Attempt {
+            invocation,
+            known,
+            moment,
+        } = Arc::make_mut(&mut self.attempt);
+        // As outside a script: a right to some keys is none to learn their names.
+        let caller = invocation.request.publisher.restricted();
+        if caller.is_some_and(|caller| !caller.may(Scope::Read, &known.database, b"")) {
+            return Err(Error::coded(
+                "NOPERM",
+                "this identity may not list the keys of the database",
+            )
+            .refused(Refusal::ForbiddenWrite));
+        }
+        let is_scan = request.get(0).eq_ignore_ascii_case(b"SCAN");
+        let options = match is_scan {
+            true => (invocation.request.table.scan_options)(request, moment),
+            false => Ok(ScanOptions {
+                next: Position::START,
+                pattern: request.get(1),
+                count: PAGE_KEYS,
+                only: None,
+            }),
+        };
+        let begin = |options| {
+            let options = ScanOptions {
+                count: PAGE_KEYS,
+                ..options
+            };
+            Listing::new(known.database, &options, self.partitions)
+        };
+        let mut reply = Vec::new();
+        let mut listing = match options.and_then(begin) {
+            Ok(listing) => listing,
+            Err(mistake) => {
+                mistake.write(&mut reply);
+                return Ok(reply);
+            }
+        };
+        if known.existence.len() > LISTED_MAX {
+            known.existence.clear();
+        }
+        if is_scan {
+            let keys = next_keys(&mut listing, known, steps)
+                .await?
+                .unwrap_or_default();
+            push_page(&mut reply, listing.position(), &keys);
+            self.memory[1].hold(known.held());
+            return Ok(reply);
+        }
+        let (mut elements, mut count) = (Vec::new(), 0);
+        while let Some(keys) = next_keys(&mut listing, known, steps).await? {
+            count += keys.len();
+            keys.iter().for_each(|key| push_bulk(&mut elements, key));
+            self.memory[1].hold(known.held() + elements.len());
+            if elements.len() > KEYS_BYTES_MAX || !self.memory[1].may_grow(elements.len()) {
+                return Err(
+                    Error::new("too many matching keys for KEYS in a script; use SCAN")
+                        .refused(Refusal::ScriptUnsupported),
+                );
+            }
+        }
+        push_array(&mut reply, count);
+        reply.append(&mut elements);
+        Ok(reply)
+    }
+}
+
+/// [`Listing::next_keys`], which are then known to exist.
+async fn next_keys(
+    listing: &mut Listing,
+    known: &mut Known,
+    steps: &mut Steps<'_>,
+) -> Result<Option<Vec<Name>>, Error> {
+    let keys = listing.next_keys(steps).await?;
+    for key in keys.iter().flatten() {
+        known.note_existence(key, Some(true));
+    }
+    Ok(keys)
+}
