@@ -27,6 +27,8 @@ VALUE = b"v" * 15_000
 # Values per second. The cache turns over in about four minutes.
 CHURN = 8
 TOKEN = os.environ.get("HYPERCACHE_AUTH_TOKEN")
+# A volatile- policy would evict all that the libraries store before any filler without a TTL.
+TTL = 86_400 if os.environ.get("HYPERCACHE_EVICTION", "").startswith("volatile-") else 0
 numbers = itertools.count()
 
 
@@ -48,7 +50,7 @@ def write(count):
             send(stream, f"set login 0 0 {len(TOKEN)}\r\n{TOKEN}\r\n".encode())
             stream.readline()
         keys = itertools.islice(numbers, count)
-        send(stream, b"".join(b"set filler:%d 0 0 %d\r\n%s\r\n" % (key, len(VALUE), VALUE) for key in keys))
+        send(stream, b"".join(b"set filler:%d 0 %d %d\r\n%s\r\n" % (key, TTL, len(VALUE), VALUE) for key in keys))
         for _ in range(count):
             stream.readline()
 

@@ -57,6 +57,28 @@ class LibrariesTest extends TestCase
         $this->assertEquals(1, $one->tags(['places'])->get('home'));
     }
 
+    /** WordPress's Redis plugin flushes a group with a script that declares no key, and ignores its errors. */
+    public function testAScriptFlushesAGroup()
+    {
+        $scripts = [
+            "local next = 0
+            repeat
+                local found = redis.call('SCAN', next, 'MATCH', 'wp:posts:*')
+                for _, name in ipairs(found[2]) do redis.call('DEL', name) end
+                next = tonumber(found[1])
+            until next == 0",
+            "for _, name in ipairs(redis.call('KEYS', 'wp:posts:*')) do redis.call('DEL', name) end",
+        ];
+        [$one, $other] = array_map(fn () => self::laravel()->client(), [0, 1]);
+        $posts = array_map(fn ($number) => "wp:posts:$number", range(1, 300));
+        foreach ($scripts as $script) {
+            $one->mset(array_fill_keys([...$posts, 'wp:users:1'], 'old'));
+            $other->eval("redis.replicate_commands() $script");
+            $this->assertNull($other->getLastError());
+            $this->assertSame([0, 1], [$one->exists($posts), $one->exists('wp:users:1')]);
+        }
+    }
+
     public function testLaravelThrottles()
     {
         $attempt = fn () => self::laravel()->throttle('throttle')->allow(3)->every(600)->block(0)->then(fn () => true, fn () => false);

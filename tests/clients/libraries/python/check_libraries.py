@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import cashews
 import dogpile.cache
 import flask
+import flask_limiter
 import flask_session
 import glide
 import limits
@@ -67,6 +68,25 @@ class Limiters(unittest.TestCase):
             [bucket] = one.buckets()
             self.assertEqual(bucket.leak(bucket.now() + 2 * 3600 * 1000), 3)
             self.assertTrue(other.try_acquire(blocking=False))
+
+    def test_flask_limiter_resets_its_limits(self):
+        def application():
+            app = flask.Flask(__name__)
+            app.add_url_rule("/<user>", view_func=lambda user: user)
+            limiter = flask_limiter.Limiter(
+                lambda: flask.request.path, app=app, default_limits=["1/hour"], storage_uri=URL, storage_options={"key_prefix": prefix}
+            )
+            return app.test_client(), limiter
+
+        def statuses():
+            return {client.get(f"/{user}").status_code for user in range(30)}
+
+        prefix = unique()
+        (client, _kept), (_, other) = application(), application()
+        self.assertEqual([statuses(), statuses()], [{200}, {429}])
+        other.reset()
+        self.assertEqual(statuses(), {200})
+        self.assertEqual(other.storage.reset(), 30)
 
     def test_the_sliding_window_counter_of_limits_is_refused_by_default(self):
         limiter = limiter_of(limits.strategies.SlidingWindowCounterRateLimiter)
@@ -202,6 +222,12 @@ class AsyncCaches(unittest.IsolatedAsyncioTestCase):
                 FastAPICache.init(RedisBackend(client), prefix=prefix)
                 self.assertEqual(await square(3), 9)
         self.assertEqual(computed, [3])
+        async with redis.asyncio.from_url(URL) as client:
+            FastAPICache.reset()
+            FastAPICache.init(RedisBackend(client), prefix=prefix)
+            await FastAPICache.clear()
+            self.assertEqual(await square(3), 9)
+        self.assertEqual(computed, [3, 3])
 
     async def test_valkey_glide(self):
         configuration = glide.GlideClientConfiguration([glide.NodeAddress(HOST, int(PORT))])
