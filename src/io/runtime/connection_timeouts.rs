@@ -403,6 +403,7 @@ impl Watch {
     }
 
     /// The wait in which this connection timed out.
+    #[inline]
     pub fn expired(&self) -> Option<Wait> {
         self.deadlines.entries.borrow()[self.index].expired
     }

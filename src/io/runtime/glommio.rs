@@ -166,6 +166,7 @@ impl RawStream {
         Ok(())
     }
 
+    #[inline]
     pub(super) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let begin = buf.len();
         let end = buf.capacity().min(begin.saturating_add(READ_BYTES_MAX));
@@ -175,6 +176,7 @@ impl RawStream {
         (read, buf)
     }
 
+    #[inline]
     pub(super) async fn write(
         &mut self,
         buf: Vec<u8>,

@@ -276,6 +276,7 @@ impl RawStream {
         self.0.readable(false).await
     }
 
+    #[inline]
     pub(super) async fn read(&mut self, buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let begin = buf.len();
         let end = buf
@@ -285,6 +286,7 @@ impl RawStream {
         (read, slice.into_inner())
     }
 
+    #[inline]
     pub(super) async fn write(
         &mut self,
         buf: Vec<u8>,

@@ -499,6 +499,7 @@ impl Stream {
 }
 
 impl Transport for Stream {
+    #[inline]
     async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         if buf.len() == buf.capacity() {
             return (Err(io::ErrorKind::InvalidInput.into()), buf);
@@ -554,6 +555,7 @@ impl Transport for Stream {
         polled
     }
 
+    #[inline]
     async fn write_all(&mut self, mut buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
         let pending = PendingIo::new("write");
         let mut sent = 0;

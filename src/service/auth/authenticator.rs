@@ -121,6 +121,7 @@ impl Caller {
     }
 
     /// The identity behind the last request.
+    #[inline]
     pub fn identity(&self) -> Option<Ref<'_, Arc<Identity>>> {
         Ref::filter_map(self.remembered.borrow(), |remembered| {
             remembered.identity.as_ref()

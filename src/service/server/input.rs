@@ -59,6 +59,7 @@ impl Input {
     }
 
     /// The same; empty if that was looked at already.
+    #[inline]
     pub(super) fn unseen(&self) -> &[u8] {
         match self.needed {
             0 => self.unread(),
@@ -93,6 +94,7 @@ impl Input {
     }
 
     /// Memory beyond that of an idle connection.
+    #[inline]
     pub(super) fn held(&self) -> usize {
         self.buffer.capacity().saturating_sub(INPUT_BYTES_IDLE)
     }
@@ -162,6 +164,7 @@ impl Input {
 
     /// How much the buffer must grow for the next read. At most as much as was received: memory
     /// follows bytes that came, not bytes that were announced.
+    #[inline]
     fn growth(&self) -> usize {
         let received = self.buffer.len().max(INPUT_BYTES_IDLE);
         let spare = self.buffer.capacity() - self.buffer.len();

@@ -152,14 +152,17 @@ impl Responses {
     }
 
     /// With shared bodies.
+    #[inline]
     pub fn len(&self) -> usize {
         self.bytes.len() + self.shared_bytes
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty() && self.shared.is_empty()
     }
 
+    #[inline]
     pub(super) fn has_shared(&self) -> bool {
         !self.shared.is_empty()
     }

@@ -72,6 +72,7 @@ impl LocalCounter {
         self.0.store(value, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
@@ -94,6 +95,7 @@ impl SharedCounter {
         self.0.store(value, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }

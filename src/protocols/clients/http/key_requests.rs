@@ -299,6 +299,7 @@ fn accepts_json(accept: &[u8]) -> bool {
 }
 
 /// When a value put now with this `ttl_ms` expires; `None` for 0.
+#[inline]
 pub fn expiry(ttl_ms: u64, now: UnixMs) -> Option<UnixMs> {
     (ttl_ms > 0).then(|| UnixMs(now.0.saturating_add(ttl_ms)))
 }

@@ -63,6 +63,7 @@ impl<'a> Args<'a> {
     }
 
     /// The arguments from `index` on.
+    #[inline]
     pub fn from(self, index: usize) -> impl Iterator<Item = &'a [u8]> + Clone {
         (index..self.len()).map(move |index| self.get(index))
     }
@@ -400,6 +401,7 @@ impl Parser {
     }
 
     /// Bytes allocated beyond the capacity retained for small requests.
+    #[inline]
     pub fn held(&self) -> usize {
         self.spans.capacity().saturating_sub(ARGUMENTS_KEPT) * size_of::<Span>()
     }
@@ -459,6 +461,7 @@ impl Parser {
 }
 
 /// For speed only: guesses the first key of each request in `bytes`.
+#[inline]
 pub fn keys_to_prefetch(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let (mut rest, mut unread) = (bytes, 0);
     std::iter::from_fn(move || {

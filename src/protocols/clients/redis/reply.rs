@@ -28,6 +28,7 @@ impl Resp {
         }
     }
 
+    #[inline]
     pub fn number(self) -> i64 {
         match self {
             Self::V2 => 2,

@@ -52,6 +52,7 @@ fn losses(view: &View) -> [u16; 2] {
     losses
 }
 
+#[inline]
 fn configured(settings: &Settings) -> Consistency {
     (settings.redis_consistency).unwrap_or(settings.write_consistency)
 }
