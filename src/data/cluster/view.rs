@@ -709,6 +709,12 @@ impl View {
         numbered.filter_map(|(index, node)| Some((NodeIx(index as u16), node.as_ref()?)))
     }
 
+    /// The owners that have not reported holding all their partitions.
+    pub fn nodes_copying(&self) -> impl Iterator<Item = (NodeIx, &Node)> {
+        self.nodes()
+            .filter(|(_, node)| node.placed && !node.holding)
+    }
+
     /// Whether `process` is a current member. A replaced process may not know it was replaced, and
     /// must not count towards a quorum.
     pub fn knows(&self, process: ProcessId) -> bool {

@@ -47,6 +47,7 @@ pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bo
         "ownersAlso": Vec::from_iter(view.roster_also()),
         "draining": draining,
         "drainingMembers": Vec::from_iter(draining_members.map(|node| &*node.id)),
+        "copyingMembers": Vec::from_iter(view.nodes_copying().map(|(_, node)| &*node.id)),
         "fenced": view.fenced(),
         "majorityLost": view.majority_lost(),
         "partitionsToGo": partitions_to_go,

@@ -36,14 +36,23 @@ struct Gathered {
     scans: RefCell<Vec<KeyScan>>,
     /// The ids of nodes that are dead or have failed.
     silent: RefCell<Vec<String>>,
+    /// The nodes that are copying their data, whose answers may lack keys.
+    copying: Vec<NodeIx>,
     answered: Alarm,
 }
 
 impl Gathered {
+    /// How many nodes may have keys missing from the listing, if it does without `nodes`.
+    fn gaps_without<'a>(&self, nodes: impl IntoIterator<Item = &'a NodeIx>) -> usize {
+        let holders = nodes.into_iter().filter(|ix| !self.copying.contains(ix));
+        holders.count() + self.copying.len() + self.silent.borrow().len()
+    }
+
     /// Whether the listing is complete without the nodes that have not answered.
-    fn suffices(&self, unasked: usize, spare: usize) -> bool {
-        let missing = self.open.borrow().len() + unasked;
-        missing == 0 || missing + self.silent.borrow().len() <= spare
+    fn suffices(&self, unasked: &[NodeIx], spare: usize) -> bool {
+        let open = self.open.borrow();
+        open.is_empty() && unasked.is_empty()
+            || self.gaps_without(open.iter().chain(unasked)) <= spare
     }
 }
 
@@ -61,7 +70,10 @@ impl Core {
             Awaited::All => 0,
             Awaited::Quorum => spare_nodes(&view),
         };
-        let gathered = Rc::new(Gathered::default());
+        let gathered = Rc::new(Gathered {
+            copying: view.nodes_copying().map(|(ix, _)| ix).collect(),
+            ..Gathered::default()
+        });
         let others = view
             .nodes()
             .filter(|(ix, node)| *ix != view.me() && node.placed);
@@ -75,8 +87,8 @@ impl Core {
             }
         }
         let mut scans = self.list_here(state, request).await;
-        while !gathered.suffices(unasked.len(), spare) {
-            let is_needed = unasked.len() + gathered.silent.borrow().len() > spare;
+        while !gathered.suffices(&unasked, spare) {
+            let is_needed = gathered.gaps_without(&unasked) > spare;
             match unasked.pop_if(|_| is_needed) {
                 Some(node) => self.ask_for_keys(&view, node, request, &gathered),
                 // One that was asked may be the slow one by now.
@@ -151,12 +163,29 @@ async fn keys_of(mut call: Call, receiver: Option<NodeHash>, request: &Request) 
     request.found_elsewhere(&body.ok()?).ok()
 }
 
-/// How many nodes a listing can do without: none while owners change or a node copies its data.
+/// How many nodes a listing can do without: none while owners change.
 fn spare_nodes(view: &View) -> usize {
     let owners = view.owners(PartitionId::FIRST).len();
-    let all_hold = view.nodes().all(|(_, node)| node.holding || !node.placed);
-    match all_hold && view.owners_also(PartitionId::FIRST).is_none() {
+    match view.owners_also(PartitionId::FIRST).is_none() {
         true => owners.saturating_sub(Consistency::Quorum.needed(owners)),
         false => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copying_node_is_the_one_that_a_listing_can_spare() {
+        let [copying, holder] = [NodeIx(1), NodeIx(2)];
+        let gathered = Gathered {
+            copying: vec![copying],
+            ..Gathered::default()
+        };
+        assert!(gathered.suffices(&[copying], 1));
+        assert!(!gathered.suffices(&[holder], 1));
+        assert!(!gathered.suffices(&[copying], 0));
+        assert!(gathered.suffices(&[], 0));
     }
 }
