@@ -14,7 +14,7 @@ use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
-use crate::store::ValueView;
+use crate::store::{ValueIn, ValueView};
 use crate::telemetry::refusals::Refusal;
 
 /// How many keys a script may read or write. Those that it only deletes do not count.
@@ -147,9 +147,9 @@ impl Known {
     /// If a read fails.
     pub async fn look_for(&mut self, names: &[Name], steps: &mut Steps<'_>) -> Result<(), Error> {
         for names in names.chunks(READS_AT_ONCE) {
-            let asked = self
-                .ask(names, || Action::Get, Consistency::Quorum, steps)
-                .await;
+            // An empty request asks for nothing of the value.
+            let query = || Action::Query(ValueIn::Bytes(&[]));
+            let asked = self.ask(names, query, Consistency::Quorum, steps).await;
             for (name, asked) in names.iter().zip(asked) {
                 self.note_existence(name, Some(existed(&steps.outcome(asked))?));
             }
