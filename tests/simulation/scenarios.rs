@@ -228,6 +228,10 @@ fn queries_beside_an_outdated_owner() -> Vec<Vec<u8>> {
             world.cut.extend([(other, owners[0]), (owners[0], other)]);
         }
         at_quorum(&mut world, owners[1], put("new"));
+        // Its reply comes first.
+        for &other in &owners[1..] {
+            world.nodes[other].slow_ms = 30;
+        }
         match at_quorum(&mut world, outsider, Kind::Get) {
             Done::Found(value, _) => value,
             other => panic!("{other:?}"),
