@@ -33,11 +33,14 @@ impl Disputes {
 }
 
 /// Whether a denial may not remove this item: it is an unexpired kept value or doubt.
+///
+/// A value that asked to be kept but found no room is none. Owners evict such values, and each that
+/// a dispute brought back would evict the next, without end.
 pub fn is_claim(item: StoredItem<'_>, now: UnixMs) -> bool {
     let known = item.resident();
     let claims = match known.tombstone {
         true => known.origin == Origin::DOUBT,
-        false => item.attributes().is_kept() && !planted(Mutation::DenialDropsKept),
+        false => item.is_kept() && !planted(Mutation::DenialDropsKept),
     };
     claims && known.is_current(now)
 }
@@ -178,5 +181,44 @@ impl Replica {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hash::{CoreCount, CoreId};
+    use crate::store::{EvictionPolicy, Heat, Shard, ShardConfig};
+
+    #[test]
+    fn a_value_that_found_no_room_to_be_kept_is_no_claim() {
+        let now = UnixMs(1_800_000_000_000);
+        let mut shard = Shard::new(ShardConfig {
+            cores: CoreCount::ONE,
+            core: CoreId::new(0),
+            // One of them may be kept.
+            items_max: 10,
+            bytes_max: 1 << 20,
+            value_bytes_max: 1 << 10,
+            tombstones_max: 10,
+            tombstone_ttl_ms: 1_000,
+            eviction: EvictionPolicy::default(),
+        })
+        .unwrap();
+        let claims = [b"a", b"b"].map(|key| {
+            let hash = KeyHash::of(key);
+            let write = WriteOp {
+                key,
+                version: Version::at(now),
+                origin: Origin(1),
+                value: Some(b"holder"),
+                attributes: Attributes::KEPT,
+                expires_at: None,
+                heat: Heat::UNKNOWN,
+            };
+            shard.apply(write.for_store(hash), now).unwrap();
+            is_claim(shard.entry(hash, key).unwrap(), now)
+        });
+        assert_eq!(claims, [true, false]);
     }
 }
