@@ -39,6 +39,8 @@ struct Clocks {
     deadline: Option<Duration>,
     /// How far commands may still move the deadline.
     for_commands: Duration,
+    /// The wall time of the commands since the last reading.
+    in_commands: Duration,
     /// The first and the last reading.
     readings: Option<(Duration, Duration)>,
 }
@@ -58,6 +60,7 @@ pub fn start(limit: ScriptCpuLimit) {
         next_reading: Instant::now() + INTERVAL,
         deadline: None,
         for_commands: limit.commands(),
+        in_commands: Duration::ZERO,
         readings: None,
     }));
 }
@@ -118,7 +121,14 @@ fn check() -> bool {
     let now = Instant::now();
     if let Some(mut clocks) = CLOCKS.get().filter(|clocks| now >= clocks.next_reading) {
         let used = thread_cpu_time();
-        if used > *clocks.deadline.get_or_insert(used + clocks.limit) {
+        // A command that was preempted has taken more wall time than CPU time.
+        let since = (clocks.readings).map_or(Duration::ZERO, |(_, last)| used - last);
+        let exempt = std::mem::take(&mut clocks.in_commands).min(since);
+        let exempt = exempt.min(clocks.for_commands);
+        clocks.for_commands -= exempt;
+        let deadline = clocks.deadline.get_or_insert(used + clocks.limit);
+        *deadline += exempt;
+        if used > *deadline {
             stop(Stop::CpuTime);
         }
         clocks.readings = Some((clocks.readings.map_or(used, |(first, _)| first), used));
@@ -134,14 +144,12 @@ fn check() -> bool {
 
 /// Runs a command of the script, whose time depends on the stored value and not on the script.
 pub fn command<R>(run: impl FnOnce() -> R) -> R {
-    let Some((mut clocks, deadline)) = CLOCKS.get().and_then(|it| Some((it, it.deadline?))) else {
+    let Some(mut clocks) = CLOCKS.get().filter(|it| it.deadline.is_some()) else {
         return run();
     };
-    let began = thread_cpu_time();
+    let began = Instant::now();
     let result = run();
-    let exempt = (thread_cpu_time() - began).min(clocks.for_commands);
-    clocks.for_commands -= exempt;
-    clocks.deadline = Some(deadline + exempt);
+    clocks.in_commands += began.elapsed();
     CLOCKS.set(Some(clocks));
     result
 }
