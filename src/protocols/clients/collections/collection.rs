@@ -131,7 +131,10 @@ impl<'a> Collection<'a> {
 
     /// How many elements satisfy `is_before`, given that they all come first.
     pub fn partition_point(&self, is_before: impl Fn(&Element<'a>) -> bool) -> usize {
-        let mut open = *self;
+        let mut open = match self {
+            Self::Rope(span) if !self.is_empty() => Self::Packed(span.boundary_run(&is_before)),
+            _ => *self,
+        };
         while !open.is_empty() {
             let (front, back) = open.split_at(open.len() / 2);
             let (middle, back) = back.split_at(1);

@@ -352,6 +352,34 @@ impl<'a> Span<'a> {
         )
     }
 
+    /// The span's part of one leaf.
+    fn part_of(&self, number: usize) -> Packed<'a> {
+        let leaf = self.rope.leaves.run(number);
+        let before = leaf.start().index;
+        let run = leaf.split_at(self.end.index - before).0;
+        run.split_at(self.start.index.saturating_sub(before)).1
+    }
+
+    /// The run in which the elements that satisfy `is_before` end. The span must not be empty.
+    pub(super) fn boundary_run(&self, is_before: impl Fn(&Element<'a>) -> bool) -> Packed<'a> {
+        let leaves = &self.rope.leaves;
+        let mut low = leaves.number_at(self.start.index);
+        let mut high = leaves.number_at(self.end.index - 1);
+        while low < high {
+            let middle = (low + high).div_ceil(2);
+            match leaves
+                .run(middle)
+                .iter()
+                .next()
+                .is_some_and(|it| is_before(&it))
+            {
+                true => low = middle,
+                false => high = middle - 1,
+            }
+        }
+        self.part_of(low)
+    }
+
     pub(super) fn runs(self) -> Runs<'a> {
         Runs(self)
     }
@@ -373,11 +401,8 @@ pub struct Runs<'a>(Span<'a>);
 impl<'a> Runs<'a> {
     /// The span's part of the leaf that has the element at `index`.
     fn around(&self, index: usize) -> Packed<'a> {
-        let Span { rope, start, end } = self.0;
-        let leaf = rope.leaves.run(rope.leaves.number_at(index));
-        let before = leaf.start().index;
-        let run = leaf.split_at(end.index - before).0;
-        let run = run.split_at(start.index.saturating_sub(before)).1;
+        let rope = self.0.rope;
+        let run = self.0.part_of(rope.leaves.number_at(index));
         rope.scanned_bytes
             .update(|bytes| bytes + run.shape().size());
         run
