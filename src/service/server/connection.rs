@@ -419,7 +419,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     }
 
     /// Counts what this connection holds, and `more`.
-    #[inline]
+    #[inline(always)]
     fn hold(&mut self, pipeline: &Pipeline<S::Format>, more: usize) {
         let held = self.input.held() + self.protocol.held() + pipeline.held();
         self.budget.hold(held + more);

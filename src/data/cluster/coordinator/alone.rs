@@ -88,7 +88,7 @@ impl Coordinator {
     }
 
     /// Writes one of this core's keys. Returns `None` unless this is a single-node cluster.
-    #[inline]
+    #[inline(always)]
     pub fn write_here(
         &mut self,
         command: &Command<'_>,
