@@ -1549,13 +1549,20 @@ proptest! {
         added in any::<[u8; 9]>(),
     ) {
         let mut bytes = encoded(&message);
-        // Where a field begins a message of an earlier release ends: protocols, a digest, zones.
-        let zones_at = bytes.len() - zones_bytes(&message);
-        let digest_at = zones_at - (3 + 8);
-        let protocols_at = digest_at - (3 + 1 + message.updates.len());
+        // Where a field begins a message of an earlier release ends: protocols, a digest, cluster
+        // ports, zones.
+        let others = message.updates.iter().map(|update| &update.identity);
+        let ports = std::iter::once(&message.from).chain(others);
+        let ports = ports.filter_map(|identity| identity.cluster_port.as_ref());
+        let lengths = [1 + message.updates.len(), 8].into_iter();
+        let lengths = lengths.chain(ports.map(|port| 8 + port.host.len()));
+        let mut fields_at = vec![bytes.len() - zones_bytes(&message)];
+        for length in lengths.rev() {
+            fields_at.insert(0, fields_at[0] - (3 + length));
+        }
         let cut = cut % bytes.len();
         let read = Message::decode(&bytes[..cut]);
-        prop_assert_eq!(read.is_ok(), [protocols_at, digest_at, zones_at].contains(&cut));
+        prop_assert_eq!(read.is_ok(), fields_at.contains(&cut));
         bytes.extend([99, 9, 0]);
         bytes.extend(added);
         prop_assert_eq!(Message::decode(&bytes), Ok(message));
