@@ -5,13 +5,14 @@
 //! This is a separate crate so that it builds and is tested without the I/O shell.
 //!
 //! ```text
-//! cluster ► commands ► store ► budget, clock, hash, …
+//! cluster ► commands ► store ► collections ► budget, clock, hash, …
 //! ```
 
 pub mod budget;
 pub mod bytes;
 pub mod clock;
 pub mod cluster;
+pub mod collections;
 pub mod commands;
 pub mod duration;
 pub mod hash;
