@@ -67,7 +67,8 @@ fn operation(body: &[u8]) {
     match op {
         PeerOp::Prepare(op) => assert!(!op.key.is_empty()),
         PeerOp::Withdraw { key, .. } | PeerOp::Get { key } => assert!(!key.is_empty()),
-        PeerOp::Query(op) => assert!(!op.key.is_empty()),
+        PeerOp::Query(op) | PeerOp::Run(op) => assert!(!op.key.is_empty()),
+        PeerOp::Pull(op) => assert!(!op.key.is_empty()),
         PeerOp::Lease(op) => assert!(!op.key.is_empty()),
         PeerOp::Write(write)
         | PeerOp::Apply(write)

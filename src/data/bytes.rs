@@ -38,6 +38,12 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
+    /// The inverse of [`put_part`].
+    pub fn part(&mut self) -> Result<&'a [u8], Malformed> {
+        let length = self.u32()?;
+        self.take(length as usize)
+    }
+
     pub fn end(&self) -> Result<(), Malformed> {
         if self.0.is_empty() {
             Ok(())
@@ -45,4 +51,10 @@ impl<'a> Reader<'a> {
             Err(Malformed)
         }
     }
+}
+
+/// Appends bytes after their length.
+pub fn put_part(out: &mut Vec<u8>, part: &[u8]) {
+    out.extend_from_slice(&(part.len() as u32).to_le_bytes());
+    out.extend_from_slice(part);
 }

@@ -26,6 +26,38 @@ pub enum Mutation {
     KeepFirstReply,
     /// A write that a replica rejected as stale counts as acknowledged.
     AcceptStaleWrites,
+    /// A patch is applied to whichever item an owner has.
+    PatchAnyBase,
+    /// An owner that lacks the base of a patch acknowledges it.
+    NoBaseIsStored,
+    /// An owner answers reads at ONE while it pulls their key.
+    ServeWhilePulling,
+    /// A partition is held although one of its ropes is still being pulled.
+    HoldBeforePull,
+    /// A change takes what an owner has computed from another item than the newest.
+    RunOnAnyBase,
+    /// A transaction writes its keys without a commit record.
+    NoRecord,
+    /// A change passes a transaction's open promise on its key.
+    IgnoreOpenPromise,
+    /// A change passes a live record that names its key.
+    IgnoreLiveRecord,
+    /// A transaction replaces a live record without taking over its writes.
+    NoWidening,
+    /// A record is retired before a quorum has its keys.
+    RetireEarly,
+    /// A key that an owner refuses for a newer promise counts as installed.
+    InstallIgnoresPromises,
+    /// A transaction that writes nothing answers from items that are not proven.
+    ReadUnproven,
+    /// A transaction trusts the reports of a mere quorum without asking again.
+    SkipValidation,
+    /// A record has a patch whose base is not proven.
+    PatchUnproven,
+    /// A live record is evicted like any item.
+    EvictRecord,
+    /// A partition's horizon passes a live record.
+    HorizonPassesRecord,
     /// A hint is replayed as if it had been written just now.
     RestampHints,
     /// Syncing with a replica counts even if it does not hold the partition.

@@ -50,6 +50,8 @@ impl Namespace {
 
     /// Holds Redis scripts. Clients cannot address it.
     pub const SCRIPTS: Self = Self::of(b"-script");
+    /// Holds the commit records of transactions. Clients cannot address it.
+    pub const RECORDS: Self = Self::of(b"-record");
 
     /// Parses a name: 1 to [`NAME_BYTES_MAX`] letters, digits, `.`, `_` and `-`, starting with a
     /// letter or digit. `0` is the default namespace.
@@ -67,10 +69,10 @@ impl Namespace {
 
     /// The namespace with this name in stored keys, unless it is the default one.
     pub fn of_stored(name: &[u8]) -> Option<Self> {
-        match name == Self::SCRIPTS.as_bytes() {
-            true => Some(Self::SCRIPTS),
-            false => Self::parse(name).filter(|it| *it != Self::DEFAULT),
-        }
+        let hidden = [Self::SCRIPTS, Self::RECORDS]
+            .into_iter()
+            .find(|it| name == it.as_bytes());
+        hidden.or_else(|| Self::parse(name).filter(|it| *it != Self::DEFAULT))
     }
 
     /// Its number as a Redis database, if it is one.
@@ -269,6 +271,12 @@ pub fn for_marks(stored: &[u8]) -> &[u8] {
         true => &[MARKER, 0],
         false => stored,
     }
+}
+
+/// Whether a stored key is that of a commit record.
+#[inline]
+pub fn is_record(stored: &[u8]) -> bool {
+    may_be_named(stored) && Namespace::RECORDS.key(stored).is_some()
 }
 
 #[cfg(test)]

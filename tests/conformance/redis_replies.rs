@@ -66,7 +66,7 @@ fn compare(exchanges: &[(&str, &str)], replies: Vec<u8>) {
 }
 
 const OTHER_KEY: &str = "-ERR a script may access only KEYS[1], and delete other keys; HYPERCACHE_SCRIPTS=multi-key allows all keys, \
-    but gives up atomicity: each key is committed on its own, so other clients can see some of its writes without the others";
+    but gives up atomicity: each key is committed on its own, so other clients can see some of its writes without the others; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together";
 
 #[test]
 fn a_value_is_set_and_read_in_every_way() {
@@ -87,7 +87,7 @@ fn a_value_is_set_and_read_in_every_way() {
         ("MSETNX c 1", ":1"),
         (
             "MSETNX c 1 d 2",
-            "-ERR MSETNX supports only one key: multi-key writes are not atomic",
+            "-ERR MSETNX supports only one key: multi-key writes are not atomic; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
         ),
         ("EXISTS a b a none", ":3"),
         ("EXISTS a", ":1"),
@@ -619,12 +619,12 @@ fn a_transaction_on_a_watched_key_is_one_change_of_it() {
         ("WATCH k", "+OK"),
         (
             "WATCH new",
-            "-ERR WATCH supports only one key: multi-key transactions are not atomic",
+            "-ERR WATCH supports only one key: multi-key transactions are not atomic; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
         ),
         ("MULTI", "+OK"),
         (
             "SET new 2",
-            "-ERR after WATCH, a transaction may access only the watched key",
+            "-ERR after WATCH, a transaction may access only the watched key; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
         ),
         (
             "EXEC",

@@ -6,7 +6,11 @@
 //! those that write.
 //! Coordinators and stores are real; there is no membership protocol. Each history must be linearizable.
 
+mod lists;
+mod ropes;
 mod scripted;
+mod serial;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,6 +74,10 @@ struct Race {
     attempts: Vec<Attempt>,
     /// The attempts that have no outcome yet, by number.
     open: BTreeMap<usize, (Fanout, CommandId)>,
+    /// The batches that have returned and belong to no attempt.
+    returned: Vec<(usize, Box<Batch>)>,
+    /// That of the last node.
+    protocol: u8,
 }
 
 fn links() -> impl Iterator<Item = (usize, usize)> {
@@ -95,6 +103,8 @@ impl Race {
             key: Vec::new(),
             attempts: Vec::new(),
             open: BTreeMap::new(),
+            returned: Vec::new(),
+            protocol: PROTOCOL,
         };
         race.nodes = (0..NODES).map(|node| race.empty_node(node)).collect();
         race.bootstrap();
@@ -116,7 +126,11 @@ impl Race {
             placed: true,
             holding: true,
             draining: false,
-            protocol: PROTOCOL,
+            protocol: if node == NODES - 1 {
+                self.protocol
+            } else {
+                PROTOCOL
+            },
             zone: Zone::NONE,
         };
         let nodes = (0..NODES).map(|index| (ix(index), node(index)));
@@ -128,6 +142,10 @@ impl Race {
             patience_ms: 8_000,
             promises_kept: self.promises_kept,
             turn_ms: self.turn_ms,
+            read_change: lists::read_change,
+            answer_query: lists::answer_query,
+            rope_bytes_min: lists::ROPE_BYTES_MIN,
+            piece_bytes: lists::PIECE_BYTES,
             ..core_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)
         };
         let origin = Origin::of(&format!("n{node}"), self.lives[node]);
@@ -258,7 +276,10 @@ impl Race {
             .iter_mut()
             .for_each(|node| node.take_finished(&mut finished));
         for (batch, reply_to) in finished {
-            self.end(reply_to.reply, batch);
+            match self.open.contains_key(&reply_to.reply) {
+                true => self.end(reply_to.reply, batch),
+                false => self.returned.push((reply_to.reply, batch)),
+            }
         }
         for (from, to) in links() {
             if let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Data) {

@@ -166,7 +166,7 @@ fn a_large_shared_value_is_kept_without_copying_and_a_small_one_is_copied() {
         shard.apply(write(&key, 1, 1, content), NOW).unwrap();
         match peek(&shard, &key, NOW).unwrap().value {
             ValueView::Shared(held) => assert!(is_shared && Arc::ptr_eq(held, &block)),
-            ValueView::Bytes(_) => assert!(!is_shared),
+            ValueView::Bytes(_) | ValueView::Rope(_) => assert!(!is_shared),
         }
     }
 }
@@ -178,7 +178,7 @@ fn a_shared_value_outlives_its_item_for_those_who_hold_it() {
     set(&mut shard, b"key", 1, &block).unwrap();
     let held = match peek(&shard, b"key", NOW).unwrap().value {
         ValueView::Shared(held) => Arc::clone(held),
-        ValueView::Bytes(_) => panic!("not shared"),
+        ValueView::Bytes(_) | ValueView::Rope(_) => panic!("not shared"),
     };
     shard.evict(1);
     assert_eq!(&held[..], &block[..]);

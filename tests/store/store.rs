@@ -11,5 +11,6 @@ mod model;
 mod moves;
 mod namespaces;
 mod resize;
+mod ropes;
 mod shard;
 mod volatile;

@@ -79,6 +79,7 @@ use super::rng::Rng;
 use super::snapshot::{Restored, Saved, Snapshots, Unusable};
 use super::view::{NodeIx, View};
 use crate::clock::{SteadyClock, UnixMs, Version};
+use crate::commands::transaction::record_key;
 use crate::hash::PartitionId;
 use crate::namespace::NamespaceTtls;
 use crate::store::{Copies, ShardStats};
@@ -95,6 +96,8 @@ const FORGET_STEPS: usize = 256;
 /// removes more between ticks.
 const CLEAR_STEPS: usize = 16;
 
+/// Steps in which dead ropes are freed per tick: about 200 MB a second.
+const FREE_STEPS: usize = 16;
 /// The most that one call advances the timeout clock.
 const STEADY_STEP_MS_MAX: u64 = 1_000;
 
@@ -287,7 +290,12 @@ impl Coordinator {
             return self.follow_clearing(now);
         }
         self.env.local.set_number(self.env.view.number());
+        let rope_bytes_min = self
+            .env
+            .has_ropes()
+            .then_some(self.env.config.rope_bytes_min);
         let shard = self.env.local.shard_mut();
+        shard.set_rope_rules(rope_bytes_min, !self.env.view.solo());
         shard.enable_floors(self.env.view.has_floors());
         shard.share_hits(
             self.env.view.has_floors() && self.env.view.joined() && !self.env.view.solo(),
@@ -360,11 +368,14 @@ impl Coordinator {
         self.env.steady.advance(now);
     }
 
-    /// Advances the changes that an event has made ready. Every event ends with it.
+    /// Advances the changes and the pull that an event has made ready. Every event ends with it.
     #[inline]
     fn run_ready(&mut self, now: UnixMs) {
         self.paxos
             .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
+        if !self.replica.outdated().is_empty() {
+            self.repair.pull_next(&mut self.env, &mut self.replica);
+        }
     }
 
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
@@ -378,6 +389,14 @@ impl Coordinator {
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
             self.paxos.settle(&mut self.env, &key, disputed);
         }
+        for (partition, version) in self.env.local.take_abandoned_records(now) {
+            if self.env.view.joined() && self.env.view.owns(partition) {
+                self.paxos
+                    .settle(&mut self.env, record_key(partition), version);
+            }
+        }
+        self.env.local.shard_mut().expire_pins(now);
+        self.env.local.shard_mut().free_ropes(FREE_STEPS);
         self.replica.forget_promises(&self.env, FORGET_STEPS, now);
         self.env.local.leases_mut().tick(now);
         self.hedge();
@@ -404,6 +423,9 @@ impl Coordinator {
         let shard = env.local.shard();
         let is_quiet = env.operations.is_empty()
             && !replica.has_disputes()
+            && replica.outdated().is_empty()
+            && env.local.records().is_empty()
+            && !shard.has_rope_work()
             && !shard.has_hits()
             && !env.local.leases().is_awaited()
             && env.peers.hints.is_empty()

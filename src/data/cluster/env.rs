@@ -29,6 +29,9 @@ pub use links::{Call, Lane, Link, PeerAnswer, Peers};
 pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use targets::Targets;
 
+/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with patches.
+const ROPES: u8 = 9;
+
 /// Uniquely identifies a write to a key.
 pub type Stamp = (Version, Origin);
 
@@ -74,6 +77,18 @@ impl Env {
     #[inline]
     pub fn is_here(&self, partition: PartitionId) -> bool {
         partition.core(self.config.cores) == self.config.core
+    }
+
+    /// Whether all nodes know patches and stubs.
+    #[inline]
+    pub fn has_ropes(&self) -> bool {
+        self.view.protocol() >= ROPES
+    }
+
+    /// The size up to which a peer needs a rope flat, and not as its stub.
+    #[inline]
+    pub fn flat_bytes_max(&self) -> usize {
+        if self.has_ropes() { 0 } else { usize::MAX }
     }
 
     /// The retry deadline for an operation that starts now.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use super::invalidation::Forget;
 use super::leases::{LeaseAnswer, Leases};
 use super::message::WriteOp;
+use super::records::Records;
 use super::scripts::StoredScripts;
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::{
     Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, TagMarks,
     TooLarge, ValueIn, Write,
@@ -24,6 +26,7 @@ pub struct LocalStore {
     hot: HotKeys,
     leases: Leases,
     scripts: StoredScripts,
+    records: Records,
 }
 
 impl LocalStore {
@@ -36,6 +39,7 @@ impl LocalStore {
             hot: HotKeys::new(u64::from(origin.0)),
             leases: Leases::default(),
             scripts: StoredScripts::default(),
+            records: Records::default(),
         }
     }
 
@@ -110,6 +114,17 @@ impl LocalStore {
         let newest = newest.map(|item| as_written(item, now));
         token.holds(newest, unmarked_from, now, remembered_ms)
             || planted(Mutation::FillWhateverCame)
+    }
+
+    /// The live commit records.
+    #[inline]
+    pub fn records(&self) -> &Records {
+        &self.records
+    }
+
+    /// See [`Records::take_abandoned`].
+    pub fn take_abandoned_records(&mut self, now: UnixMs) -> Vec<(PartitionId, Version)> {
+        self.records.take_abandoned(&self.shard, now)
     }
 
     /// This node's origin.
@@ -331,7 +346,13 @@ impl LocalStore {
         let version = write.version;
         self.clock.observe(version);
         self.scripts.note(&self.shard, key);
-        let fits = self.shard.apply_admitted(write, now).is_ok();
+        let fits = self
+            .shard
+            .while_flat(|shard| shard.apply_admitted(write, now))
+            .is_ok();
+        if is_record(key) {
+            self.records.follow(&self.shard, hash.partition(), now);
+        }
         if !fits {
             let _ = self.shard.apply(eviction(hash, key, version), now);
         }
@@ -388,14 +409,22 @@ impl LocalStore {
         write: Write<'_>,
         now: UnixMs,
     ) -> Result<Applied, TooLarge> {
-        let Write { hash, version, .. } = write;
-        self.hot.touch(hash, write.key);
+        let Write {
+            hash, key, version, ..
+        } = write;
+        let is_record = is_record(key);
+        if !is_record {
+            self.hot.touch(hash, key);
+        }
         self.scripts.note(&self.shard, write.key);
         let is_value = matches!(write.content, Content::Value { .. });
         let applied = apply(&mut self.shard, write, now)?;
         self.clock.observe(version);
         if applied == Applied::Stored {
             self.leases.written(hash, version, is_value);
+            if is_record {
+                self.records.follow(&self.shard, hash.partition(), now);
+            }
         }
         Ok(applied)
     }

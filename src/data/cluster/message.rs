@@ -14,7 +14,7 @@
 //! **Mixed releases.** A receiver answers unknown operation kinds with [`Refusal::Unknown`] and
 //! ignores unknown flags. A new feature is therefore a kind or a flag, used once all nodes support
 //! it ([`View::protocol`](super::View::protocol)). An item with attributes uses a separate kind
-//! ([`codec::WITH_ATTRIBUTES`]).
+//! ([`codec::WITH_ATTRIBUTES`]), and so does a patch, which an older release would store as it is.
 
 use super::membership::{RosterId, Terms};
 use crate::bytes::Reader;
@@ -32,7 +32,7 @@ pub use comparison::{
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
 pub use operation::{
-    DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, QueryOp, Takes, WriteOp,
+    DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, PullOp, QueryOp, Takes, WriteOp,
 };
 pub use split::{Place, Split, join, split};
 

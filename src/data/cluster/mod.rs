@@ -33,6 +33,7 @@ mod paxos;
 pub mod placement;
 pub mod pubsub;
 mod quorum;
+mod records;
 pub mod repair;
 mod replica;
 pub mod rng;

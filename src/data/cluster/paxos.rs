@@ -27,10 +27,13 @@
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others, which retry (`replica::lines`).
 //! - A large value travels as its difference from the old one (`deltas`).
+//! - A change of a rope is a patch, which an owner computes if this node cannot (`delegation`).
+//! - Several keys change at once through a commit record (`transaction`).
 //! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
 //! - Only a committed change leaves hints (`quorum::spread`): any other could be resurrected.
 
 mod accept;
+mod delegation;
 pub mod deltas;
 mod denials;
 mod group;
@@ -40,8 +43,13 @@ mod propose;
 mod protection;
 mod queues;
 mod rounds;
+mod slate;
+mod transaction;
 mod unconfirmed;
 
+use std::sync::Arc;
+
+use self::transaction::Empty;
 use super::env::{Env, HeldBatch, PeerAnswer, Runner, Targets, found};
 use super::message::PeerOp;
 use super::quorum::Quorum;
@@ -49,8 +57,12 @@ use super::quorum::spread::Committed;
 use super::replica::Replica;
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::env::Call;
+use crate::commands::Change;
+use crate::commands::transaction::command as transaction_command;
 use crate::commands::{Action, Command, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
+use crate::namespace::is_record;
 use crate::store::ValueView;
 use group::Request;
 use making::change_alone;
@@ -66,6 +78,8 @@ pub struct Paxos {
     /// By slot.
     changes: Vec<Option<Box<ChangeWork>>>,
     queues: Queues,
+    /// Deferred changes that may go on. They come before those that are ready.
+    resumed: Vec<usize>,
     /// Blank work for the next changes.
     #[allow(clippy::vec_box, reason = "an operation holds its work in a box")]
     spare: Vec<Box<ChangeWork>>,
@@ -91,9 +105,15 @@ impl Paxos {
     }
 
     /// Records a failed call, which the owner may still have executed.
-    pub fn note_failure(&mut self, slot: usize, node: NodeIx, op: &PeerOp<'_>) {
+    pub fn note_failure(&mut self, env: &mut Env, slot: usize, node: NodeIx, op: &PeerOp<'_>) {
         if let Some(work) = &mut self.changes[slot] {
             let bit = work.targets.bit(node);
+            if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
+                return work.note_fetched(env, bit, op, None);
+            }
+            if work.transaction.is_some() && !op.key().is_some_and(is_record) {
+                return work.note_key_failure(env, node, op);
+            }
             work.votes.open &= !bit;
             work.votes.heard = true;
             work.lose(bit, op.write());
@@ -112,10 +132,25 @@ impl Paxos {
         // A value derived from a stale value is also stale.
         let shard = env.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
+        if !env.has_ropes() {
+            env.local
+                .shard_mut()
+                .flatten(command.hash, command.key, now);
+        }
         let partition = command.hash.partition();
         let targets = Targets::of(&env.view, partition);
         let reads = command.action.reads();
-        if targets.as_slice() == [env.view.me()] && replica.holds(partition) {
+        let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
+        // Other nodes coordinate transactions on the keys of a sole owner too.
+        let is_undisturbed = || {
+            let item = env
+                .local
+                .known(command.hash, command.key)
+                .map(|it| (it.version, it.origin));
+            env.view.solo()
+                || !is_transaction && !replica.awaits_transaction(env, command.hash, item, now)
+        };
+        if targets.as_slice() == [env.view.me()] && replica.holds(partition) && is_undisturbed() {
             return Some(match reads {
                 true => found(env.local.get(command.hash, command.key, now)),
                 false => change_alone(env, command, now),
@@ -128,7 +163,11 @@ impl Paxos {
         }
         env.touch_before_write();
         let slot = env.operations.wait(place, Runner::Paxos);
-        self.new_change(env, slot, command.hash, &targets).queued = !reads;
+        let work = self.new_change(env, slot, command.hash, &targets);
+        work.queued = !reads;
+        if is_transaction {
+            (work.transaction, work.values) = (Some(Box::default()), true);
+        }
         match reads {
             true => self.queues.ready.push(slot),
             false => self.queues.enter(command.hash, slot),
@@ -148,20 +187,44 @@ impl Paxos {
         }
     }
 
-    /// Starts a round that ends a dispute: it writes the verdict under a new version.
+    /// Starts a round that ends a dispute: it writes the verdict under a new version. On a record,
+    /// that is an empty transaction.
     pub fn settle(&mut self, env: &mut Env, key: &[u8], disputed: Version) {
-        let command = Command::new(key, Action::Get, Consistency::Linearizable);
-        let hash = command.hash;
+        let hash = KeyHash::of(key);
         let mut changes = self.changes.iter().flatten();
         if env.view.fenced() || changes.any(|work| work.settles.is_some() && work.hash == hash) {
             return;
         }
-        env.counters.disputes += 1;
-        let mut fanout = Fanout::new(env.config.cores);
-        fanout.add(env.config.core, command);
-        let Some(batch) = fanout.take(0) else {
+        let command = match is_record(key) {
+            true => transaction_command(hash.partition(), Arc::new(Empty(None))),
+            false => Command::new(key, Action::Get, Consistency::Linearizable),
+        };
+        env.counters.disputes += u64::from(!is_record(key));
+        if let Some(work) = self.start_own(env, command) {
+            work.settles = Some(disputed);
+        }
+    }
+
+    /// Has a change wait for an empty transaction on its key, which ends the one that the key awaits.
+    fn defer(&mut self, env: &mut Env, slot: usize) {
+        let (batch, index) = env.operations.place(slot);
+        let Some(held) = &env.operations.batches[batch] else {
             return;
         };
+        let Command { hash, key, .. } = held.batch.command(index);
+        let command = transaction_command(hash.partition(), Arc::new(Empty(Some(key.into()))));
+        let call = env.operations.renew_call(slot);
+        if let Some(work) = self.start_own(env, command) {
+            work.resumes = Some(call);
+        }
+    }
+
+    /// Starts an operation that no client waits for.
+    fn start_own(&mut self, env: &mut Env, command: Command<'_>) -> Option<&mut ChangeWork> {
+        let (hash, reads) = (command.hash, command.action.reads());
+        let mut fanout = Fanout::new(env.config.cores);
+        fanout.add(env.config.core, command);
+        let batch = fanout.take(0)?;
         let place = (env.operations.batch_slot(), 0);
         env.operations.batches[place.0] = Some(HeldBatch {
             batch,
@@ -169,9 +232,15 @@ impl Paxos {
             open: 1,
         });
         let slot = env.operations.wait(place, Runner::Paxos);
-        let targets = Targets::of(&env.view, hash.partition());
-        self.new_change(env, slot, hash, &targets).settles = Some(disputed);
-        self.queues.ready.push(slot);
+        match reads {
+            true => self.queues.ready.push(slot),
+            false => self.queues.enter(hash, slot),
+        }
+        let work = self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
+        if !reads {
+            (work.queued, work.transaction, work.values) = (true, Some(Box::default()), true);
+        }
+        Some(work)
     }
 
     fn new_change(
@@ -200,7 +269,7 @@ impl Paxos {
         quorum: &mut Quorum,
         now: UnixMs,
     ) {
-        while let Some(slot) = self.queues.ready.pop() {
+        while let Some(slot) = self.resumed.pop().or_else(|| self.queues.ready.pop()) {
             self.advance_change(env, replica, quorum, slot, now);
         }
     }
@@ -217,6 +286,19 @@ impl Paxos {
                 "only the head of a queue ends"
             );
             self.queues.leave(work.hash);
+        }
+        if let Some(transaction) = &mut work.transaction {
+            // No frame tells this core's changes that their keys are free.
+            transaction.hashes().for_each(|hash| self.queues.wake(hash));
+            transaction.clear(env);
+        }
+        if let Some(Call::Pending { slot, generation }) = work.resumes
+            && env.operations.runner_of_call(slot as usize, generation) == Some(Runner::Paxos)
+            && let Some(deferred) = &mut self.changes[slot as usize]
+        {
+            // It asks before the next transaction does.
+            deferred.has_turn = true;
+            self.resumed.push(slot as usize);
         }
         if self.spare.len() < SPARE_MAX {
             *work = ChangeWork::default();
@@ -268,10 +350,16 @@ impl Paxos {
             Step::Wait | Step::Ask(_) => {}
             Step::Pause => {
                 work.round = Round::Start;
+                // A late answer would end the pause.
+                env.operations.renew_call(slot);
                 if work.queued {
                     self.queues.pause(work.hash);
                 }
                 env.operations.wait_for_rosters(slot);
+            }
+            Step::Defer => {
+                (work.round, work.votes) = Default::default();
+                self.defer(env, slot);
             }
             Step::Found => {
                 env.operations.collected_bytes -= work.newest_bytes();
@@ -307,6 +395,10 @@ impl Paxos {
                 targets: work.targets,
                 version: work.ballot,
                 open: work.votes.open,
+                more: work
+                    .transaction
+                    .as_ref()
+                    .map_or(Vec::new(), |it| it.more_owed()),
                 missed: std::mem::take(&mut work.missed),
                 followers,
             };
@@ -374,7 +466,7 @@ impl Paxos {
     /// Takes another look at a change that waits for an owner which has turned slow.
     pub fn review_change(&mut self, env: &Env, slot: usize) {
         if let Some(work) = &self.changes[slot]
-            && env.slow_among(&work.targets, work.votes.open) != 0
+            && env.slow_among(&work.targets, work.awaited()) != 0
             && work.round != Round::Start
         {
             self.queues.ready.push(slot);

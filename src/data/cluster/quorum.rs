@@ -13,7 +13,7 @@ mod reads;
 pub mod spread;
 pub mod writes;
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use super::env::{Env, Runner, found};
 use super::replica::Replica;
@@ -34,8 +34,9 @@ pub struct Quorum {
     work: Vec<Work>,
     /// By [`NodeIx`].
     preferences: Vec<Preference>,
-    /// By [`NodeIx`]: the ballots of committed writes whose answer no operation waits for.
-    committed: Vec<HashSet<Version>>,
+    /// By [`NodeIx`]: the ballots of committed writes whose answers no operation waits for, and how
+    /// many those are.
+    committed: Vec<HashMap<Version, u32>>,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +103,7 @@ impl Quorum {
     /// Follows a new view, once its peers have their links.
     pub fn rank_peers(&mut self, env: &Env) {
         let count = env.peers.links.len();
-        self.committed.resize_with(count, HashSet::new);
+        self.committed.resize_with(count, HashMap::new);
         self.preferences.resize_with(count, Preference::default);
         for (rank, ix) in peers_in_ring_order(&env.view).into_iter().enumerate() {
             let is_near = env.view.is_near(ix);
@@ -157,9 +158,9 @@ impl Quorum {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(env, slot) {
             let now = env.steady.told();
-            let ask = env.operations.batches[place.0]
-                .as_mut()
-                .and_then(|held| held.finish(place.1, outcome, may_ask, now));
+            let ask = env.operations.batches[place.0].as_mut().and_then(|held| {
+                held.finish(place.1, outcome, may_ask, env.config.answer_query, now)
+            });
             self.complete_or_ask_lease(env, replica, place, ask);
         }
     }
@@ -190,7 +191,7 @@ impl Quorum {
             if let Some(held) = &mut env.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
                 let outcome = found(env.local.get(command.hash, command.key, now));
-                ask = held.finish(place.1, outcome, may_ask, now);
+                ask = held.finish(place.1, outcome, may_ask, env.config.answer_query, now);
             }
             self.complete_or_ask_lease(env, replica, place, ask);
         }

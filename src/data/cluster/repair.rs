@@ -53,9 +53,12 @@
 
 pub(super) mod exchange;
 mod floors;
+pub(super) mod pull;
 mod replay;
 pub(super) mod serve;
 mod sweep;
+
+pub use pull::PIECE_BYTES;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -238,6 +241,7 @@ pub struct Repair {
     last_failed: Option<NodeIx>,
     /// By [`NodeIx`].
     replays: Vec<Replay>,
+    pull: pull::Pull,
     next_replay: SteadyMs,
     counters: SyncCounters,
 }
@@ -255,6 +259,7 @@ impl Repair {
             bootstrapped: false,
             last_failed: None,
             replays: Vec::new(),
+            pull: pull::Pull::default(),
             next_replay: SteadyMs(0),
             counters: SyncCounters::default(),
         }

@@ -2,11 +2,14 @@
 //! own node alike. Every response is immediate: a replica never calls another node.
 
 pub mod disputes;
-mod lines;
+pub mod lines;
+pub mod outdated;
 pub mod promises;
 mod proposals;
 pub mod retired;
+pub mod runs;
 
+use self::outdated::Outdated;
 use super::delta;
 use super::env::{Env, NOTICES};
 use super::leases::LeaseAnswer;
@@ -17,7 +20,7 @@ use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Applied, ItemView, StoredItem, TooLarge, ValueView, Write};
+use crate::store::{Applied, ItemView, StoredItem, TooLarge, Write};
 use disputes::Disputes;
 use lines::Lines;
 use promises::Promises;
@@ -40,6 +43,7 @@ pub struct Replica {
     refusals: Refusals,
     lines: Lines,
     disputes: Disputes,
+    outdated: Outdated,
     /// Set while a peer has left this core behind.
     behind_until: Option<SteadyMs>,
 }
@@ -53,6 +57,7 @@ impl Replica {
             refusals: Refusals::default(),
             lines: Lines::default(),
             disputes: Disputes::default(),
+            outdated: Outdated::default(),
             behind_until: None,
         }
     }
@@ -92,6 +97,15 @@ impl Replica {
 
     pub fn lines_mut(&mut self) -> &mut Lines {
         &mut self.lines
+    }
+
+    #[inline]
+    pub fn outdated(&self) -> &Outdated {
+        &self.outdated
+    }
+
+    pub fn outdated_mut(&mut self) -> &mut Outdated {
+        &mut self.outdated
     }
 
     pub fn has_disputes(&self) -> bool {
@@ -182,6 +196,11 @@ impl Replica {
                 }
                 _ => Answer::Stored { holding },
             },
+            Ok(Applied::NoBase) if planted(Mutation::NoBaseIsStored) => Answer::Stored { holding },
+            Ok(Applied::NoBase) => match self.outdated.add(hash, key, (version, write.origin)) {
+                true => Answer::Refused(Refusal::Pulling),
+                false => Answer::Refused(Refusal::Full),
+            },
             Err(_) => Answer::Refused(Refusal::TooLarge),
         }
     }
@@ -202,14 +221,19 @@ impl Replica {
     }
 
     #[inline]
+    fn is_pulling(&self, hash: KeyHash) -> bool {
+        self.outdated.contains(hash) && !planted(Mutation::ServeWhilePulling)
+    }
+
+    #[inline]
     fn may_be_outdated(&self, env: &Env, hash: KeyHash, key: &[u8]) -> bool {
         let is_unsure = !self.holds(hash.partition())
             && env.view.has_floors()
             && env.local.resident(hash, key).is_some();
-        self.is_behind() || is_unsure
+        self.is_behind() || is_unsure || self.is_pulling(hash)
     }
 
-    /// Serves a query. Returns the size of the value.
+    /// Serves a query. Returns about how many bytes it has searched.
     pub fn handle_query(
         &mut self,
         env: &mut Env,
@@ -226,17 +250,26 @@ impl Replica {
             self.handle_read(env, hash, op.key, false, now, reply);
             return 0;
         };
-        let bytes = item.value.bytes().len();
+        let bytes = item.attributes.size_of(item.value.bytes());
         // A small value costs no more than a reply, and a quorum read can repair with it.
         let computed = (bytes >= env.config.delta_bytes_min)
             .then(|| (env.config.answer_query)(op.request, op.key, item.into()))
             .flatten()
             .filter(|computed| computed.len() <= bytes.max(REPLY_BYTES_MAX));
-        let mut held = shown(item);
-        held.body = computed.as_deref().map_or(held.body, HeldBody::Reply);
-        let (holding, held) = (self.holds(hash.partition()), Some(held));
+        let (flat, before) = (
+            item.value
+                .flat(if computed.is_some() { 0 } else { usize::MAX }),
+            reply.len(),
+        );
+        let body = computed
+            .as_deref()
+            .map_or(HeldBody::Value(&flat), HeldBody::Reply);
+        let (holding, held) = (self.holds(hash.partition()), Some(shown(item, body)));
         Answer::Read { holding, held }.encode(reply);
-        bytes
+        match item.value.rope() {
+            Some(rope) => reply.len() - before + rope.take_scanned_bytes(),
+            None => bytes,
+        }
     }
 
     pub fn handle_read(
@@ -248,9 +281,10 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let holding = self.holds(hash.partition());
+        let (holding, flat_bytes_max) = (self.holds(hash.partition()), env.flat_bytes_max());
         if value && let Some(item) = env.local.get(hash, key, now) {
-            let held = Some(shown(item));
+            let value = item.value.flat(flat_bytes_max);
+            let held = Some(shown(item, HeldBody::Value(&value)));
             Answer::Read { holding, held }.encode(reply);
             return;
         }
@@ -282,11 +316,15 @@ impl Replica {
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };
+        let flat_bytes_max = env.flat_bytes_max();
         let item = match op.value {
             true => env.local.get(hash, op.key, now),
             false => None,
         };
-        let held = item.map(shown);
+        let item = item.map(|item| (item, item.value.flat(flat_bytes_max)));
+        let held = item
+            .as_ref()
+            .map(|(item, value)| shown(*item, HeldBody::Value(value)));
         Answer::Due { lease, held }.encode(reply);
     }
 
@@ -310,19 +348,15 @@ impl Replica {
 
     /// Whether the local item answers a read at this level.
     #[inline]
-    pub fn answers_alone(
-        &self,
-        env: &Env,
-        partition: PartitionId,
-        consistency: Consistency,
-    ) -> bool {
+    pub fn answers_alone(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
         if env.view.solo() {
             return env.view.joined();
         }
         consistency == Consistency::One
-            && env.view.owns(partition)
-            && self.holds(partition)
+            && env.view.owns(hash.partition())
+            && self.holds(hash.partition())
             && !self.is_behind()
+            && !self.is_pulling(hash)
     }
 
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
@@ -334,7 +368,7 @@ impl Replica {
         now: UnixMs,
     ) -> bool {
         let partition = command.hash.partition();
-        if !env.is_here(partition) || !self.answers_alone(env, partition, command.consistency) {
+        if !env.is_here(partition) || !self.answers_alone(env, command.hash, command.consistency) {
             return false;
         }
         let shard = env.local.shard_mut();
@@ -362,35 +396,40 @@ pub fn restore_value(
 ) -> Option<Vec<u8>> {
     let shard = env.local.shard();
     let item = shard.peek(hash, write.key, now)?;
+    let base = item.value.flat(shard.value_bytes_max());
     match (item.version, item.origin) == (write.version, write.origin) {
         // A duplicate frame.
-        true => Some(item.value.bytes().to_vec()),
-        false => delta::apply(item.value.bytes(), write.value?, shard.value_bytes_max()),
+        true => Some(base.into_owned()),
+        false => delta::apply(&base, write.value?, shard.value_bytes_max()),
     }
 }
 
-/// A stored item in wire form.
-pub fn stored_write(item: StoredItem<'_>) -> WriteOp<'_> {
-    let known = item.resident();
-    WriteOp {
+/// Appends a stored item as a write. A rope above `flat_bytes_max` goes as its stub.
+pub fn encode_stored(item: StoredItem<'_>, flat_bytes_max: usize, out: &mut Vec<u8>) {
+    let (known, value) = (
+        item.resident(),
+        item.value().map(|it| it.flat(flat_bytes_max)),
+    );
+    let write = WriteOp {
         key: item.key(),
         version: known.version,
         origin: known.origin,
-        value: item.value().map(ValueView::bytes),
+        value: value.as_deref(),
         attributes: item.attributes(),
         expires_at: known.expires_at,
         heat: item.heat(),
-    }
+    };
+    write.encode(out);
 }
 
-/// An item with its value.
-fn shown(item: ItemView<'_>) -> Held<'_> {
+/// An item with its value, or with something in its place.
+fn shown<'a>(item: ItemView<'a>, body: HeldBody<'a>) -> Held<'a> {
     Held {
         version: item.version,
         origin: item.origin,
         expires_at: item.expires_at,
         made_from: None,
         attributes: item.attributes,
-        body: HeldBody::Value(item.value.bytes()),
+        body,
     }
 }

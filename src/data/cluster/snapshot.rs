@@ -37,7 +37,7 @@ use std::io;
 use super::env::Env;
 use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
-use super::replica::stored_write;
+use super::replica::encode_stored;
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, Placement, splitmix64};
@@ -248,7 +248,7 @@ impl Snapshots {
                 if written.is_err() {
                     return;
                 }
-                stored_write(item).encode(&mut out);
+                encode_stored(item, usize::MAX, &mut out);
                 if out.len() >= WRITTEN_BYTES {
                     seal(&mut out[piece..], partition, seed);
                     written = write(&out);

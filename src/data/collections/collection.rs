@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::packed::{self, Element, Packed, Position};
 use super::rope::{Runs, Span};
-use super::{Kind, Score};
+use super::{Kind, Score, hash_of_name};
 
 /// Up to this many names are searched one by one. For more, one pass with a hash table is faster.
 const SEARCHES_MAX: usize = 16;
@@ -129,7 +129,8 @@ impl<'a> Collection<'a> {
         self.slice(index..index.saturating_add(1)).iter().next()
     }
 
-    /// How many elements satisfy `is_before`, given that they all come first.
+    /// How many elements satisfy `is_before`, given that they all come first. It must not look at
+    /// their positions.
     pub fn partition_point(&self, is_before: impl Fn(&Element<'a>) -> bool) -> usize {
         let mut open = match self {
             Self::Rope(span) if !self.is_empty() => Self::Packed(span.boundary_run(&is_before)),
@@ -169,6 +170,19 @@ impl<'a> Collection<'a> {
         match self {
             Self::Packed(packed) => packed.find(name),
             Self::Rope(span) => span.find(name),
+        }
+    }
+
+    /// The elements whose names have these [hashes](hash_of_name), of which there is at least one.
+    pub fn with_hashes(&self, hashes: Range<u64>) -> Vec<Element<'a>> {
+        let is_within = |it: &Element<'_>| hashes.contains(&hash_of_name(it.name).into());
+        match self {
+            Self::Packed(packed) => packed.iter().filter(is_within).collect(),
+            Self::Rope(span) => span
+                .runs_with(&hashes)
+                .flatten()
+                .filter(is_within)
+                .collect(),
         }
     }
 

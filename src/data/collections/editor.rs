@@ -1,6 +1,6 @@
 //! Makes a collection's next value: the runs between the edits are copied as they are.
 
-use super::packed::{Packed, Position, Shape, push_length};
+use super::packed::{Packed, Position, Shape, push_length, width_of};
 use super::patch::{self, Splice};
 use super::{Collection, Element, Kind, Score};
 
@@ -118,8 +118,14 @@ impl<'a> Editor<'a> {
         if shape.end.index == 0 {
             return None;
         }
-        let Collection::Packed(base) = self.base else {
-            return Some(patch::encode(shape, self.edits.iter().map(Edit::splice)));
+        let base = match self.base {
+            Collection::Packed(base) => base,
+            Collection::Rope(base) => {
+                return Some(patch::encode(
+                    base.head_for(shape),
+                    self.edits.iter().map(Edit::splice),
+                ));
+            }
         };
         let mut out = shape.begin();
         self.push_lengths(base, &mut out, shape.width);
@@ -138,11 +144,9 @@ impl<'a> Editor<'a> {
             if let Some((name, value)) = new {
                 shape.end.index += 1;
                 shape.end.offset += name.len() + value.bytes().len();
-                shape.width = shape.width.max(match name.len().max(value.bytes().len()) {
-                    ..=0xff => 1,
-                    0x100..=0xffff => 2,
-                    _ => 4,
-                });
+                shape.width = shape
+                    .width
+                    .max(width_of(name.len().max(value.bytes().len())));
             }
         }
         shape

@@ -5,14 +5,16 @@
 //! | file | |
 //! |---|---|
 //! | [`collection`] | reads either form |
-//! | [`packed`] | the flat form, which is stored |
-//! | [`rope`] | the form for many commands in one write |
+//! | [`packed`] | the flat form: of small collections, snapshots, backups and older peers |
+//! | [`rope`] | the form of large ones, with its `leaves` and its index of `names` |
 //! | [`editor`] | makes the next value from the current one |
-//! | [`patch`] | what it makes of a rope instead |
+//! | [`patch`] | what it makes of a rope instead, and what travels to the owners |
 //! | [`score`] | the scores of sorted sets |
 
 pub mod collection;
 pub mod editor;
+mod leaves;
+mod names;
 pub mod packed;
 pub mod patch;
 pub mod rope;
@@ -20,6 +22,7 @@ pub mod score;
 
 pub use collection::Collection;
 pub use editor::{Editor, Value};
+pub use names::hash_of_name;
 pub use packed::Element;
 pub use rope::Rope;
 pub use score::Score;

@@ -12,7 +12,7 @@
 //! The lengths stand together, so that one vectorised sum validates a value or finds the element at
 //! an index, and a search reads only the names of the right length.
 
-use std::ops::Range;
+use std::ops::{Add, Range, Sub};
 
 use super::{Kind, Score};
 
@@ -26,6 +26,26 @@ pub struct Position {
     pub index: usize,
     /// How many bytes they have.
     pub(super) offset: usize,
+}
+
+impl Add for Position {
+    type Output = Self;
+
+    #[inline]
+    fn add(self, size: Self) -> Self {
+        let (index, offset) = (self.index + size.index, self.offset + size.offset);
+        Self { index, offset }
+    }
+}
+
+impl Sub for Position {
+    type Output = Self;
+
+    #[inline]
+    fn sub(self, size: Self) -> Self {
+        let (index, offset) = (self.index - size.index, self.offset - size.offset);
+        Self { index, offset }
+    }
 }
 
 /// A field of a hash, a member of a set or sorted set, or an element of a list.
@@ -74,6 +94,15 @@ fn length_of(bytes: &[u8]) -> usize {
         [a, b] => u16::from_le_bytes([a, b]).into(),
         [a, b, c, d] => u32::from_le_bytes([a, b, c, d]) as usize,
         _ => 0,
+    }
+}
+
+/// The size of a length that holds `length`.
+pub(super) fn width_of(length: usize) -> usize {
+    match length {
+        ..=0xff => 1,
+        0x100..=0xffff => 2,
+        _ => 4,
     }
 }
 
@@ -141,6 +170,13 @@ impl<'a> Packed<'a> {
     /// without collections.
     #[inline]
     pub fn parse(kind: Kind, value: &'a [u8]) -> Option<Self> {
+        Self::of_own(kind, value)
+            .filter(|it| it.width <= 4 && sum(it.lengths, it.width) == it.data.len())
+    }
+
+    /// [`Packed::parse`] for what this module has encoded.
+    #[inline]
+    pub(super) fn of_own(kind: Kind, value: &'a [u8]) -> Option<Self> {
         let mut head_bytes = value.iter().take(HEAD_BYTES_MAX);
         let (head, rest) = value.split_at(1 + head_bytes.position(|byte| *byte < 0x80)?);
         let add = |head: usize, byte: &u8| head << 7 | usize::from(byte & 0x7f);
@@ -148,7 +184,7 @@ impl<'a> Packed<'a> {
         let (len, width) = (head >> 2, 1 << (head & 3));
         let parts = 1 + usize::from(kind.has_values());
         let (lengths, data) = rest.split_at_checked(len * parts * width)?;
-        (len > 0 && width <= 4 && sum(lengths, width) == data.len()).then_some(Self {
+        (len > 0).then_some(Self {
             kind,
             width,
             lengths,

@@ -1,19 +1,74 @@
-//! The edits of one command to a [`Rope`](super::Rope). A patch stands where the new value would, from
-//! the command to its draft. It is neither stored nor sent.
+//! Edits to a collection. A patch stands where the new value would: from a command to the store of
+//! every owner. It applies to one item, its *base*, in either form.
 //!
 //! ```text
-//!  size, width of the result │ from, to, name's length or none, value's length, name, value │ …
+//! patch   magic, the base's version u64 and origin u32, the result's elements u32 and size u32, step, step, …
+//! step    splices u32, splice, splice, …
+//! splice  from u32, to u32, name's length u32 or none, value's length u32, name, value
 //! ```
 //!
-//! The empty patch changes nothing. So a command that only passes on the value it was given, such
-//! as EXPIRE, needs to know nothing of ropes.
+//! A step holds the edits of one command, in ascending order. A patch without steps is a *stub*. It
+//! stands for its base, so code that only passes a value on, such as EXPIRE or a repair, needs to
+//! know nothing of ropes.
 
 use std::ops::Range;
 
-use super::packed::Shape;
+use crate::bytes::{Malformed, Reader};
+use crate::clock::{Origin, Version};
 
+/// No flat value begins like this: it would have no elements, and lengths of eight bytes.
+const MAGIC: [u8; 4] = *b"\x03pat";
+pub const HEAD_BYTES: usize = MAGIC.len() + 20;
 /// In place of a name's length: the splice adds no element.
-const NONE: usize = usize::MAX;
+const NONE: u32 = u32::MAX;
+
+/// What a patch applies to, and what it leads to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Head {
+    pub base: (Version, Origin),
+    /// The number of elements.
+    pub len: usize,
+    /// The size of the flat value.
+    pub size: usize,
+}
+
+impl Head {
+    pub(super) fn stub(self) -> [u8; HEAD_BYTES] {
+        let narrow = |number: usize| u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes();
+        let mut stub = [0; HEAD_BYTES];
+        stub[..4].copy_from_slice(&MAGIC);
+        stub[4..12].copy_from_slice(&self.base.0.get().to_le_bytes());
+        stub[12..16].copy_from_slice(&self.base.1.0.to_le_bytes());
+        stub[16..20].copy_from_slice(&narrow(self.len));
+        stub[20..].copy_from_slice(&narrow(self.size));
+        stub
+    }
+
+    /// The head of a collection's value, if that is a patch.
+    #[inline]
+    pub fn of(value: &[u8]) -> Option<Self> {
+        let mut reader = Reader(value.strip_prefix(&MAGIC)?);
+        Some(Self {
+            base: (
+                Version::new(reader.u64().ok()?)?,
+                Origin(reader.u32().ok()?),
+            ),
+            len: reader.u32().ok()? as usize,
+            size: reader.u32().ok()? as usize,
+        })
+    }
+}
+
+/// The steps of a patch.
+pub fn steps(patch: &[u8]) -> &[u8] {
+    patch.get(HEAD_BYTES..).unwrap_or_default()
+}
+
+/// Adds a patch that was made of this one's result.
+pub fn append(patch: &mut Vec<u8>, next: &[u8]) {
+    patch[..HEAD_BYTES].copy_from_slice(&next[..HEAD_BYTES]);
+    patch.extend_from_slice(steps(next));
+}
 
 /// Replaces the elements at some indexes by at most one.
 #[derive(Debug)]
@@ -23,48 +78,67 @@ pub(super) struct Splice<'a> {
     pub new: Option<(&'a [u8], &'a [u8])>,
 }
 
-/// The `splices` are in order, and do not overlap.
-pub(super) fn encode<'a>(result: Shape, splices: impl Iterator<Item = Splice<'a>>) -> Vec<u8> {
+/// A patch of one step. The `splices` are in order, and do not overlap.
+pub(super) fn encode<'a>(
+    head: Head,
+    splices: impl ExactSizeIterator<Item = Splice<'a>>,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(128);
-    push(&mut out, [result.size(), result.width]);
+    out.extend_from_slice(&head.stub());
+    out.extend_from_slice(&(splices.len() as u32).to_le_bytes());
     for Splice { removed, new } in splices {
         let (name, value) = new.unwrap_or_default();
-        let name_len = new.map_or(NONE, |_| name.len());
-        push(
-            &mut out,
-            [removed.start, removed.end, name_len, value.len()],
-        );
+        let name_len = new.map_or(NONE, |_| name.len() as u32);
+        let numbers = [
+            removed.start as u32,
+            removed.end as u32,
+            name_len,
+            value.len() as u32,
+        ];
+        out.extend_from_slice(numbers.map(u32::to_le_bytes).as_flattened());
         out.extend_from_slice(name);
         out.extend_from_slice(value);
     }
     out
 }
 
-/// The size of the flat value that a patch leads to; `None` if the patch is empty.
-pub fn result_size(mut patch: &[u8]) -> Option<usize> {
-    take(&mut patch)
-}
-
-/// The width of the result's lengths, and the splices; `None` if the patch is empty.
-pub(super) fn decode(mut patch: &[u8]) -> Option<(usize, impl Iterator<Item = Splice<'_>>)> {
-    let (_size, width) = (take(&mut patch)?, take(&mut patch)?);
-    let splices = std::iter::from_fn(move || {
-        let removed = take(&mut patch)?..take(&mut patch)?;
-        let new = match (take(&mut patch)?, take(&mut patch)?) {
+impl<'a> Reader<'a> {
+    fn splice(&mut self) -> Result<Splice<'a>, Malformed> {
+        let removed = self.u32()? as usize..self.u32()? as usize;
+        let new = match (self.u32()?, self.u32()?) {
             (NONE, _) => None,
-            (name, value) => Some((patch.split_off(..name)?, patch.split_off(..value)?)),
+            (name, value) => Some((self.take(name as usize)?, self.take(value as usize)?)),
         };
-        Some(Splice { removed, new })
-    });
-    Some((width, splices))
+        Ok(Splice { removed, new })
+    }
+
+    /// The splices of the next step. Take them all before the next call.
+    pub(super) fn step(&mut self) -> Option<impl Iterator<Item = Splice<'a>>> {
+        let count = self.u32().ok()?;
+        Some((0..count).map_while(|_| self.splice().ok()))
+    }
 }
 
-fn push<const N: usize>(out: &mut Vec<u8>, numbers: [usize; N]) {
-    out.extend_from_slice(numbers.map(usize::to_ne_bytes).as_flattened());
-}
-
-fn take(patch: &mut &[u8]) -> Option<usize> {
-    let (number, rest) = patch.split_first_chunk()?;
-    *patch = rest;
-    Some(usize::from_ne_bytes(*number))
+/// Whether a patch from a peer fits a base of `len` elements, and leaves some.
+pub fn fits(patch: &[u8], mut len: usize, has_values: bool) -> bool {
+    let mut reader = Reader(steps(patch));
+    while !reader.0.is_empty() {
+        let (Ok(count), before, mut next) = (reader.u32(), len, 0) else {
+            return false;
+        };
+        for _ in 0..count {
+            let Ok(Splice { removed, new }) = reader.splice() else {
+                return false;
+            };
+            let has_value = new.is_some_and(|(_, value)| !value.is_empty());
+            if ![next, removed.start, removed.end, before].is_sorted() || has_value && !has_values {
+                return false;
+            }
+            (len, next) = (
+                len - removed.len() + usize::from(new.is_some()),
+                removed.end,
+            );
+        }
+    }
+    len > 0 && Head::of(patch).is_some_and(|head| head.len == len)
 }

@@ -1,6 +1,10 @@
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 
+use super::patch::Head;
 use super::*;
+use crate::hash::splitmix64;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -106,4 +110,199 @@ proptest! {
         prop_assert_eq!(Score::decode(Score::encode(score).bytes()), score);
         prop_assert_eq!(score::parse(score::text(score, &mut [0; 32])), Some(score));
     }
+}
+
+/// One command's edits: a few, or very many; at an end, or anywhere.
+fn edit(base: Collection<'_>, grows: bool, seed: u64, names: &[[u8; 8]]) -> Option<Vec<u8>> {
+    static VALUES: [u8; 70_000] = [7; _];
+    let mut draws = (0..).map(|draw| splitmix64(seed << 20 | draw) as usize);
+    let mut below = |bound: usize| draws.next().unwrap() % bound.max(1);
+    let (mut editor, len) = (Editor::new(base), base.len());
+    let count = [1, 1, 3, 40, names.len()][below(5)];
+    let place = [0, len, below(len)][below(3)];
+    if grows {
+        let is_scattered = below(2) == 0;
+        for name in &names[..count] {
+            let at = if is_scattered { below(len) } else { place };
+            let bytes = if below(2000) == 0 {
+                VALUES.len()
+            } else {
+                below(200)
+            };
+            editor.insert(
+                base.split_at(at).0.end(),
+                name,
+                Value::Bytes(&VALUES[..bytes]),
+            );
+        }
+    } else if below(2) == 0 {
+        let start = place.min(len.saturating_sub(count)).max(1);
+        editor.remove_all(base.slice(start..start + count));
+    } else {
+        for element in base.iter().skip(1).filter(|_| below(len) < count) {
+            match element.at.index % 4 {
+                0 => editor.put(Some(element), element.name, Value::Bytes(b"")),
+                _ => editor.remove(element),
+            }
+        }
+    }
+    editor.finish()
+}
+
+#[test]
+fn a_rope_and_its_clones_agree_with_flat_values() {
+    let mut flat = encode(&vec![(b"first".to_vec(), Vec::new())]).unwrap();
+    let (mut rope, mut snapshot) = (Rope::of(Kind::Hash, &flat).unwrap(), None);
+    let mut largest = 0;
+    for seed in 0..240_u64 {
+        let names =
+            Vec::from_iter((0..1000).map(|number: u64| (seed << 32 | number).to_le_bytes()));
+        let (grows, old) = (seed < 80 || seed % 8 == 0, flat.clone());
+        flat = edit(
+            Collection::parse(Kind::Hash, &old).unwrap(),
+            grows,
+            seed,
+            &names,
+        )
+        .unwrap();
+        let patch = edit(rope.whole(), grows, seed, &names).unwrap();
+        assert!(patch::fits(&patch, rope.whole().len(), true), "seed {seed}");
+        assert_eq!(Head::of(&patch).unwrap().size, flat.len(), "seed {seed}");
+        if seed % 3 == 0 {
+            snapshot = (seed % 2 == 0).then(|| (rope.clone(), old));
+        }
+        rope.apply(patch::steps(&patch));
+        largest = largest.max(rope.whole().len());
+        for (rope, flat) in snapshot
+            .iter()
+            .map(|(rope, flat)| (rope, flat))
+            .chain([(&rope, &flat)])
+        {
+            assert!(rope.flatten() == *flat, "seed {seed}");
+            for element in Collection::parse(Kind::Hash, flat)
+                .unwrap()
+                .iter()
+                .step_by(97)
+            {
+                assert_eq!(
+                    rope.whole().find(element.name).unwrap().at,
+                    element.at,
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+    assert!(
+        largest > 10_000 && rope.whole().len() < largest / 4,
+        "{largest}, {}",
+        rope.whole().len()
+    );
+}
+
+#[test]
+fn elements_grow_and_shrink_across_every_size_of_leaf() {
+    static VALUES: [u8; 20_000] = [7; _];
+    for size in [100, 1_000, 2_000, 16_000] {
+        let mut pairs =
+            Vec::from_iter((0..40_u8).map(|name| (vec![name], VALUES[..size].to_vec())));
+        let mut rope = Rope::of(Kind::Hash, &encode(&pairs).unwrap()).unwrap();
+        for step in 0..400 {
+            let random = splitmix64(step) as usize;
+            let (name, value) = &mut pairs[random % 40];
+            *value = VALUES[..size * (92 + (random >> 8) % 16) / 100].to_vec();
+            let mut editor = Editor::new(rope.whole());
+            editor.put(rope.whole().find(name), name, Value::Bytes(value));
+            let patch = editor.finish().unwrap();
+            rope.apply(patch::steps(&patch));
+            assert!(decode(rope.whole().iter()) == pairs, "{size}, step {step}");
+            assert!(
+                rope.charge() <= Rope::charge_max(Kind::Hash, rope.size(), 40),
+                "{size}, step {step}"
+            );
+        }
+    }
+}
+
+fn sorted(len: u64) -> (Vec<u8>, Rope) {
+    let names = Vec::from_iter((0..len).map(u64::to_be_bytes));
+    let members = names
+        .iter()
+        .zip(0..)
+        .map(|(name, score)| (&name[..], Value::score(score.into())));
+    let flat = Editor::build(Kind::SortedSet, members).unwrap();
+    let rope = Rope::of(Kind::SortedSet, &flat).unwrap();
+    (flat, rope)
+}
+
+#[test]
+fn a_rope_is_searched_by_score_within_any_slice() {
+    let (_, rope) = sorted(50_000);
+    for (start, end, score) in [
+        (0, 50_000, 0),
+        (0, 50_000, 31_999),
+        (0, 50_000, 50_000),
+        (20_001, 20_003, 5),
+        (777, 41_000, 40_999),
+        (777, 41_000, 45_000),
+    ] {
+        let before = rope
+            .whole()
+            .slice(start..end)
+            .partition_point(|it| it.score() < score as f64);
+        assert_eq!(before, score.clamp(start, end) - start);
+    }
+}
+
+#[test]
+fn ranges_of_hashes_select_the_same_names_in_both_forms() {
+    let (flat, rope) = sorted(20_000);
+    let mut total = 0;
+    for step in 0..7 {
+        let hashes = (step << 32) / 7..((step + 1) << 32) / 7;
+        let [flat, rope] = [
+            Collection::parse(Kind::SortedSet, &flat).unwrap(),
+            rope.whole(),
+        ]
+        .map(|it| {
+            BTreeSet::from_iter(
+                it.with_hashes(hashes.clone())
+                    .iter()
+                    .map(|element| element.name),
+            )
+        });
+        assert_eq!(flat, rope);
+        total += rope.len();
+    }
+    assert_eq!(total, 20_000);
+}
+
+#[test]
+fn the_pieces_of_a_rope_make_it_again() {
+    let (flat, rope) = sorted(5_000);
+    for bytes in [1, 100, 10_000] {
+        let (first, mut left) = rope.piece(0, bytes);
+        let mut copy = Rope::of(Kind::SortedSet, &first).unwrap();
+        while left > 0 {
+            let piece;
+            (piece, left) = rope.piece(copy.whole().len(), bytes);
+            assert!(piece.len() < 2 * bytes + 100 && copy.extend(&piece));
+        }
+        assert!(copy.flatten() == flat);
+    }
+}
+
+#[test]
+fn a_patch_that_is_cut_or_out_of_range_does_not_fit() {
+    let (_, rope) = sorted(100);
+    let mut editor = Editor::new(rope.whole());
+    editor.remove_all(rope.whole().slice(90..100));
+    editor.push(b"name", Value::score(1000.0));
+    let patch = editor.finish().unwrap();
+    assert!(patch::fits(&patch, 100, true));
+    assert!(
+        !patch::fits(&patch, 99, true)
+            && !patch::fits(&patch, 101, true)
+            && !patch::fits(&patch, 100, false)
+    );
+    assert!((0..patch.len()).all(|cut| !patch::fits(&patch[..cut], 100, true)));
 }

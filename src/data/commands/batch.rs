@@ -14,6 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Action, Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
+use super::{AnswerQuery, Found};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
 use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
 use crate::store::{CopyPermit, ValueIn, ValueView};
@@ -81,9 +82,9 @@ impl Arena {
     }
 
     fn value_in(&self, value: Value) -> ValueIn<'_> {
-        match self.value(value) {
-            ValueView::Bytes(bytes) => ValueIn::Bytes(bytes),
-            ValueView::Shared(bytes) => ValueIn::Shared(Arc::clone(bytes)),
+        match value {
+            Value::Copied(span) => ValueIn::Bytes(self.bytes(span)),
+            Value::Shared(index) => ValueIn::Shared(Arc::clone(&self.shared[index])),
         }
     }
 
@@ -203,14 +204,50 @@ impl Batch {
         self.commands[index].forwarded = true;
     }
 
+    /// [`Batch::finish`] for an outcome that may have a rope. That stays on its core, so a query is
+    /// answered here.
+    #[inline]
+    pub fn finish_read(
+        &mut self,
+        index: usize,
+        outcome: Outcome<ValueView<'_>>,
+        answer: AnswerQuery,
+    ) {
+        match outcome {
+            Outcome::Found(found) if found.value.rope().is_some() => {
+                self.finish_with_rope(index, found, answer)
+            }
+            _ => self.finish(index, outcome),
+        }
+    }
+
+    #[inline(never)]
+    fn finish_with_rope(&mut self, index: usize, found: Found<ValueView<'_>>, answer: AnswerQuery) {
+        let command = self.command(index);
+        let KeyAction::Query(request) = &command.action else {
+            return self.finish(index, Outcome::Found(found));
+        };
+        match answer(request.bytes(), command.key, found) {
+            Some(reply) => {
+                let value = ValueView::Bytes(&reply);
+                self.finish(index, Outcome::Computed(Found { value, ..found }));
+            }
+            None => {
+                let flat = found.value.flat(usize::MAX);
+                let value = ValueView::Bytes(&flat);
+                self.finish(index, Outcome::Found(Found { value, ..found }));
+            }
+        }
+    }
+
     /// Sets the outcome of a command. A small value is copied, a large one shared.
     pub fn finish(&mut self, index: usize, outcome: Outcome<ValueView<'_>>) {
         let (arena, grant) = (&mut self.arena, &mut self.grant);
         let outcome = outcome.try_map(|value| match value {
             ValueView::Shared(bytes) => Ok(arena.refer(Arc::clone(bytes))),
-            ValueView::Bytes(bytes) => {
-                grant.ask(bytes.len())?;
-                Ok(Value::Copied(arena.copy(bytes)))
+            value => {
+                grant.ask(value.bytes().len())?;
+                Ok(Value::Copied(arena.copy(value.bytes())))
             }
         });
         self.commands[index].outcome = Some(outcome.unwrap_or_else(|over| match over {

@@ -6,8 +6,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Outcome;
+use super::Transact;
 use super::lease::LeaseToken;
 use crate::clock::{UnixMs, Version};
+use crate::collections::Rope;
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
 /// The precondition for a change.
@@ -54,6 +56,8 @@ pub enum Change<V> {
     },
     /// Protocol-specific logic, for changes that the other variants cannot express.
     Decided(Arc<dyn Decide>),
+    /// Changes several keys at once. The command's key is their [record](super::transaction::record_key).
+    Transaction(Arc<dyn Transact>),
 }
 
 /// Computes a key's new state. Runs on the core that owns the key, possibly more than once; the
@@ -73,6 +77,25 @@ pub trait Decide: fmt::Debug + Send + Sync {
     /// Whether the decision that has just been made took long. The changes queued behind it then
     /// wait for another write, so that the core can serve others in between.
     fn was_slow(&self) -> bool {
+        false
+    }
+
+    /// Whether the [stub](Present::is_stub) of a collection is too little for the decision.
+    fn needs_elements(&self) -> bool {
+        true
+    }
+
+    /// Appends the input of [`ReadChange`](super::ReadChange), so that an owner can decide in place of
+    /// a node that lacks the elements. Returns false if that is not possible.
+    fn delegate(&self, _request: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// On that owner: appends what the decision has left besides its write, such as a reply.
+    fn report(&self, _report: &mut Vec<u8>) {}
+
+    /// Takes over the owner's decision. Returns false if its write must not be made after all.
+    fn adopt(&self, _report: &[u8]) -> bool {
         false
     }
 }
@@ -109,12 +132,26 @@ pub struct Present<'a> {
     pub version: Version,
     /// May be empty unless [`Change::needs_value`] is true.
     pub value: &'a [u8],
+    /// The elements, if `value` is the stub of a rope on this core.
+    pub rope: Option<&'a Rope>,
     /// Like `value`, but the kept flag is always there.
     pub attributes: Attributes<'a>,
     pub expires_at: Option<UnixMs>,
 }
 
 impl Present<'_> {
+    /// The size of the value; of a rope or its stub, that of the flat form.
+    #[inline]
+    pub fn size(&self) -> usize {
+        self.attributes.size_of(self.value)
+    }
+
+    /// Whether this is a collection whose elements are on another core or node.
+    #[inline]
+    pub fn is_stub(&self) -> bool {
+        self.rope.is_none() && self.attributes.patch(self.value).is_some()
+    }
+
     /// The same value with a new expiry. It is fresh until then, unless it was made stale.
     pub fn touched(&self, expires_at: Option<UnixMs>) -> Made<'static> {
         self.with(self.attributes.for_another_life(), expires_at)
@@ -133,7 +170,7 @@ impl Present<'_> {
 /// A key's new state. The default is a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Made<'a> {
-    /// `None` deletes the key.
+    /// `None` deletes the key. What is made of a rope may be a [patch](crate::collections::patch).
     pub value: Option<Cow<'a, [u8]>>,
     pub attributes: Cow<'a, [u8]>,
     pub expires_at: Option<UnixMs>,
@@ -148,9 +185,17 @@ impl Made<'_> {
         Some(Present {
             version,
             value: self.value.as_deref().filter(|_| is_current)?,
+            rope: None,
             attributes: Attributes::of(&self.attributes),
             expires_at: self.expires_at,
         })
+    }
+
+    /// The value, if it is a patch.
+    #[inline]
+    pub fn patch(&self) -> Option<&[u8]> {
+        let value = self.value.as_deref()?;
+        Attributes::of(&self.attributes).patch(value).map(|_| value)
     }
 
     pub fn into_owned(self) -> Made<'static> {
@@ -210,6 +255,12 @@ impl<V> Change<V> {
         }
     }
 
+    /// Whether the change cannot be made of this item.
+    #[inline]
+    pub fn lacks_elements(&self, present: Option<Present<'_>>) -> bool {
+        matches!(self, Self::Decided(decides) if present.is_some_and(|it| it.is_stub()) && decides.needs_elements())
+    }
+
     /// See [`Decide::was_slow`].
     pub fn was_slow(&self) -> bool {
         matches!(self, Self::Decided(decides) if decides.was_slow())
@@ -238,6 +289,7 @@ impl<V> Change<V> {
                 expires_at: *expires_at,
             },
             Self::Decided(decides) => Change::Decided(Arc::clone(decides)),
+            Self::Transaction(it) => Change::Transaction(Arc::clone(it)),
         }
     }
 }
@@ -313,6 +365,8 @@ impl Change<ValueIn<'_>> {
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
             Self::Add(addition) => addition.make(present),
             Self::Decided(decides) => decides.decide(present, now),
+            // It is no change of one key.
+            Self::Transaction(_) => Err(Unchanged::Unmet),
             Self::Touch { expires_at } => Ok(present.ok_or(Unchanged::Unmet)?.touched(*expires_at)),
             Self::Stale { expires_at: other } => {
                 let known = present.ok_or(Unchanged::Unmet)?;
@@ -406,6 +460,7 @@ mod tests {
 
     fn present(value: &[u8]) -> Option<Present<'_>> {
         Some(Present {
+            rope: None,
             version: VERSION,
             value,
             attributes: Attributes::of(b"carried"),

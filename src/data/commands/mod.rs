@@ -11,12 +11,16 @@ pub mod change;
 mod clearing;
 mod consistency;
 pub mod lease;
+mod series;
+pub mod transaction;
 
 pub use batch::{Batch, CommandId, Fanout, ReplyTo};
 pub use change::{Addition, Beyond, Change, Condition};
 pub use clearing::NotCleared;
 pub use consistency::Consistency;
 pub use lease::{LeaseAsk, LeaseToken, Refresh};
+pub use series::Series;
+pub use transaction::Transact;
 
 use std::convert::Infallible;
 
@@ -51,9 +55,11 @@ pub type Action<'a> = KeyAction<ValueIn<'a>>;
 /// An operation on one key. `V` is the value's representation.
 #[derive(Debug)]
 pub enum KeyAction<V> {
+    /// Of a rope it finds only the [stub](crate::collections::patch), unless it stays on the rope's core.
     Get,
-    /// A read that needs only a part of the value. An owner on another node may pass this request to
-    /// [`AnswerQuery`], and return [`Outcome::Computed`] instead of a large value.
+    /// A read that needs a part of the value. The key's core or an owner may pass this request to
+    /// [`AnswerQuery`], and return [`Outcome::Computed`] instead of a large value. Otherwise it finds
+    /// the whole value, flat.
     Query(V),
     /// Reads the key, and requests a lease if its value is due for recomputation.
     Lease(LeaseAsk),
@@ -120,9 +126,22 @@ impl<V> KeyAction<V> {
     }
 }
 
+/// The request of a query that nobody computes.
+pub const WHOLE: &[u8] = &[u8::MAX];
+
+impl Action<'_> {
+    /// Reads the whole value, also of a rope.
+    pub fn get_whole() -> Self {
+        Self::Query(ValueIn::Bytes(WHOLE))
+    }
+}
+
 /// Computes the reply to the request of an [`Action::Query`] from the key and its item. `None` if
 /// it does not know the request, or if that fails: the asking node then gets the value.
 pub type AnswerQuery = fn(request: &[u8], key: &[u8], Found<ValueView<'_>>) -> Option<Vec<u8>>;
+
+/// Rebuilds a change from what [`change::Decide::delegate`] wrote on another node.
+pub type ReadChange = fn(&[u8]) -> Option<Change<ValueIn<'static>>>;
 
 /// The result of a command.
 #[derive(Clone, Copy, Debug)]
@@ -245,12 +264,19 @@ impl<'a> Found<ValueView<'a>> {
         self.attributes.is_some() && self.attributes().is_collection()
     }
 
+    /// The size of the value; of a rope or its stub, that of the flat form.
+    #[inline]
+    pub fn size(&self) -> usize {
+        self.attributes().size_of(self.value.bytes())
+    }
+
     /// The item as the input of a change.
     #[inline]
     pub fn present(&self) -> change::Present<'a> {
         change::Present {
             version: self.version,
             value: self.value.bytes(),
+            rope: self.value.rope(),
             attributes: self.attributes(),
             expires_at: self.expires_at,
         }

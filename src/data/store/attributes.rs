@@ -16,6 +16,7 @@ use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
+use crate::collections::patch::Head;
 use crate::hash::KeyHash;
 
 /// Maximum encoded size of an item's attributes. The length must fit in one byte.
@@ -199,6 +200,21 @@ impl<'a> Attributes<'a> {
     #[inline]
     pub fn is_collection(self) -> bool {
         self.collection().is_some()
+    }
+
+    /// The head of the item's value, if that is a [patch](crate::collections::patch).
+    #[inline]
+    pub fn patch(self, value: &[u8]) -> Option<Head> {
+        match self.is_empty() {
+            true => None,
+            false => Head::of(value).filter(|_| self.is_collection()),
+        }
+    }
+
+    /// The size of the item's value, or of the one that it stands for.
+    #[inline]
+    pub fn size_of(self, value: &[u8]) -> usize {
+        self.patch(value).map_or(value.len(), |head| head.size)
     }
 
     /// The encoded attributes of a collection that is made from this item's value.

@@ -196,8 +196,11 @@ impl Large {
                 let beside = [item.key, attributes].concat().into();
                 Some(Box::new(Self::Shared(beside, Arc::clone(value))))
             }
-            ValueView::Bytes(value) => (Self::beside(item) + value.len() > INLINE_BYTES)
-                .then(|| Box::new(Self::Bytes([item.key, value, attributes].concat().into()))),
+            value => (Self::beside(item) + value.bytes().len() > INLINE_BYTES).then(|| {
+                Box::new(Self::Bytes(
+                    [item.key, value.bytes(), attributes].concat().into(),
+                ))
+            }),
         }
     }
 
@@ -217,7 +220,7 @@ impl Large {
     fn charge_for(item: &ItemView<'_>) -> usize {
         match item.value {
             ValueView::Shared(value) => Self::charge_of_shared(Self::beside(item), value.len()),
-            ValueView::Bytes(value) => match Self::beside(item) + value.len() {
+            value => match Self::beside(item) + value.bytes().len() {
                 0..=INLINE_BYTES => 0,
                 len => Self::charge_of_bytes(len),
             },

@@ -118,6 +118,13 @@ impl Group {
         self.policy.evict(slab)
     }
 
+    /// How many more bytes the group may have.
+    pub(super) fn room_in_quota(&self) -> usize {
+        let used = self.bytes + self.paid_overdue_bytes();
+        self.quota
+            .map_or(usize::MAX, |quota| quota.saturating_sub(used))
+    }
+
     /// Whether the group would be over its quota with `more` bytes.
     #[inline]
     pub(super) fn exceeds_quota(&self, more: usize) -> bool {

@@ -1,5 +1,6 @@
 //! Types for writing items to the slab and reading them. See [`super::block`] for the layout.
 
+use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -7,10 +8,11 @@ use super::attributes::Attributes;
 use super::block::{Block, Shape};
 use super::digest::Digest;
 use super::eviction::Heat;
-use super::memory::shared_charge;
 use super::origins::Origins;
-use super::shared::SharedValues;
+use super::shared::{Large, SharedValues};
+use super::write::SHARED_VALUE_BYTES;
 use crate::clock::{Origin, UnixMs, Version};
+use crate::collections::Rope;
 use crate::hash::KeyHash;
 
 /// An item as a reader sees it.
@@ -37,15 +39,35 @@ pub enum ValueView<'a> {
     Bytes(&'a [u8]),
     /// A large value: clone the handle rather than the bytes.
     Shared(&'a Arc<[u8]>),
+    /// A large collection, on the core that stores it.
+    Rope(&'a Rope),
 }
 
 impl<'a> ValueView<'a> {
-    /// The bytes, however they are held.
+    /// The bytes, however they are held. Those of a rope are its [stub](crate::collections::patch).
     #[inline]
     pub fn bytes(self) -> &'a [u8] {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Shared(shared) => shared,
+            Self::Rope(rope) => rope.stub(),
+        }
+    }
+
+    #[inline]
+    pub fn rope(self) -> Option<&'a Rope> {
+        match self {
+            Self::Rope(rope) => Some(rope),
+            _ => None,
+        }
+    }
+
+    /// The bytes, with a rope flattened unless it exceeds `bytes_max`.
+    #[inline]
+    pub fn flat(self, bytes_max: usize) -> Cow<'a, [u8]> {
+        match self {
+            Self::Rope(rope) if rope.size() <= bytes_max => rope.flatten().into(),
+            _ => self.bytes().into(),
         }
     }
 }
@@ -200,7 +222,17 @@ impl ItemId {
 pub(super) enum Body<'a> {
     Tombstone,
     Inline(&'a [u8]),
-    Shared(Arc<[u8]>),
+    Shared(Large),
+}
+
+impl<'a> Body<'a> {
+    #[inline]
+    pub(super) fn of(value: &'a [u8]) -> Self {
+        match value.len() {
+            ..SHARED_VALUE_BYTES => Self::Inline(value),
+            _ => Self::Shared(Large::Bytes(value.into())),
+        }
+    }
 }
 
 /// Everything a new item is made of.
@@ -223,7 +255,7 @@ impl NewItem<'_> {
             value_len: match &self.body {
                 Body::Tombstone => 0,
                 Body::Inline(value) => value.len(),
-                Body::Shared(value) => value.len(),
+                Body::Shared(value) => value.view().bytes().len(),
             },
             attributes_len: self.attributes.bytes().len(),
             expiring: self.expires_at.is_some(),
@@ -256,15 +288,20 @@ impl<'a> Item<'a> {
     /// The item's memory use, including a shared value.
     #[inline]
     pub(super) fn charge(self) -> usize {
-        let shared = self.shared_number().map(|number| self.shared.get(number));
-        self.bytes().len() + shared.map_or(0, |value| shared_charge(value.len()))
+        self.bytes().len() + self.large().map_or(0, Large::charge)
+    }
+
+    /// The value, if it is outside the block.
+    #[inline]
+    pub(super) fn large(self) -> Option<&'a Large> {
+        self.shared_number().map(|number| self.shared.get(number))
     }
 
     /// The value; empty for a tombstone.
     #[inline(always)]
     pub(super) fn value(self) -> ValueView<'a> {
         match self.shared_number() {
-            Some(number) => ValueView::Shared(self.shared.get(number)),
+            Some(number) => self.shared.get(number).view(),
             None => ValueView::Bytes(self.block.inline_value()),
         }
     }

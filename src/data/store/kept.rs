@@ -24,6 +24,8 @@ use super::list::List;
 use super::slab::Slab;
 use super::write::{Content, Write};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::mutation::{Mutation, planted};
+use crate::namespace;
 
 /// Each pool may use 1/N of the shard's limits.
 const KEPT_SHARE: usize = 10;
@@ -97,6 +99,8 @@ pub struct Tiers(pub u8);
 impl Tiers {
     /// The empty set.
     pub const NONE: Self = Self(0);
+    /// No tier: commit records have used up their share, so further transactions have to wait.
+    pub const RECORDS: Self = Self(1 << Tier::ALL.len());
 
     /// Whether the set has this tier.
     pub fn contains(self, tier: Tier) -> bool {
@@ -118,6 +122,8 @@ enum Pool {
     /// Each stands for a kept value of another owner, which bounds their number.
     Doubts,
     Locks,
+    /// The commit records of transactions. An owner always keeps them; see [`Tiers::RECORDS`].
+    Records,
 }
 
 impl Pool {
@@ -125,6 +131,7 @@ impl Pool {
         match item.is_tombstone() {
             true if item.origin() == Origin::DOUBT => Self::Doubts,
             true => Self::Tombstones,
+            false if namespace::is_record(item.key()) => Self::Records,
             false => Self::of_value(life_ms(item.version(), item.expires_at()) <= LOCK_MS_MAX),
         }
     }
@@ -137,7 +144,7 @@ impl Pool {
 /// The kept items of a shard. See the module's comment.
 pub(super) struct Kept {
     /// One for each [`Pool`], with the oldest item first.
-    groups: [Group; 4],
+    groups: [Group; 5],
     items_max: usize,
     bytes_max: usize,
 }
@@ -182,7 +189,11 @@ impl Kept {
                 || group.bytes >= tier.limit(self.bytes_max)
         };
         let full = Tier::ALL.into_iter().filter(is_full);
-        Tiers(full.fold(0, |bits, tier| bits | 1 << tier as u8))
+        let records = match self.group(Pool::Records).bytes >= self.bytes_max {
+            true => Tiers::RECORDS,
+            false => Tiers::NONE,
+        };
+        Tiers(full.fold(records.0, |bits, tier| bits | 1 << tier as u8))
     }
 
     /// Whether there is room to keep a value that overwrites `replaced`.
@@ -190,6 +201,9 @@ impl Kept {
         let Content::Value { expires_at, .. } = write.content else {
             return true;
         };
+        if namespace::is_record(write.key) {
+            return !planted(Mutation::EvictRecord);
+        }
         let pool = Pool::of_value(life_ms(write.version, expires_at) <= LOCK_MS_MAX);
         let replaced = replaced.filter(|item| item.is_kept() && Pool::of(*item) == pool);
         let (freed, freed_bytes) = replaced.map_or((0, 0), |item| (1, item.charge()));

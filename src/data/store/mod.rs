@@ -45,6 +45,7 @@ mod marks;
 mod memory;
 mod origins;
 mod partition;
+mod patch_log;
 mod permit;
 mod pool;
 mod shard;
@@ -78,7 +79,9 @@ pub use marks::{
 };
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
-pub use shard::{PREFETCHED_MAX, QUOTAS_MAX, Shard, ShardConfig, ShardStats, ShardTooSmall};
+pub use shard::{
+    PREFETCHED_MAX, QUOTAS_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall,
+};
 pub use span::{POSITIONS_PER_PARTITION, Position, Span};
 pub use tag_marks::TagMarks;
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

@@ -44,10 +44,13 @@ mod quotas;
 mod recency;
 mod resize;
 mod room;
+mod ropes;
 #[cfg(test)]
 mod tests;
+mod transit;
 mod usage;
 
+use self::ropes::Form;
 use super::accounts::{Accounts, Counted};
 use super::change_log::ChangeLog;
 use super::curve::Curve;
@@ -77,6 +80,7 @@ use forgetting::Overdue;
 pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
 pub use quotas::QUOTAS_MAX;
+pub use ropes::ROPE_BYTES_MIN;
 use std::fmt;
 use std::mem::size_of;
 use std::sync::Arc;
@@ -188,7 +192,7 @@ pub struct Shard {
     presumed_bytes: usize,
     kept: Kept,
     wheel: Wheel,
-    /// The size of this struct, of `floors` and of `groups`.
+    /// The size of this struct, of `floors`, of `groups` and of the ropes in `transit`.
     own_bytes: usize,
     /// The number of values.
     len: usize,
@@ -221,6 +225,9 @@ pub struct Shard {
     /// For clients that cache keys.
     changes: Option<Arc<ChangeLog>>,
     tagged_reads: TaggedReads,
+    collection_bytes_max: usize,
+    ropes: ropes::Ropes,
+    transit: transit::Transit,
 }
 
 impl Shard {
@@ -275,6 +282,9 @@ impl Shard {
             lent_tagged: Vec::new(),
             changes: None,
             tagged_reads: TaggedReads::default(),
+            collection_bytes_max: config.value_bytes_max,
+            ropes: ropes::Ropes::new(config.value_bytes_max),
+            transit: transit::Transit::default(),
         };
         let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let fixed = shard.bytes() - shard.floors.bytes();
@@ -308,7 +318,7 @@ impl Shard {
     }
 
     /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
-    /// requires rewriting the item as stale, or if an account, the curve's sample or the set of
+    /// requires rewriting the item as stale, if a collection becomes a rope, or if an account, the curve's sample or the set of
     /// tagged reads has to grow.
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
@@ -341,6 +351,10 @@ impl Shard {
         }
         self.note_read(hash, item.attributes());
         self.stats.hits += 1;
+        if self.is_due_rope(item) {
+            let is_kept = item.is_kept();
+            return Some((self.make_rope(id, now), is_kept));
+        }
         Some((id, item.is_kept()))
     }
 
@@ -397,20 +411,20 @@ impl Shard {
     /// and in any order. An absent key counts as deleted at its floor.
     #[inline]
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
-        self.apply_within(write, self.value_bytes_max, now)
+        self.apply_within(write, false, now)
     }
 
     /// Like [`Shard::apply`], for a write that another node or an earlier run has admitted under a
     /// value limit of its own. It only has to fit.
     #[inline]
     pub fn apply_admitted(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
-        self.apply_within(write, u32::MAX as usize, now)
+        self.apply_within(write, true, now)
     }
 
     fn apply_within(
         &mut self,
         write: Write<'_>,
-        value_bytes_max: usize,
+        is_admitted: bool,
         now: UnixMs,
     ) -> Result<Applied, TooLarge> {
         // Declared first, because `write` may borrow it.
@@ -423,7 +437,7 @@ impl Shard {
             made_stale = attributes.made_stale();
             *attributes = made_stale.get();
         }
-        if let Err(refused) = self.check_size(&write, value_bytes_max) {
+        if let Err(refused) = self.check_size(&write, is_admitted) {
             self.stats.too_large += 1;
             return Err(refused);
         }
@@ -444,6 +458,14 @@ impl Shard {
             return Ok(Applied::Stale);
         }
         let kept = self.keeps_instead(&write, found.map(|(_, item)| item));
+        let found = found.map(|(id, _)| id);
+        let form = match write.attributes().is_empty() {
+            true => Some(Form::AsWritten),
+            false => self.form_of(&write, found),
+        };
+        let Some(form) = form else {
+            return Ok(Applied::NoBase);
+        };
         match write.content {
             Content::Value { attributes, .. } => {
                 self.stats.sets += 1;
@@ -453,10 +475,17 @@ impl Shard {
         }
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
-        let item = write.item(kept);
+        let item = match form {
+            Form::AsWritten => write.item(kept),
+            _ => write.item_with(kept, form.body()),
+        };
+        self.free_ropes_for(|| match &write.content {
+            Content::Value { value, .. } => value.bytes().len(),
+            Content::Tombstone { .. } => 0,
+        });
         let is_new = found.is_none();
         let id = match found {
-            Some((id, _)) => {
+            Some(id) => {
                 if write.origin == Origin::DENIAL {
                     self.note_denied(id);
                 }
@@ -497,10 +526,10 @@ impl Shard {
     ///
     /// [`TooLarge`] holds the offending size and its limit.
     pub fn accepts(&self, write: &Write<'_>) -> Result<(), TooLarge> {
-        self.check_size(write, self.value_bytes_max)
+        self.check_size(write, false)
     }
 
-    fn check_size(&self, write: &Write<'_>, value_bytes_max: usize) -> Result<(), TooLarge> {
+    fn check_size(&self, write: &Write<'_>, is_admitted: bool) -> Result<(), TooLarge> {
         let check = |bytes, bytes_max| {
             if bytes > bytes_max {
                 Err(TooLarge { bytes, bytes_max })
@@ -510,11 +539,29 @@ impl Shard {
         };
         let shape = write.shape();
         check(write.key.len(), KEY_BYTES_MAX)?;
-        check(shape.value_len, value_bytes_max)?;
+        if is_admitted {
+            check(shape.value_len, u32::MAX as usize)?;
+        } else if shape.value_len > self.value_bytes_max.min(self.collection_bytes_max) {
+            self.check_limit(write, shape.value_len)?;
+        }
         match write.content {
             Content::Value { .. } => check(shape.charge(), self.charge_max_of(write.key)),
             Content::Tombstone { .. } => check(shape.charge(), self.charge_max),
         }
+    }
+
+    /// Checks the size of a value against the limit of its type.
+    #[cold]
+    fn check_limit(&self, write: &Write<'_>, bytes: usize) -> Result<(), TooLarge> {
+        let attributes = write.attributes();
+        let bytes_max = match attributes.is_collection() {
+            true => self.collection_bytes_max,
+            false => self.value_bytes_max,
+        };
+        if bytes > bytes_max {
+            return Err(TooLarge { bytes, bytes_max });
+        }
+        self.check_rope(write)
     }
 
     /// Whether a write of a new key asks to be kept from eviction and there is room to keep it.
@@ -730,7 +777,7 @@ impl Shard {
         if let Some(value) = old_value
             && replaces == Replaces::Another
         {
-            self.let_go(value);
+            self.let_go(hash, value);
         }
         if keeps_place {
             self.recount_value(id, counted);
@@ -785,7 +832,7 @@ impl Shard {
         self.log_removal(hash, id);
         self.partitions.remove(&self.slab, hash, id);
         if let Some(value) = self.slab.remove(id) {
-            self.let_go(value);
+            self.let_go(hash, value);
         }
     }
 }

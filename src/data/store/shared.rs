@@ -1,39 +1,87 @@
-//! Large values, which responses share with the shard instead of copying them.
+//! Large values: bytes, which responses share with the shard instead of copying them, and ropes.
 //!
 //! They come from the [allocator](super::allocator), since a response may hold one for longer than the shard.
 
 use std::sync::Arc;
 
+use super::item::ValueView;
 use super::memory::{malloc_charge, shared_charge};
+use super::patch_log::PatchLog;
+use crate::collections::Rope;
+
+/// A value outside its item's block.
+#[derive(Clone)]
+pub(super) enum Large {
+    Bytes(Arc<[u8]>),
+    /// With its charge, which stays as it is while the rope is changed in place.
+    Rope(Arc<StoredRope>, usize),
+}
+
+pub(super) struct StoredRope {
+    pub(super) rope: Rope,
+    pub(super) log: PatchLog,
+}
+
+impl StoredRope {
+    pub(super) fn charge(&self) -> usize {
+        malloc_charge(16 + size_of::<Self>()) + self.rope.charge() + self.log.charge()
+    }
+}
+
+impl Large {
+    #[inline]
+    pub(super) fn charge(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => shared_charge(bytes.len()),
+            Self::Rope(_, charge) => *charge,
+        }
+    }
+
+    #[inline]
+    pub(super) fn view(&self) -> ValueView<'_> {
+        match self {
+            Self::Bytes(bytes) => ValueView::Shared(bytes),
+            Self::Rope(stored, _) => ValueView::Rope(&stored.rope),
+        }
+    }
+}
 
 /// The shared values of a shard, by the numbers that their items store.
 #[derive(Default)]
 pub(super) struct SharedValues {
-    values: Vec<Option<Arc<[u8]>>>,
+    values: Vec<Option<Large>>,
     vacant: Vec<u32>,
     bytes: usize,
 }
 
 impl SharedValues {
-    pub(super) fn insert(&mut self, value: Arc<[u8]>) -> u32 {
+    pub(super) fn insert(&mut self, value: Large) -> u32 {
         let number = self.vacant.pop().unwrap_or_else(|| self.grow());
-        self.bytes += shared_charge(value.len());
+        self.bytes += value.charge();
         self.values[number as usize] = Some(value);
         number
     }
 
-    pub(super) fn remove(&mut self, number: u32) -> Option<Arc<[u8]>> {
+    pub(super) fn remove(&mut self, number: u32) -> Option<Large> {
         let value = self.values[number as usize].take()?;
         self.vacant.push(number);
-        self.bytes -= shared_charge(value.len());
+        self.bytes -= value.charge();
         Some(value)
     }
 
     #[inline]
-    pub(super) fn get(&self, number: u32) -> &Arc<[u8]> {
+    pub(super) fn get(&self, number: u32) -> &Large {
         match &self.values[number as usize] {
             Some(value) => value,
             None => unreachable!("no such shared value"),
+        }
+    }
+
+    /// `None` if the value is no rope.
+    pub(super) fn rope_mut(&mut self, number: u32) -> Option<&mut Arc<StoredRope>> {
+        match &mut self.values[number as usize] {
+            Some(Large::Rope(stored, _)) => Some(stored),
+            _ => None,
         }
     }
 
@@ -54,7 +102,7 @@ impl SharedValues {
     }
 
     fn table_bytes(&self) -> usize {
-        malloc_charge(self.values.capacity() * size_of::<Arc<[u8]>>())
+        malloc_charge(self.values.capacity() * size_of::<Large>())
             + malloc_charge(self.vacant.capacity() * size_of::<u32>())
     }
 }

@@ -16,7 +16,7 @@ use super::block::{Block, Form};
 use super::item::{Body, Item, ItemId, NewItem};
 use super::origins::Origins;
 use super::pool::{Pool, block_bytes};
-use super::shared::SharedValues;
+use super::shared::{Large, SharedValues, StoredRope};
 
 /// The items of a shard by id.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Slab {
     }
 
     /// Frees an item. Returns its value if that was shared.
-    pub(super) fn remove(&mut self, id: ItemId) -> Option<Arc<[u8]>> {
+    pub(super) fn remove(&mut self, id: ItemId) -> Option<Large> {
         let shared = self.release_numbers(id);
         self.pool.give(id);
         shared
@@ -56,11 +56,7 @@ impl Slab {
 
     /// Replaces an item, in its own block if that has the right size. The new item takes over the
     /// list links and the eviction state. Returns its id, and the old value if that was shared.
-    pub(super) fn replace(
-        &mut self,
-        mut id: ItemId,
-        new: &NewItem<'_>,
-    ) -> (ItemId, Option<Arc<[u8]>>) {
+    pub(super) fn replace(&mut self, mut id: ItemId, new: &NewItem<'_>) -> (ItemId, Option<Large>) {
         let old = &self[id];
         let (prev, next, state, old_bytes) =
             (old.prev(), old.next(), old.state(), old.bytes().len());
@@ -78,6 +74,11 @@ impl Slab {
         (id, shared)
     }
 
+    /// An item's rope, to change in place. The item must be replaced afterwards.
+    pub(super) fn rope_mut(&mut self, id: ItemId) -> Option<&mut Arc<StoredRope>> {
+        self.shared.rope_mut(self[id].shared_number()?)
+    }
+
     /// The items' memory use, including free blocks.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
@@ -89,7 +90,7 @@ impl Slab {
         let value = match &new.body {
             Body::Tombstone => &[],
             Body::Inline(value) => *value,
-            Body::Shared(value) => &self.shared.insert(Arc::clone(value)).to_le_bytes(),
+            Body::Shared(value) => &self.shared.insert(value.clone()).to_le_bytes(),
         };
         let block = &mut self[id];
         block.fill(new, form, value);
@@ -97,7 +98,7 @@ impl Slab {
     }
 
     #[inline(always)]
-    fn release_numbers(&mut self, id: ItemId) -> Option<Arc<[u8]>> {
+    fn release_numbers(&mut self, id: ItemId) -> Option<Large> {
         let block = Block::of(self.pool.block(id));
         if let Some(number) = block.origin_number() {
             self.origins.release(number);
@@ -200,7 +201,7 @@ pub(super) mod tests {
                     round_trip(&mut slab, &new, value);
                     new.expires_at = Some(UnixMs(NOW + 1));
                     round_trip(&mut slab, &new, value);
-                    new.body = Body::Shared(value.into());
+                    new.body = Body::Shared(Large::Bytes(value.into()));
                     round_trip(&mut slab, &new, value);
                 }
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::attributes::Attributes;
 use super::block::Shape;
 use super::item::{Body, NewItem};
+use super::shared::Large;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
 
@@ -77,6 +78,8 @@ pub enum Applied {
     Stored,
     /// The shard has this write or a newer one, or its version was cleared; nothing changed.
     Stale,
+    /// The value is a patch, and the shard lacks its base; nothing changed.
+    NoBase,
 }
 
 /// The write is larger than this shard accepts; nothing changed.
@@ -98,14 +101,18 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The shape of the item this write would make.
+    /// The shape of the item this write would make, if that is flat.
     pub(super) fn shape(&self) -> Shape {
         let (value_len, attributes, expiring) = match &self.content {
             Content::Value {
                 value,
                 attributes,
                 expires_at,
-            } => (value.bytes().len(), *attributes, expires_at.is_some()),
+            } => (
+                attributes.size_of(value.bytes()),
+                *attributes,
+                expires_at.is_some(),
+            ),
             Content::Tombstone { .. } => (0, Attributes::NONE, true),
         };
         let shared = value_len >= SHARED_VALUE_BYTES;
@@ -121,6 +128,12 @@ impl<'a> Write<'a> {
     /// The item this write makes.
     #[inline]
     pub(super) fn item(&self, kept: bool) -> NewItem<'_> {
+        self.item_with(kept, None)
+    }
+
+    /// The same, with another form of its value.
+    #[inline(always)]
+    pub(super) fn item_with<'i>(&'i self, kept: bool, form: Option<Body<'i>>) -> NewItem<'i> {
         let (body, attributes, expires_at) = match &self.content {
             Content::Tombstone { expires_at, .. } => {
                 // The attribute travels with the tombstone, so replicas treat it as kept too.
@@ -136,11 +149,12 @@ impl<'a> Write<'a> {
                 attributes,
                 expires_at,
             } => {
-                let body = match value {
-                    _ if value.bytes().len() < SHARED_VALUE_BYTES => Body::Inline(value.bytes()),
-                    ValueIn::Bytes(bytes) => Body::Shared(Arc::from(*bytes)),
-                    ValueIn::Shared(shared) => Body::Shared(Arc::clone(shared)),
-                };
+                let body = form.unwrap_or_else(|| match value {
+                    ValueIn::Shared(shared) if shared.len() >= SHARED_VALUE_BYTES => {
+                        Body::Shared(Large::Bytes(Arc::clone(shared)))
+                    }
+                    _ => Body::of(value.bytes()),
+                });
                 (body, *attributes, *expires_at)
             }
         };

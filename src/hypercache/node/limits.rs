@@ -37,7 +37,7 @@ pub fn clients(settings: &Settings) -> Limits {
 pub fn peers(settings: &Settings) -> Limits {
     let mut limits = clients(settings);
     let request = &mut limits.request;
-    request.body_bytes_max = BODY_BYTES_MAX + settings.value_limit.0;
+    request.body_bytes_max = BODY_BYTES_MAX + settings.item_limit();
     request.headers_max = request.headers_max.max(PEER_HEADERS_MIN);
     request.target_bytes_max = request.target_bytes_max.max(PEER_TARGET_BYTES_MIN);
     limits

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::StartError;
 use super::memory::Memory;
 use super::sockets::Addresses;
-use crate::clients::redis::ANSWER_QUERY;
+use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
@@ -133,6 +133,7 @@ pub(super) fn coordinators(
         let share = |bytes: u64| limits::core_share(bytes as usize, core, cores);
         let quotas = Vec::from_iter(quotas.map(|&(namespace, quota)| (namespace, share(quota.0))));
         let mut shard = Shard::new(shard)
+            .map(|shard| shard.with_collection_limit(settings.collection_limit.0 as usize))
             .and_then(|shard| shard.with_quotas(&quotas))
             .map_err(|error| StartError(format!("HYPERCACHE_MEMORY_LIMIT: {error}")))?;
         shard.start_curve();
@@ -177,6 +178,9 @@ fn cluster_config(
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: DELTA_BYTES_MIN,
         answer_query: ANSWER_QUERY,
+        read_change: READ_CHANGE,
+        rope_bytes_min: crate::store::ROPE_BYTES_MIN,
+        piece_bytes: crate::cluster::repair::PIECE_BYTES,
         turn_ms: TURN_MS,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         span_keys_max: crate::cluster::repair::span_keys_max(settings.placement),

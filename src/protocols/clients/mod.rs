@@ -153,7 +153,7 @@ pub fn execute<F: Format>(
 pub struct Read<A, Q, R> {
     /// Writes it if this core has the item.
     pub answer: A,
-    /// Appends the request of an [`Action::Query`], if other nodes may be asked. False if there is none.
+    /// Appends the request of an [`Action::Query`], if another core or node is asked.
     pub request: Q,
     /// What writes it otherwise, unless the format does.
     pub replier: R,
@@ -169,7 +169,7 @@ pub fn read<F: Format>(
     context: &Context<'_>,
     read: Read<
         impl FnOnce(Outcome<ValueView<'_>>, &mut Responses),
-        impl FnOnce(&mut Vec<u8>) -> bool,
+        impl FnOnce(&mut Vec<u8>),
         impl FnOnce() -> Option<Arc<dyn Replier>>,
     >,
 ) {
@@ -193,10 +193,8 @@ pub fn read<F: Format>(
     }
     let request = &mut pipeline.responses.scratch;
     request.clear();
-    let action = match !cluster.view().solo() && (read.request)(request) {
-        true => Action::Query(ValueIn::Bytes(request)),
-        false => Action::Get,
-    };
+    (read.request)(request);
+    let action = Action::Query(ValueIn::Bytes(request));
     let command = Command { action, ..*command };
     let asked = ask(&command, owner, cluster, &mut pipeline.fanout);
     match (read.replier)() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::bytes::{Malformed, Reader, put_part};
 use crate::namespace::Namespace;
 
 /// A permission. None includes another: `write` does not allow reading.
@@ -113,6 +114,40 @@ impl Identity {
             scopes,
             partial: Arc::default(),
         }
+    }
+
+    /// Appends its scopes, for a node that runs a script in this one's place.
+    pub fn put_scopes(&self, out: &mut Vec<u8>) {
+        out.push(self.scopes.0);
+        for partial in &*self.partial {
+            out.push(u8::from(partial.scope == Scope::Write));
+            put_part(out, partial.namespace.name().as_bytes());
+            put_part(out, &partial.prefix);
+        }
+    }
+
+    /// The inverse of [`Identity::put_scopes`].
+    ///
+    /// # Errors
+    ///
+    /// If they are malformed.
+    pub fn of_scopes(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+        let (scopes, mut partial) = (Scopes(reader.u8()?), Vec::new());
+        while let Ok(writes) = reader.u8() {
+            partial.push(PartialScope {
+                scope: if writes == 0 {
+                    Scope::Read
+                } else {
+                    Scope::Write
+                },
+                namespace: Namespace::parse(reader.part()?).ok_or(Malformed)?,
+                prefix: reader.part()?.into(),
+            });
+        }
+        Ok(Self {
+            partial: partial.into(),
+            ..Self::new("".into(), scopes)
+        })
     }
 
     /// Whether it has this scope for some keys.

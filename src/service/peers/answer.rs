@@ -7,7 +7,8 @@ use std::io;
 
 use crate::http::content_length;
 
-pub const ANSWER_BYTES_MAX: usize = 256 << 20;
+/// The largest value or collection that can be set, and the other answers of its frame.
+pub const ANSWER_BYTES_MAX: usize = (1 << 30) + (256 << 20);
 
 const FIELDS_MAX: usize = 32;
 

@@ -170,7 +170,7 @@ impl Responses {
     #[inline]
     pub fn push_body(&mut self, body: ValueView<'_>) {
         match body {
-            ValueView::Bytes(bytes) => self.bytes.extend_from_slice(bytes),
+            ValueView::Bytes(_) | ValueView::Rope(_) => self.bytes.extend_from_slice(body.bytes()),
             ValueView::Shared(body) => {
                 self.shared_bytes += body.len();
                 self.shared.push(SharedBody {

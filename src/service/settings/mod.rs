@@ -96,6 +96,9 @@ impl Settings {
         if self.target_limit.0 == 0 {
             self.target_limit.0 = TARGET_LIMIT_MIN.max(self.head_limit.0 / 2);
         }
+        if self.collection_limit.0 == 0 {
+            self.collection_limit = self.value_limit;
+        }
         if self.body_limit.0 == 0 {
             self.body_limit = self.auto_body_limit();
         }
@@ -132,13 +135,18 @@ impl Settings {
         Ok(())
     }
 
+    /// The size of the largest value or collection.
+    pub fn item_limit(&self) -> u64 {
+        self.value_limit.0.max(self.collection_limit.0)
+    }
+
     /// Room for the largest value, as far as a given buffer limit allows.
     fn auto_body_limit(&self) -> ByteSize {
         let buffered = match self.buffer_limit.0 {
             0 => u64::MAX,
             limit => limit / BUFFERED_BODIES_MIN,
         };
-        ByteSize(self.value_limit.0.min(buffered).max(BODY_LIMIT_MIN))
+        ByteSize(self.item_limit().min(buffered).max(BODY_LIMIT_MIN))
     }
 
     /// The host at which cluster and Sentinel clients are told to reach the listener at `listens`.
@@ -177,6 +185,10 @@ impl Settings {
         let per_node_bytes = ByteSize(hints.per_node_bytes as u64);
         let resolved = [
             ("HYPERCACHE_BODY_LIMIT", self.body_limit.to_string()),
+            (
+                "HYPERCACHE_COLLECTION_LIMIT",
+                self.collection_limit.to_string(),
+            ),
             ("HYPERCACHE_TARGET_LIMIT", self.target_limit.to_string()),
             ("HYPERCACHE_HINTS", hints.total.to_string()),
             ("HYPERCACHE_HINTS_PER_NODE", hints.per_node.to_string()),

@@ -156,6 +156,12 @@ settings! {
             "eviction policy, applied at the memory or item limit; volatile- evicts items without a TTL last; use the same value on every node";
         pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "4MiB", BODY_SIZE,
             "maximum value size";
+        pub collection_limit: ByteSize = "HYPERCACHE_COLLECTION_LIMIT", "auto",
+            accepts(
+                "auto, or bytes such as 128MiB, at most 1GiB",
+                |v| none_if("auto", v, BODY_SIZE.parse).map(Option::unwrap_or_default),
+            ),
+            "maximum size of a hash, list, set or sorted set; auto is HYPERCACHE_VALUE_LIMIT; use the same value on every node";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
             accepts("the path of a folder", |v| none_if("", v, path)),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
@@ -198,10 +204,10 @@ settings! {
     "Scripts" {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
             accepts("auto, single-key, multi-key or off", scripts),
-            "which keys Lua scripts may use; single-key is their first; auto also lets them list keys and delete any; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
+            "which keys Lua scripts may use; single-key is their first; auto also lets them list keys, delete any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
         pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
             accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
-            "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 20ms, and 35ms for commands";
+            "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 20ms, and 80ms for commands";
     }
 
     "CPUs" {
@@ -255,7 +261,7 @@ settings! {
                 "auto, or bytes such as 4MiB, at most 1GiB",
                 |v| none_if("auto", v, BODY_SIZE.parse).map(Option::unwrap_or_default),
             ),
-            "maximum request body size; auto is 4MiB, or HYPERCACHE_VALUE_LIMIT if that is more";
+            "maximum request body size; auto is 4MiB, or the value or collection limit if that is more";
         pub head_limit: ByteSize = "HYPERCACHE_HEAD_LIMIT", "16KiB",
             accepts("bytes from 1KiB to 1MiB", |v| bytes(v, 1 << 10..=1 << 20)),
             "maximum size of the request line and headers";

@@ -396,8 +396,8 @@ pub(super) fn scripts(text: &str) -> Option<Scripts> {
 /// How much CPU time scripts may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScriptCpuLimit {
-    /// More for the script itself than a limit of 5 ms gives, but no more with its commands: a core
-    /// that stalls for longer is left behind by the other owners.
+    /// A script that spins is stopped before other owners leave its core behind. Its commands are
+    /// bounded by the work limit, and their time only has to suffice for 10,000 on a slow machine.
     Auto,
     Given(Duration),
 }
@@ -419,7 +419,7 @@ impl ScriptCpuLimit {
     /// What the commands of a run may take before they count against it.
     pub fn commands(self) -> Duration {
         match self {
-            Self::Auto => Duration::from_millis(35),
+            Self::Auto => Duration::from_millis(80),
             Self::Given(limit) => 10 * limit,
         }
     }

@@ -28,6 +28,7 @@ named_enum! {
         BatchLimit = "batch_limit",
         BufferLimit = "buffer_limit",
         ForbiddenWrite = "forbidden_write",
+        CollectionLimit = "collection_limit",
     }
 }
 
@@ -47,13 +48,14 @@ impl Refusal {
             Self::UnsupportedCommand => ("a command that this cache lacks", None),
             Self::KeyspaceEvents => ("a request for keyspace events, which are never sent", None),
             Self::TrackingMode => ("client tracking with BCAST, PREFIX, REDIRECT or RESP2", None),
-            Self::WatchedKeys => ("a transaction with WATCH on more than one key", None),
+            Self::WatchedKeys => ("a transaction with WATCH on keys that share no hash tag", Some("HYPERCACHE_PLACEMENT=slots")),
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS=multi-key")),
             Self::ScriptUnsupported => ("a command or key that scripts cannot use", None),
             Self::ScriptCpu => ("a script that takes too much CPU time", Some("HYPERCACHE_SCRIPT_CPU_LIMIT")),
             Self::WorkLimit => ("a script or transaction that needs too much work or memory", Some("HYPERCACHE_VALUE_LIMIT")),
-            Self::ValueLimit => ("a value or collection that is too large", Some("HYPERCACHE_VALUE_LIMIT")),
+            Self::ValueLimit => ("a value that is too large", Some("HYPERCACHE_VALUE_LIMIT")),
+            Self::CollectionLimit => ("a hash, list, set or sorted set that is too large", Some("HYPERCACHE_COLLECTION_LIMIT")),
             Self::BodyLimit => ("a request that is too large", Some("HYPERCACHE_BODY_LIMIT")),
             Self::BatchLimit => ("a command with too many keys", Some("HYPERCACHE_BATCH_LIMIT")),
             Self::BufferLimit => ("too many subscriptions, or too large a command on many keys", Some("HYPERCACHE_BUFFER_LIMIT")),

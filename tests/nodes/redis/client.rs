@@ -43,6 +43,12 @@ impl<S: Read + Write> Client<S> {
         self.reply()
     }
 
+    /// Sends a request of any size, and reads its reply.
+    pub fn ask_words(&mut self, words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+        self.send(request(words));
+        self.reply()
+    }
+
     /// Sends MULTI and the requests, and reads their replies.
     pub fn queue(&mut self, lines: &[impl AsRef<str>]) {
         let lines: Vec<&str> = lines.iter().map(AsRef::as_ref).collect();

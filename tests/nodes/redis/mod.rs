@@ -6,6 +6,8 @@ mod cluster_mode;
 pub mod collections;
 mod connections;
 mod errors;
+mod hash_tags;
+mod large_collections;
 mod many_keys;
 mod message_order;
 mod monitoring;

@@ -54,7 +54,7 @@ fn each_refusal_counts_under_its_reason() {
         ("script_cpu", r#"EVAL "while true do end" 1 a"#),
         ("work_limit", r#"EVAL "return string.rep('x', 1e8)" 1 a"#),
         ("value_limit", &large("SET a")),
-        ("value_limit", &large("SADD tags")),
+        ("collection_limit", &large("SADD tags")),
         ("batch_limit", "SUNION a b c"),
     ] {
         assert_counts(&node, reason, &[request]);

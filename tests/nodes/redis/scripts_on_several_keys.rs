@@ -179,7 +179,7 @@ fn in_a_transaction_it_runs_between_the_commands_around_it() {
     assert_eq!(client.ask("WATCH a"), "OK");
     assert_eq!(
         client.transaction(&[&script, "EVAL 'return 1' 0", "GET a"]),
-        "[-ERR after WATCH, or in a transaction that uses a key twice, a script may access only KEYS[1] 1 3]"
+        "[-ERR after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1] 1 3]"
     );
 }
 

@@ -464,7 +464,7 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     assert_eq!(client.transaction(&["INCR c", "INCR c", flush]), "[2 3 1]");
 
     // Both commands on the key are one write, so the script cannot run between them.
-    let refusal = "-ERR after WATCH, or in a transaction that uses a key twice, a script may access only KEYS[1]";
+    let refusal = "-ERR after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]";
     assert_eq!(
         client.transaction(&["SET a 1", flush, "INCR a"]),
         format!("[OK {refusal} 2]")

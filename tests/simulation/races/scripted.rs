@@ -81,6 +81,8 @@ impl Race {
                 value: false,
                 ballot: Some(ballot),
                 queues: false,
+                in_transaction: false,
+                is_behind: false,
             }),
             false => PeerOp::Withdraw { key: &key, ballot },
         };

@@ -19,10 +19,7 @@ impl Coordinator {
         consistency: Consistency,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self
-            .replica
-            .answers_alone(&self.env, hash.partition(), consistency)
-        {
+        if !self.replica.answers_alone(&self.env, hash, consistency) {
             return None;
         }
         Some(found(self.env.local.get(hash, key, now)))
@@ -112,10 +109,7 @@ impl Coordinator {
         }
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
-        if !self
-            .replica
-            .answers_alone(&self.env, hash.partition(), consistency)
-        {
+        if !self.replica.answers_alone(&self.env, hash, consistency) {
             return;
         }
         let any_level = self.env.view.solo();

@@ -22,8 +22,8 @@ impl Coordinator {
         match (op, answer) {
             // A full peer may decline an offer, which is not a new write.
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
-            // A denial of a kept value, which is now in dispute.
-            (_, Answer::Refused(Refusal::Busy)) => {}
+            // A denial of a kept value, which is now in dispute, or a patch that the peer will pull.
+            (_, Answer::Refused(Refusal::Busy | Refusal::Pulling)) => {}
             (PeerOp::Prepare(_) | PeerOp::Lease(_), Answer::Refused(Refusal::Behind)) => {
                 self.env.peers.links[node.index()]
                     .lag
@@ -75,6 +75,11 @@ impl Coordinator {
             }
             Call::Repair if matches!(op, PeerOp::Behind) => env.notice_answered(node),
             Call::Repair => {}
+            Call::Pull => {
+                if let PeerOp::Pull(op) = op {
+                    repair.pull_answered(env, replica, op, peer, now);
+                }
+            }
             Call::Hint { number } => repair.hint_answered(env, number, op, peer, now),
             Call::Sync { session } => repair.sync_answered(env, replica, session, op, peer, now),
         }
@@ -98,6 +103,7 @@ impl Coordinator {
         let (PeerOp::Read { key, .. }
         | PeerOp::Get { key }
         | PeerOp::Query(QueryOp { key, .. })
+        | PeerOp::Run(QueryOp { key, .. })
         | PeerOp::Prepare(PrepareOp { key, .. })
         | PeerOp::Lease(LeaseOp { key, .. })) = op
         else {
@@ -151,7 +157,7 @@ impl Coordinator {
                 match (env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
                     (Some(Runner::Paxos), _) => {
-                        paxos.note_failure(slot, node, op);
+                        paxos.note_failure(env, slot, node, op);
                         paxos.advance_change(env, replica, quorum, slot, now);
                     }
                     _ if quorum.is_spreading(slot) => {
@@ -168,6 +174,7 @@ impl Coordinator {
                 }
             }
             Call::Repair => {}
+            Call::Pull => repair.pull_failed(env, replica),
             Call::Hint { .. } => repair.hint_done(env, node, now),
             Call::Sync { session } => repair.sync_failed(env, replica, node, session),
         }

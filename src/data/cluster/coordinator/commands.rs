@@ -24,7 +24,10 @@ impl Coordinator {
     ) -> Option<Box<Batch>> {
         // The frames that this batch causes are timed from now.
         self.env.steady.advance(now);
-        let slot = self.env.operations.batch_slot();
+        let (slot, answer) = (
+            self.env.operations.batch_slot(),
+            self.env.config.answer_query,
+        );
         let mut open = 0;
         for index in 0..batch.len() {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
@@ -36,7 +39,7 @@ impl Coordinator {
             self.env.operations.context = batch.context(index);
             match self.start(batch.command(index), (slot, index), now) {
                 Some(outcome) => {
-                    batch.finish(index, outcome);
+                    batch.finish_read(index, outcome, answer);
                     self.lend(&mut batch, index, now);
                 }
                 None => {
@@ -85,7 +88,7 @@ impl Coordinator {
             Action::Get | Action::Query(_) => self.start_read(&command, place, now),
             Action::Lease(ask)
                 if level == Consistency::One
-                    || self.replica.answers_alone(&self.env, partition, level) =>
+                    || self.replica.answers_alone(&self.env, command.hash, level) =>
             {
                 self.quorum
                     .start_lease(&mut self.env, &self.replica, &command, ask, place, now)
@@ -122,9 +125,8 @@ impl Coordinator {
             paxos,
             ..
         } = self;
-        let partition = command.hash.partition();
         match command.consistency {
-            level if replica.answers_alone(env, partition, level) => {
+            level if replica.answers_alone(env, command.hash, level) => {
                 Some(found(env.local.get(command.hash, command.key, now)))
             }
             Consistency::One => quorum.start_forward(env, replica, command, place, now),

@@ -6,6 +6,7 @@ use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
 use crate::cluster::repair::exchange::scan_cost;
+use crate::cluster::repair::pull::handle_pull;
 use crate::cluster::repair::serve::{Budget, handle_compare_many, handle_fetch};
 use crate::cluster::replica::restore_value;
 use crate::hash::KeyHash;
@@ -56,7 +57,7 @@ impl Coordinator {
     ) -> Result<(), Malformed> {
         self.env.steady.advance(now);
         let begin = reply.len();
-        let mut budget = Budget::new(begin);
+        let mut budget = Budget::new(&self.env, begin);
         begin_answers(reply, self.env.view.terms());
         let mut bodies = Frames::new(frame)?;
         let mut chunk = Chunk::default();
@@ -95,7 +96,9 @@ impl Coordinator {
             PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 budget.admits_reply(reply)
             }
-            PeerOp::Query(_) => budget.admits_reply(reply) && budget.admits_keys(0),
+            PeerOp::Query(_) | PeerOp::Run(_) => {
+                budget.admits_reply(reply) && budget.admits_keys(0)
+            }
             PeerOp::Compare { span, .. } => admits_scan(*span),
             PeerOp::Exchange(op) => budget.admits_item() && admits_scan(op.span),
             PeerOp::Fetch { .. } => budget.admits_item(),
@@ -137,7 +140,11 @@ impl Coordinator {
                     .handle_write(env, hash, &write, now)
                     .encode_with(configuration, reply);
             }
-            PeerOp::Apply(write) => replica.take_in(env, hash, &write, now).encode(reply),
+            PeerOp::Apply(write) => {
+                replica.take_in(env, hash, &write, now).encode(reply);
+                // It may have retired a record.
+                paxos.wake(hash);
+            }
             PeerOp::Offer(write) => repair
                 .take_offered(env, replica, hash, &write, now)
                 .encode(reply),
@@ -147,6 +154,12 @@ impl Coordinator {
                 let searched = replica.handle_query(env, hash, &op, now, reply);
                 budget.charge_search(searched);
             }
+            PeerOp::Run(op) => {
+                // A frame runs at most one slow script.
+                let was_slow = replica.handle_run(env, hash, &op, now, reply);
+                budget.charge_search(if was_slow { usize::MAX } else { 0 });
+            }
+            PeerOp::Pull(op) => handle_pull(env, replica, hash, &op, now, reply),
             PeerOp::Behind => {
                 replica.handle_notice(env);
                 Answer::Stored { holding: false }.encode(reply);

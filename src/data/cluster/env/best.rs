@@ -6,6 +6,7 @@ use crate::cluster::message::{Held, HeldBody};
 use crate::cluster::view::NodeIx;
 use crate::commands::Command;
 use crate::mutation::{Mutation, planted};
+use crate::store::ValueView;
 use crate::store::{Attributes, Resident};
 
 /// The newest item that a read has seen so far.
@@ -99,6 +100,11 @@ impl Best {
         }
     }
 
+    /// Whether this is a rope on other nodes, of which this one has only the stub.
+    pub fn is_stub(&self) -> bool {
+        matches!(&self.body, BestBody::Value(value) if Attributes::of(&self.attributes).patch(value).is_some())
+    }
+
     pub fn is_elsewhere(&self) -> bool {
         matches!(self.body, BestBody::At(_))
     }
@@ -118,13 +124,15 @@ impl Env {
         command: &Command<'_>,
         item: &'a Best,
         now: UnixMs,
-    ) -> Option<(&'a [u8], Attributes<'a>)> {
+    ) -> Option<(ValueView<'a>, Attributes<'a>)> {
         match &item.body {
-            BestBody::Value(value) => Some((value, Attributes::of(&item.attributes))),
+            BestBody::Value(value) => {
+                Some((ValueView::Bytes(value), Attributes::of(&item.attributes)))
+            }
             BestBody::Local => {
                 let here = self.local.shard().peek(command.hash, command.key, now)?;
                 let is_same = (here.version, here.origin) == item.stamp();
-                is_same.then(|| (here.value.bytes(), here.attributes))
+                is_same.then_some((here.value, here.attributes))
             }
             _ => None,
         }

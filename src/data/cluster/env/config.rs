@@ -1,7 +1,7 @@
 //! A coordinator's settings.
 
 use crate::cluster::hints::HintLimits;
-use crate::commands::AnswerQuery;
+use crate::commands::{AnswerQuery, ReadChange};
 use crate::hash::{CoreCount, CoreId};
 
 /// The [`Config::ack_window_ms`] of nodes. All nodes must use the same.
@@ -40,6 +40,14 @@ pub struct Config {
     pub delta_bytes_min: usize,
     /// Answers peers' queries. The cluster does not interpret them.
     pub answer_query: AnswerQuery,
+    /// Rebuilds the changes that peers delegate.
+    pub read_change: ReadChange,
+    /// Collections from this size on are ropes. Nodes use
+    /// [`ROPE_BYTES_MIN`](crate::store::ROPE_BYTES_MIN); the simulation far less.
+    pub rope_bytes_min: usize,
+    /// A larger rope is copied in pieces of this size. Nodes use
+    /// [`PIECE_BYTES`](crate::cluster::repair::PIECE_BYTES); the simulation far less.
+    pub piece_bytes: usize,
     /// Anti-entropy halves a partition or a span with more keys than this. Nodes use
     /// [`span_keys_max`](crate::cluster::repair::span_keys_max); the simulation also tries 1.
     pub span_keys_max: usize,

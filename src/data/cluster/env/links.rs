@@ -36,6 +36,8 @@ pub enum Call {
     Hint { number: u64 },
     /// Part of a sync session.
     Sync { session: u32 },
+    /// The one request of `repair::pull`.
+    Pull,
 }
 
 /// A peer's answer to one operation.

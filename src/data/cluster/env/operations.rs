@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::links::Call;
 use crate::clock::{SteadyMs, UnixMs};
+use crate::commands::AnswerQuery;
 use crate::commands::{Batch, LeaseAsk, Outcome, ReplyTo};
 use crate::store::{ItemView, ValueView};
 use crate::trace_context::Context;
@@ -29,11 +30,12 @@ impl HeldBatch {
         index: usize,
         outcome: Outcome<ValueView<'_>>,
         may_ask: bool,
+        answer: AnswerQuery,
         now: UnixMs,
     ) -> Option<LeaseAsk> {
         let ask = self.batch.lease_ask(index).filter(|_| may_ask);
         let ask = ask.filter(|ask| ask.is_due_after(&outcome, now));
-        self.batch.finish(index, outcome);
+        self.batch.finish_read(index, outcome, answer);
         ask
     }
 }

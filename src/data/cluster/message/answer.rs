@@ -39,6 +39,10 @@ pub enum Refusal {
     Behind = 10,
     /// The receiver lacks the value that a delta refers to: send the whole operation.
     NoBase = 11,
+    /// The receiver lacks the base of a patch. It pulls the key, and until then serves no read of it alone.
+    Pulling = 12,
+    /// A transaction that may yet commit writes the key.
+    InTransaction = 13,
 }
 
 impl Refusal {
@@ -54,6 +58,8 @@ impl Refusal {
             9 => Self::Busy,
             10 => Self::Behind,
             11 => Self::NoBase,
+            12 => Self::Pulling,
+            13 => Self::InTransaction,
             _ => Self::Unknown,
         }
     }

@@ -4,6 +4,7 @@ use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
+use super::codec::{IN_TRANSACTION, IS_BEHIND};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
@@ -102,6 +103,10 @@ pub struct PrepareOp<'a> {
     pub ballot: Option<(Version, Origin)>,
     /// Whether the receiver is asked as the first owner, which admits competing nodes in order.
     pub queues: bool,
+    /// Whether the key is one of a transaction's. The receiver then repeats a promise of the same ballot.
+    pub in_transaction: bool,
+    /// Whether the sender has been left behind. It may stall again, so others wait for it only briefly.
+    pub is_behind: bool,
 }
 
 /// A conditional write that the sender has computed from its own item, and promised itself.
@@ -161,6 +166,17 @@ pub struct QueryOp<'a> {
     pub request: &'a [u8],
     /// Whether the receiver refuses if it is behind.
     pub unless_behind: bool,
+}
+
+/// A request for what the sender lacks of a key's rope.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PullOp<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The sender's item, or the one whose pieces it is receiving.
+    pub has: (Version, Origin),
+    /// How many elements of that one it has received; 0 if it is its own item.
+    pub received: u32,
 }
 
 /// Which of the receiver's newer items the sender of an exchange accepts.
@@ -290,6 +306,11 @@ pub enum PeerOp<'a> {
     Delta(DeltaOp<'a>),
     /// Answered like a `Get` or a `Read`, but perhaps with [`super::HeldBody::Reply`].
     Query(QueryOp<'a>),
+    /// Has the receiver compute changes of its item, and store nothing. Answered like a `Query`.
+    Run(QueryOp<'a>),
+    /// Answered [`super::Answer::Fetched`]: with patches, the item, or a piece of it. `done` then says
+    /// how many elements follow that piece.
+    Pull(PullOp<'a>),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -309,6 +330,10 @@ const PROPOSE: u8 = 14;
 const BEHIND: u8 = 15;
 const DELTA: u8 = 16;
 const QUERY: u8 = 17;
+const RUN: u8 = 18;
+const PULL: u8 = 19;
+/// Set in the kind of a write whose value is a patch.
+const PATCH: u8 = 0x40;
 
 impl<'a> PeerOp<'a> {
     /// The operation's partition, or the first if it has several.
@@ -341,6 +366,8 @@ impl<'a> PeerOp<'a> {
             | Self::Withdraw { key, .. }
             | Self::Get { key }
             | Self::Query(QueryOp { key, .. })
+            | Self::Run(QueryOp { key, .. })
+            | Self::Pull(PullOp { key, .. })
             | Self::Propose(ProposeOp {
                 write: WriteOp { key, .. },
                 ..
@@ -384,8 +411,20 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(key);
             }
             Self::Get { key } => put_body(out, &[&[READ, WITH_VALUE | UNLESS_BEHIND], key]),
-            Self::Query(op) => {
-                let head = [QUERY, flag(UNLESS_BEHIND, op.unless_behind)];
+            Self::Pull(op) => {
+                put_length(out, 1 + STAMP_BYTES + 4 + op.key.len());
+                out.push(PULL);
+                put_stamp(out, op.has);
+                out.extend_from_slice(&op.received.to_le_bytes());
+                out.extend_from_slice(op.key);
+            }
+            Self::Query(op) | Self::Run(op) => {
+                let kind = if matches!(self, Self::Run(_)) {
+                    RUN
+                } else {
+                    QUERY
+                };
+                let head = [kind, flag(UNLESS_BEHIND, op.unless_behind)];
                 let key_len = (op.key.len() as u16).to_le_bytes();
                 put_body(out, &[&head, &key_len, op.key, op.request]);
             }
@@ -414,7 +453,9 @@ impl<'a> PeerOp<'a> {
                 put_length(out, 10 + ballot_len + op.key.len());
                 let flags = flag(PROMISED, op.ballot.is_some())
                     | flag(WITH_VALUE, op.value)
-                    | flag(QUEUES, op.queues);
+                    | flag(QUEUES, op.queues)
+                    | flag(IN_TRANSACTION, op.in_transaction)
+                    | flag(IS_BEHIND, op.is_behind);
                 out.extend_from_slice(&[PREPARE, flags]);
                 out.extend_from_slice(&op.configuration.0.to_le_bytes());
                 if let Some(ballot) = op.ballot {
@@ -474,7 +515,7 @@ impl<'a> PeerOp<'a> {
     pub fn decode(body: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader(body);
         let (kind, attributes) = reader.kind_of_item()?;
-        match kind {
+        match kind & !PATCH {
             kind @ (WRITE | APPLY | OFFER) => {
                 let (_, write) = reader.write(attributes)?;
                 Ok(match kind {
@@ -491,14 +532,24 @@ impl<'a> PeerOp<'a> {
                     _ => Self::Get { key },
                 })
             }
-            QUERY => {
+            QUERY | RUN => {
                 let (flags, key_len) = (reader.u8()?, reader.u16()?);
-                Ok(Self::Query(QueryOp {
+                let op = QueryOp {
                     key: reader.key(key_len.into())?,
                     request: reader.0,
                     unless_behind: flags & UNLESS_BEHIND != 0,
-                }))
+                };
+                Ok(if kind == RUN {
+                    Self::Run(op)
+                } else {
+                    Self::Query(op)
+                })
             }
+            PULL => Ok(Self::Pull(PullOp {
+                has: reader.stamp()?,
+                received: reader.u32()?,
+                key: reader.key(reader.0.len())?,
+            })),
             BEHIND => reader.end().map(|()| Self::Behind),
             DELTA => DeltaOp::of(reader.0).map(Self::Delta),
             COMPARE_MANY => {
@@ -535,6 +586,8 @@ impl<'a> PeerOp<'a> {
                     value: flags & WITH_VALUE != 0,
                     ballot,
                     queues: flags & QUEUES != 0,
+                    in_transaction: flags & IN_TRANSACTION != 0,
+                    is_behind: flags & IS_BEHIND != 0,
                 }))
             }
             ACCEPT => {
@@ -606,7 +659,7 @@ impl WriteOp<'_> {
 
     fn encode_as(&self, kind: u8, out: &mut Vec<u8>) {
         put_length(out, self.encoded_len());
-        put_kind(out, kind, self.attributes);
+        self.put_kind(kind, out);
         self.encode_body(0, out);
     }
 
@@ -620,10 +673,19 @@ impl WriteOp<'_> {
         out: &mut Vec<u8>,
     ) {
         put_length(out, 8 + STAMP_BYTES + self.encoded_len());
-        put_kind(out, kind, self.attributes);
+        self.put_kind(kind, out);
         out.extend_from_slice(&configuration.0.to_le_bytes());
         put_stamp(out, predecessor);
         self.encode_body(flags, out);
+    }
+
+    #[inline]
+    fn put_kind(&self, kind: u8, out: &mut Vec<u8>) {
+        let is_patch = self
+            .attributes
+            .patch(self.value.unwrap_or_default())
+            .is_some();
+        put_kind(out, kind | flag(PATCH, is_patch), self.attributes);
     }
 
     /// Bytes appended by [`put_kind`] and [`WriteOp::encode_body`].

@@ -74,6 +74,8 @@ fn op<'a>(
             value: expires,
             ballot: value.map(|_| (write.version, write.origin)),
             queues: !expires,
+            in_transaction: false,
+            is_behind: false,
         }),
         9 => PeerOp::Accept {
             configuration: Configuration(seed),

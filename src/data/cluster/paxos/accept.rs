@@ -6,6 +6,7 @@ use super::making::{content, renewed};
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::env::{Best, Env, Stamp};
+use crate::cluster::message::Refusal;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::replica::Replica;
 use crate::commands::change::Made;
@@ -101,7 +102,7 @@ impl ChangeWork {
         if me != 0 {
             let answer = replica.accept(env, self.hash, configuration, made_from, write, now);
             self.note_accepted(env, me, write, &answer, now);
-            if made_from.is_some() && self.votes.done == 0 {
+            if made_from.is_some() && self.votes.done | self.votes.lost == 0 {
                 // This node has since promised a newer ballot, so skip the other owners.
                 return;
             }
@@ -136,6 +137,8 @@ impl ChangeWork {
                 self.seen.held |= if holding { bit } else { 0 };
                 self.seen.same |= if self.round == Round::Confirm { bit } else { 0 };
             }
+            // Once it has pulled the base, a duplicate of the frame could still succeed.
+            Answer::Refused(Refusal::Pulling) => self.votes.lost |= bit,
             // A newer item confirms nothing. We may be writing back the first stamp of a plain
             // write that began after that item was acknowledged and has not taken effect yet.
             Answer::Stale { version, .. } if version.is_credible(now) => env.local.observe(version),

@@ -35,14 +35,16 @@ impl ChangeWork {
         op: &PeerOp<'_>,
         now: UnixMs,
     ) -> Option<Delta> {
-        let value = op.write()?.value?;
+        let (value, attributes) = (op.write()?.value?, op.write()?.attributes);
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
         if value.len() < env.config.delta_bytes_min || !is_derived || env.view.protocol() < DELTAS {
             return None;
         }
+        attributes.patch(value).is_none().then_some(())?;
         let (base, _) = env.value_of(command, self.seen.newest.as_ref()?, now)?;
+        let base = base.flat(env.local.shard().value_bytes_max());
         let (mut short, mut whole) = (Vec::new(), Vec::new());
-        op.with_value(&delta::between(base, value)?)
+        op.with_value(&delta::between(&base, value)?)
             .encode(&mut short);
         op.encode(&mut whole);
         let whole = Arc::new(whole);

@@ -20,6 +20,7 @@ use super::queues::Queues;
 use super::rounds::ChangeWork;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
+use crate::commands::Series;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Batch, Command, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -49,7 +50,7 @@ impl<'a> Deref for Request<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Group {
     /// How many were queued when the round began.
-    size: usize,
+    pub(super) size: usize,
     /// Stamped just before the ballot, one for each follower.
     versions: Vec<Version>,
     /// The outcome of every member, the first change included. Empty if it has no followers.
@@ -75,6 +76,11 @@ impl Group {
     /// The first change's outcome, if it differs from that of the write.
     pub(super) fn first_outcome(&self) -> Option<Outcome<ValueView<'static>>> {
         self.outcomes.first().copied()
+    }
+
+    /// Gives each member its own outcome.
+    pub(super) fn set_outcomes(&mut self, outcomes: Vec<Outcome<ValueView<'static>>>) {
+        self.outcomes = outcomes;
     }
 
     pub(super) fn take_outcomes(&mut self) -> Vec<Outcome<ValueView<'static>>> {
@@ -111,7 +117,7 @@ impl ChangeWork {
         &mut self,
         env: &mut Env,
         first: &Request<'_>,
-        mut made: Made<'a>,
+        made: Made<'a>,
         now: UnixMs,
     ) -> Made<'a> {
         let old = self.seen.newest.as_ref().map(|newest| newest.version);
@@ -125,19 +131,30 @@ impl ChangeWork {
         };
         let mut outcomes = vec![change.outcome(version, made.number)];
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
+        let mut delegation = self.delegation.as_mut().filter(|it| it.has_decided());
+        let base = self.seen.newest.as_ref().filter(|_| made.patch().is_some());
+        let base = base.and_then(|newest| env.value_of(first, newest, now));
+        let mut series = Series::new(made, base.and_then(|(value, _)| value.rope()));
         for position in 0..*size {
             let Some(&next) = versions.peek() else { break };
-            made.expires_at = env.end_of(first.key, made.expires_at, now);
-            let present = made.present(version, now);
-            worked_bytes += present.map_or(0, |present| present.value.len());
+            series.made.expires_at = env.end_of(first.key, series.made.expires_at, now);
+            series.catch_up();
+            let present = series.present(version, now);
+            worked_bytes += series.made.value.as_ref().map_or(0, |value| value.len());
             let follower = follower(env, first, position);
             let Some(Action::Change(condition, change)) = follower
-                .filter(|_| worked_bytes <= WORKED_BYTES_MAX && !was_slow)
+                .filter(|_| worked_bytes <= WORKED_BYTES_MAX && !was_slow || delegation.is_some())
                 .map(|command| command.action)
             else {
                 break;
             };
-            let after = change.make(condition, present, now);
+            let after = match &mut delegation {
+                Some(delegation) => delegation.next(),
+                None => {
+                    (!change.lacks_elements(present)).then(|| change.make(condition, present, now))
+                }
+            };
+            let Some(after) = after else { break };
             was_slow = change.was_slow();
             let (mut after, outcome) = match after {
                 Ok(after) => {
@@ -159,14 +176,15 @@ impl ChangeWork {
                 break;
             }
             outcomes.push(outcome);
-            (made, version) = (after, next);
+            series.push(after);
+            version = next;
             versions.next();
         }
         for outcome in &mut outcomes {
             replace_version(outcome, version, self.ballot);
         }
         self.group.outcomes = outcomes;
-        made
+        series.made
     }
 
     /// Finds the followers that leave the proven item unchanged, as the first change does. Returns
@@ -186,7 +204,11 @@ impl ChangeWork {
             false => self.group.size,
         };
         let mut goes_on = !was_slow(first);
+        let mut delegation = self.delegation.as_mut().filter(|it| it.has_decided());
         let followers = (0..size).map_while(|position| {
+            if let Some(delegation) = &mut delegation {
+                return delegation.next()?.err();
+            }
             let follower = follower(env, first, position).filter(|_| goes_on)?;
             let unchanged = make(env, &follower, newest, now)?.err();
             goes_on = !was_slow(&follower);
@@ -199,7 +221,11 @@ impl ChangeWork {
 }
 
 /// The command of a follower, if it can join the group.
-fn follower<'a>(env: &'a Env, first: &Request<'a>, position: usize) -> Option<Command<'a>> {
+pub(super) fn follower<'a>(
+    env: &'a Env,
+    first: &Request<'a>,
+    position: usize,
+) -> Option<Command<'a>> {
     let slot = first.queues.follower(first.hash, position)?;
     let (batch, index) = env.operations.place(slot);
     // The only batch that is taken out is the first change's.

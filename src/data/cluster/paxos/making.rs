@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::protection::protect;
+use super::slate::transact_alone;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Env};
 use crate::cluster::quorum::writes::attributes_of;
@@ -21,6 +22,9 @@ pub fn change_alone(
     let Action::Change(condition, change) = &command.action else {
         return Outcome::Missing;
     };
+    if let Change::Transaction(transaction) = change {
+        return transact_alone(env, &**transaction, now);
+    }
     let mut made = match make_here(env, command, *condition, change, now) {
         Ok(made) => made,
         Err(unchanged) => {
@@ -57,6 +61,7 @@ pub(super) fn make_here<'a>(
     let present = item.map(|item| Present {
         version: item.version,
         value: item.value.bytes(),
+        rope: item.value.rope(),
         attributes: item.attributes,
         expires_at: item.expires_at,
     });
@@ -117,19 +122,20 @@ pub(super) fn make<'a>(
     let newest = newest.filter(|newest| newest.is_visible(now));
     let (value, attributes) = match newest {
         Some(newest) if change.needs_value() => env.value_of(command, newest, now)?,
-        Some(newest) => (&[][..], Attributes::of(&newest.attributes)),
-        None => (&[][..], Attributes::NONE),
+        Some(newest) => (ValueView::Bytes(&[]), Attributes::of(&newest.attributes)),
+        None => (ValueView::Bytes(&[]), Attributes::NONE),
     };
     let present = newest.map(|newest| Present {
         version: newest.version,
-        value,
+        value: value.bytes(),
+        rope: value.rope(),
         attributes,
         expires_at: newest.expires_at,
     });
-    Some(change.make(*condition, present, now))
+    (!change.lacks_elements(present)).then(|| change.make(*condition, present, now))
 }
 
-/// A copy of the newest item, to rewrite. `None` if its value is remote.
+/// A copy of the newest item or of its stub, to rewrite. `None` if its value is remote.
 pub(super) fn renewed(
     env: &Env,
     command: &Command<'_>,
@@ -141,7 +147,7 @@ pub(super) fn renewed(
     };
     let (value, attributes) = env.value_of(command, newest, now)?;
     Some(Made {
-        value: Some(Cow::Owned(value.to_vec())),
+        value: Some(Cow::Owned(value.bytes().to_vec())),
         attributes: Cow::Owned(attributes.bytes().to_vec()),
         expires_at: newest.expires_at,
         number: None,

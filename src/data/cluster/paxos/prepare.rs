@@ -12,6 +12,7 @@ use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
+use crate::commands::change::Unchanged;
 use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
 
@@ -43,15 +44,19 @@ impl ChangeWork {
             key,
             value: false,
             ballot,
-            queues: self.line.is_some()
-                && ballot.is_some()
-                && self.votes.done | self.votes.lost == 0,
+            queues: false,
+            in_transaction: self.in_transaction,
+            is_behind: replica.is_behind() && env.has_ropes(),
         };
+        let line = self
+            .line
+            .filter(|_| ballot.is_some() && self.votes.done | self.votes.lost == 0);
         self.unasked &= !whom;
         if ballot.is_some() {
             self.promised |= whom;
         }
         for (bit, owner) in targets.among(whom) {
+            op.queues = line == Some(owner);
             if bit == me {
                 let answer = replica.promise(env, hash, &op, now);
                 self.note_promised(env, replica, owner, &answer, now);
@@ -96,6 +101,10 @@ impl ChangeWork {
                 self.votes.lost |= bit;
                 self.unasked |= bit;
             }
+            Answer::Refused(Refusal::InTransaction) => {
+                self.promised &= !bit;
+                (self.votes.refused, self.votes.met_transaction) = (true, true);
+            }
             Answer::Refused(Refusal::Busy) => {
                 self.promised &= !bit;
                 self.votes.refused = true;
@@ -127,6 +136,7 @@ impl ChangeWork {
             self.seen.held |= bit;
         }
         let surely = if sure { bit } else { 0 };
+        self.seen.has_doubt |= !sure;
         let Some(held) = held else {
             self.seen.absent |= surely;
             return;
@@ -167,8 +177,11 @@ impl ChangeWork {
         }
         match known {
             Some(known) if known > stamp => {}
-            Some(known) if known == stamp => self.seen.same |= surely,
-            _ => self.seen.same = surely,
+            Some(known) if known == stamp => {
+                self.seen.same |= surely;
+                self.seen.have |= bit;
+            }
+            _ => (self.seen.same, self.seen.have) = (surely, bit),
         }
     }
 
@@ -188,7 +201,7 @@ impl ChangeWork {
     /// Decides the next step once the newest item is proven.
     pub(super) fn answer_by_newest(
         &mut self,
-        env: &Env,
+        env: &mut Env,
         command: &Request<'_>,
         now: UnixMs,
     ) -> Step {
@@ -197,20 +210,38 @@ impl ChangeWork {
         }
         let newest = self.seen.newest.as_ref();
         if command.action.reads() {
-            let is_here = newest.is_none_or(|newest| {
-                !newest.is_visible(now) || env.value_of(command, newest, now).is_some()
-            });
-            if is_here {
-                return Step::Found;
-            }
-            return self.again_with_values();
+            let is_here = newest
+                .filter(|it| it.is_visible(now))
+                .is_none_or(|newest| match newest.body {
+                    BestBody::Reply(_) => true,
+                    _ if newest.is_stub() => !matches!(command.action, Action::Query(_)),
+                    _ => env.value_of(command, newest, now).is_some(),
+                });
+            return if is_here {
+                Step::Found
+            } else {
+                self.fetch(env, command)
+            };
         }
-        match make(env, command, newest, now) {
+        match self.make(env, command, now) {
             Some(Err(unchanged)) => {
                 Step::Unchanged(self.add_unchanged_followers(env, command, unchanged, now))
             }
             Some(Ok(_)) => Step::Ask(Round::Prepare),
-            None => self.again_with_values(),
+            None => self.fetch(env, command),
+        }
+    }
+
+    /// What the change makes of the newest item. `None` for a read, or if a needed value is remote.
+    fn make<'a>(
+        &mut self,
+        env: &Env,
+        command: &'a Request<'_>,
+        now: UnixMs,
+    ) -> Option<Result<Made<'a>, Unchanged>> {
+        match self.delegated(env, command) {
+            None => make(env, command, self.seen.newest.as_ref(), now),
+            decided => decided,
         }
     }
 
@@ -247,6 +278,11 @@ impl ChangeWork {
             // The first owner has promised or is unreachable: ask the rest.
             self.ask_to_promise(env, replica, command, self.unasked, now);
         }
+        if self.transaction.is_some()
+            && let Some(step) = self.ask_for_keys(env, replica, command, now)
+        {
+            return step;
+        }
         if !self.suffices(self.votes.done) {
             let is_refused = self.unasked != 0 && self.votes.open == 0;
             return match self.is_worth_waiting(env, self.votes.done) && !is_refused {
@@ -257,11 +293,15 @@ impl ChangeWork {
         if !self.weigh_denials(env, now) {
             return self.await_verdict();
         }
+        if self.transaction.is_some() {
+            return self.transact(env, replica, command, now);
+        }
         if !self.may_write(env, command, now) {
             return Step::Ask(Round::Look);
         }
+        let decided = self.make(env, command, now);
         let newest = self.seen.newest.as_ref();
-        let made = match make(env, command, newest, now) {
+        let made = match decided {
             Some(Ok(made)) => {
                 self.renews = false;
                 match self.complete(env, command, made, now) {
@@ -292,8 +332,14 @@ impl ChangeWork {
             None => None,
         };
         match made {
-            Some(made) => self.have_accepted(env, replica, command, &made, now),
-            None => self.again_with_values(),
+            Some(made) if self.has_base_for(env, replica, command.key, &made, now) => {
+                self.have_accepted(env, replica, command, &made, now)
+            }
+            Some(_) if self.votes.open & !env.slow_among(&self.targets, self.votes.open) != 0 => {
+                Step::Wait
+            }
+            Some(_) => self.await_base(),
+            None => self.fetch(env, command),
         }
     }
 }

@@ -1,20 +1,25 @@
 //! One change's way through its rounds. [`super`] has the diagram.
 
+use super::delegation::Delegation;
 use super::denials::Denial;
 use super::group::{Group, Request};
 use super::making::make_here;
 use super::propose::Withheld;
+use super::transaction::Transaction;
 use super::unconfirmed::Unconfirmed;
 use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::env::Stamp;
 use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
+use crate::cluster::replica::lines::in_line;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::change::Made;
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::{Tiers, ValueView};
 
 /// The phase of an operation.
@@ -36,6 +41,8 @@ pub(super) enum Round {
     },
     /// Owners store the newest existing item (write-back).
     Confirm,
+    /// Owners store the keys of a transaction that is committed.
+    Install,
 }
 
 /// A conditional write or a linearizable read. Sets of owners are bitmasks over `targets`.
@@ -57,10 +64,21 @@ pub(super) struct ChangeWork {
     pub(super) unconfirmed: Option<Unconfirmed>,
     /// The first owner, if this node may be in its line.
     pub(super) line: Option<NodeIx>,
+    /// Whether the next Prepare goes to all owners at once, past the line: it is this operation's turn.
+    pub(super) has_turn: bool,
+    /// Whether too few owners had the base of a patch.
+    pub(super) lacked_base: bool,
+    /// Set if the key is a commit record.
+    pub(super) transaction: Option<Box<Transaction>>,
+    /// Whether this is one of a transaction's keys, and no operation of its own.
+    pub(super) in_transaction: bool,
+    /// The operation that this transaction clears the way for.
+    pub(super) resumes: Option<Call>,
 
     // These last for one round.
     pub(super) round: Round,
     pub(super) votes: Votes,
+    pub(super) delegation: Option<Box<Delegation>>,
 
     // These last from a Look or Prepare until the next: Accept and Confirm build on them.
     pub(super) configuration: Configuration,
@@ -95,6 +113,8 @@ pub(super) struct Votes {
     pub(super) heard: bool,
     /// Whether an owner has refused.
     pub(super) refused: bool,
+    /// Whether that was because the key awaits a transaction.
+    pub(super) met_transaction: bool,
 }
 
 /// What the owners have reported of the key.
@@ -105,6 +125,10 @@ pub(super) struct Seen {
     pub(super) held: u32,
     /// Owners that have the newest item and are sure of it.
     pub(super) same: u32,
+    /// Owners that have the newest item, sure or not.
+    pub(super) have: u32,
+    /// Whether an owner is not sure of its item.
+    pub(super) has_doubt: bool,
     /// Owners that have no item and are sure of it.
     pub(super) absent: u32,
     /// The floors that owners reported in place of an item.
@@ -114,8 +138,9 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    fn clear(&mut self) {
-        (self.held, self.same, self.absent) = (0, 0, 0);
+    pub(super) fn clear(&mut self) {
+        (self.held, self.same, self.have, self.absent) = (0, 0, 0, 0);
+        self.has_doubt = false;
         (self.newest, self.full) = (None, Tiers::NONE);
         self.denials.clear();
     }
@@ -130,6 +155,8 @@ pub(super) enum Step {
     Ask(Round),
     /// Retry after a short delay.
     Pause,
+    /// Retry once the transaction that the key awaits is out of the way.
+    Defer,
     /// Finish with the newest item.
     Found,
     /// The write has reached a quorum. Finish once it has spread.
@@ -178,6 +205,12 @@ impl ChangeWork {
         Some((owner, self.since))
     }
 
+    /// The owners that have yet to answer anything.
+    pub(super) fn awaited(&self) -> u32 {
+        let delegated = self.delegation.as_ref().map_or(0, |it| it.open);
+        self.votes.open | delegated | self.transaction.as_ref().map_or(0, |it| it.open())
+    }
+
     /// Records that an owner's result is unknown.
     pub(super) fn lose(&mut self, owner: u32, write: Option<&WriteOp<'_>>) {
         self.votes.lost |= owner;
@@ -189,6 +222,7 @@ impl ChangeWork {
     /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
     pub(super) fn again(&self) -> Step {
         match self.votes.heard {
+            _ if self.votes.met_transaction => Step::Defer,
             true => Step::Ask(Round::Start),
             false => Step::Pause,
         }
@@ -226,6 +260,9 @@ impl ChangeWork {
             // A change that will ask for a promise again keeps its place in the line.
             if !matches!(step, Step::Pause | Step::Ask(Round::Start | Round::Prepare)) {
                 self.leave_line(env, replica, command);
+            }
+            if matches!(step, Step::Defer) && env.steady.now() >= self.patience {
+                return Step::Done(self.targets.shortage(Consistency::Quorum, 0, 0));
             }
             let Step::Ask(round) = step else {
                 return step;
@@ -298,10 +335,14 @@ impl ChangeWork {
                 }
             }
             Round::Prepare => self.after_promises(env, replica, command, now),
+            Round::Install => self.after_installing(env, replica, command, now),
             Round::Accept { expires_at, .. } => {
                 if self.suffices(self.votes.done) {
                     // A quorum has it. That also supersedes any earlier write of this change.
                     (self.promised, self.unconfirmed) = (0, None);
+                    if self.transaction.is_some() {
+                        return self.install(env, replica, command, now);
+                    }
                     if !self.renews {
                         return committed(command, self);
                     }
@@ -322,9 +363,14 @@ impl ChangeWork {
                 // An owner may have the write, so its ballot must go on binding the others.
                 if !nobody_has_it && !planted(Mutation::WithdrawLostProposal) {
                     self.promised = 0;
+                    self.transaction
+                        .iter_mut()
+                        .for_each(|it| it.keep_promises());
                 }
                 // It may yet take effect. Made again blindly, it could take effect twice.
-                if !nobody_has_it && !self.renews && !planted(Mutation::RepeatUnknown) {
+                let changes =
+                    !self.renews && !self.transaction.as_ref().is_some_and(|it| it.only_reads);
+                if !nobody_has_it && changes && !planted(Mutation::RepeatUnknown) {
                     self.note_unconfirmed(expires_at);
                 }
                 self.again()
@@ -347,6 +393,9 @@ impl ChangeWork {
                 Round::Look
             });
         };
+        if self.transaction.is_some() {
+            return Step::Ask(Round::Prepare);
+        }
         let is_owner = env.view.owns(hash.partition()) && replica.holds(hash.partition());
         if self.unconfirmed.is_some() {
             // Its fate must be known before anything else is written.
@@ -378,10 +427,10 @@ impl ChangeWork {
         self.may_suffice_without(owners, slow)
     }
 
-    fn begin_round(&mut self, env: &mut Env, round: Round) {
+    pub(super) fn begin_round(&mut self, env: &mut Env, round: Round) {
         // Ignore late responses to the previous round.
         env.operations.renew_call(self.slot);
-        (self.round, self.votes) = (round, Votes::default());
+        (self.round, self.votes, self.delegation) = (round, Votes::default(), None);
     }
 
     /// Begins the Accept round. The caller sends the write.
@@ -417,9 +466,15 @@ impl ChangeWork {
         let mut first = self.unasked;
         if round == Round::Prepare {
             self.stamp_ballot(env, now);
-            // Ask only the first owner for now: it admits competing nodes in order.
-            first = first_owner(env, replica, &self.targets);
-            self.line = self.targets.among(first).next().map(|(_, owner)| owner);
+            if !std::mem::take(&mut self.has_turn) {
+                let owner = first_owner(env, replica, &self.targets);
+                self.line = self.targets.among(owner).next().map(|(_, owner)| owner);
+                // Ask only the first owner for now: it admits competing nodes in order. A transaction has no
+                // proposal to try before, so it saves that round trip while nobody competes.
+                if self.transaction.is_none() || replica.lines().is_contended(self.hash) {
+                    first = owner;
+                }
+            }
         }
         self.ask_to_promise(env, replica, command, first, now);
     }
@@ -431,23 +486,44 @@ impl ChangeWork {
         self.configuration = env.view.configuration(partition);
         env.operations.collected_bytes -= self.newest_bytes();
         self.seen.clear();
+        if let Some(transaction) = &mut self.transaction {
+            transaction.clear(env);
+        }
         self.unasked = self.targets.all();
         self.since = env.peers.wait_clock.now();
         self.gather_followers(command);
     }
 
     /// Tells the owners that may have promised the ballot that nothing will be written under it.
-    fn withdraw(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
+    pub(super) fn withdraw(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
         let promised = std::mem::take(&mut self.promised);
+        if let Some(transaction) = &mut self.transaction {
+            transaction.withdraw(env, replica);
+        }
         for (_, owner) in self.targets.among(promised) {
-            send_withdrawal(env, replica, command, owner, self.ballot);
+            send_withdrawal(
+                env,
+                replica,
+                command,
+                owner,
+                (self.ballot, env.local.origin()),
+            );
         }
     }
 
     /// Gives up this node's place in the first owner's line, so that nobody waits for it.
-    fn leave_line(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
+    pub(super) fn leave_line(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        command: &Command<'_>,
+    ) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.leave_lines(env, replica);
+        }
         if let Some(owner) = self.line.take() {
-            send_withdrawal(env, replica, command, owner, Version::ZERO);
+            let waiting = in_line(env.local.origin(), self.in_transaction);
+            send_withdrawal(env, replica, command, owner, (Version::ZERO, waiting));
         }
     }
 
@@ -462,6 +538,12 @@ impl ChangeWork {
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let bit = self.targets.bit(node);
+        if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
+            return self.note_fetched(env, bit, op, Some(answer));
+        }
+        if self.transaction.is_some() && !op.key().is_some_and(is_record) {
+            return self.note_key_response(env, replica, op, peer, now);
+        }
         self.votes.open &= !bit;
         self.votes.heard = true;
         match (op.write(), answer) {
@@ -477,6 +559,9 @@ impl ChangeWork {
             PeerOp::Propose(op) if self.votes.done != 0 => {
                 self.accept_own_proposal(env, replica, op, now)
             }
+            PeerOp::Accept { .. } if self.transaction.is_some() && self.votes.done != 0 => {
+                self.accept_own_record(env, replica, op, now)
+            }
             // Another node wants the key too, so the next changes go through the line.
             PeerOp::Propose(_) => replica.lines_mut().note_refusal(self.hash, None, now),
             _ => {}
@@ -489,9 +574,9 @@ fn send_withdrawal(
     replica: &mut Replica,
     command: &Command<'_>,
     owner: NodeIx,
-    ballot: Version,
+    ballot: Stamp,
 ) {
-    let (key, ballot) = (command.key, (ballot, env.local.origin()));
+    let key = command.key;
     if owner == env.view.me() {
         replica.take_withdrawal(command.hash, ballot);
     } else {

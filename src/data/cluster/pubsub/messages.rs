@@ -1,5 +1,6 @@
 //! Batches of published messages, and how many subscribers got each.
 
+use crate::bytes::put_part;
 use crate::bytes::{Malformed, Reader};
 
 /// A published message.
@@ -59,14 +60,12 @@ impl Messages {
         std::iter::from_fn(move || Message::read(&mut reader).ok())
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.bytes.len() as u32).to_le_bytes());
-        out.extend_from_slice(&self.bytes);
+    pub fn write(&self, out: &mut Vec<u8>) {
+        put_part(out, &self.bytes);
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let length = reader.u32()?;
-        let bytes = reader.take(length as usize)?;
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let bytes = reader.part()?;
         let (mut rest, mut count) = (Reader(bytes), 0);
         while !rest.0.is_empty() {
             Message::read(&mut rest)?;

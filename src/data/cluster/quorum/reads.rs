@@ -473,7 +473,7 @@ fn repair_owners(
             let Some((value, attributes)) = env.value_of(command, best, now) else {
                 return;
             };
-            copy = (value.to_vec(), attributes.bytes().to_vec());
+            copy = (value.bytes().to_vec(), attributes.bytes().to_vec());
             (Some(copy.0.as_slice()), &copy.1)
         }
         // After a reply, hints or anti-entropy bring the value.

@@ -5,15 +5,19 @@
 //! write, for a promise or a different base, gets it again as a repair. An owner that cannot be
 //! reached gets a hint, and one that takes too long is left behind (`env::lagging`).
 
+use std::collections::HashMap;
+
 use super::{Quorum, Work};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Env, Lane, Runner, Targets};
+use crate::cluster::message::Refusal;
 use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::ValueView;
 
 /// The owners that lack a write in progress, and a copy of it for when it is committed.
@@ -45,6 +49,8 @@ pub(super) struct SpreadWork {
     version: Version,
     /// Owners that have yet to respond.
     open: u32,
+    /// See [`Committed::more`].
+    more: Vec<u32>,
     /// When the write was committed, by the `WaitClock`.
     pub(super) since: SteadyMs,
     /// The batch of each further operation that shares the write.
@@ -64,6 +70,8 @@ pub struct Committed {
     pub version: Version,
     /// Owners that have yet to respond to the slot's current call.
     pub open: u32,
+    /// For a transaction: how many answers each owner owes besides one.
+    pub more: Vec<u32>,
     pub missed: Missed,
     /// The batch of each further operation that shares the write.
     pub followers: Vec<usize>,
@@ -85,6 +93,7 @@ impl Quorum {
             targets: committed.targets,
             version: committed.version,
             open: committed.open,
+            more: committed.more,
             since: env.peers.wait_clock.now(),
             followers: committed.followers,
         };
@@ -126,7 +135,11 @@ impl Quorum {
                 .is_some_and(|write| resend(env, slot, node, write)),
         };
         if !is_resent && let Work::Spread(work) = &mut self.work[slot] {
-            work.open &= !work.targets.bit(node);
+            let bit = work.targets.bit(node);
+            match work.more.get_mut(bit.trailing_zeros() as usize) {
+                Some(more @ 1..) => *more -= 1,
+                _ => work.open &= !bit,
+            }
             self.check_spread(env, slot);
         }
     }
@@ -141,8 +154,9 @@ impl Quorum {
             return;
         }
         if work.version.is_conditional() {
-            for owner in work.open_owners() {
-                self.committed[owner.index()].insert(work.version);
+            for (bit, owner) in work.targets.among(work.open) {
+                let more = work.more.get(bit.trailing_zeros() as usize);
+                self.committed[owner.index()].insert(work.version, 1 + more.unwrap_or(&0));
             }
         }
         if let Work::Spread(work) = &mut self.work[slot] {
@@ -168,19 +182,37 @@ impl Quorum {
             return;
         };
         let committed = &mut self.committed[node.index()];
-        let is_committed = !committed.is_empty() && committed.remove(&write.version)
+        let is_committed = !committed.is_empty() && take_answer(committed, write)
             || matches!(op, PeerOp::Apply(_))
             || planted(Mutation::HintUncommitted);
         match (op, answer) {
             _ if !is_committed => {}
-            (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), Some(Answer::Stale { .. })) => {}
+            (_, Some(Answer::Stored { .. }))
+            | (PeerOp::Apply(_), Some(Answer::Stale { .. } | Answer::Refused(Refusal::Pulling))) => {
+            }
             _ => env.note_missed(node, write),
         }
     }
 }
 
+/// Whether an answer is one of those that `committed` counts.
+fn take_answer(committed: &mut HashMap<Version, u32>, write: &WriteOp<'_>) -> bool {
+    // A transaction's record has the version of its keys, and is retired by now.
+    let Some(owed) = committed
+        .get_mut(&write.version)
+        .filter(|_| !is_record(write.key))
+    else {
+        return false;
+    };
+    *owed -= 1;
+    if *owed == 0 {
+        committed.remove(&write.version);
+    }
+    true
+}
+
 /// Sends a committed write to an owner that lacks it. Returns whether an answer will come.
-fn resend(env: &mut Env, slot: usize, owner: NodeIx, write: &WriteOp<'_>) -> bool {
+pub fn resend(env: &mut Env, slot: usize, owner: NodeIx, write: &WriteOp<'_>) -> bool {
     if planted(Mutation::RefusalIsStored) {
         return false;
     }

@@ -308,6 +308,7 @@ impl Quorum {
                 return self.finish(env, replica, slot, outcome);
             }
             let committed = Committed {
+                more: Vec::new(),
                 targets: work.targets,
                 version: work.version,
                 open: work.answers.open,

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 
 use super::floors::{PeerFloor, adopt_floor, compared_digest};
+use super::pull::flat_bytes_max;
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
 use super::{Repair, Session};
@@ -19,7 +20,7 @@ use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-use crate::cluster::replica::{Replica, stored_write};
+use crate::cluster::replica::{Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -450,6 +451,13 @@ impl Repair {
                 Answer::Refused(Refusal::Full) => {}
                 // The key is in dispute, which a quorum decides.
                 Answer::Refused(Refusal::Busy) => {}
+                // A busy rope is often a patch ahead. That must not hold back the horizon for good.
+                Answer::Refused(Refusal::Pulling) => {
+                    let own = env.local.resident(hash, write.key).map(|item| item.version);
+                    let is_recent = own > self.session(node).pending_horizon;
+                    refused |= (self.is_missing(partition) || !is_recent)
+                        && !planted(Mutation::HoldBeforePull);
+                }
                 Answer::Refused(_) => refused = true,
                 _ => {}
             }
@@ -647,7 +655,7 @@ impl Repair {
                 break;
             };
             for item in with_hash(env, hash, now) {
-                stored_write(item).encode(&mut bytes);
+                encode_stored(item, flat_bytes_max(env), &mut bytes);
             }
         }
         self.charge(env, bytes.len());

@@ -52,6 +52,13 @@ impl Repair {
                 self.sessions.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
+                // A floor above a live record would deny the new keys among its writes.
+                let record = env
+                    .local
+                    .records()
+                    .version(partition)
+                    .filter(|_| !planted(Mutation::HorizonPassesRecord));
+                let horizon = record.map_or(horizon, |record| horizon.min(record.previous()));
                 env.local.shard_mut().set_horizon(partition, Some(horizon));
             }
         }

@@ -70,7 +70,10 @@ impl Repair {
         now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
-        let taken = matches!(answer, Answer::Stored { .. } | Answer::Stale { .. });
+        let taken = matches!(
+            answer,
+            Answer::Stored { .. } | Answer::Stale { .. } | Answer::Refused(Refusal::Pulling)
+        );
         self.replays[node.index()].taken += u64::from(taken);
         let partition = op.partition();
         match answer {

@@ -3,6 +3,7 @@
 use super::Repair;
 use super::exchange::{is_large, scan_cost, with_hash};
 use super::floors::{compared_digest, deny};
+use super::pull::flat_bytes_max;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::local::LocalStore;
@@ -11,7 +12,7 @@ use crate::cluster::message::{
     Verdicts, WriteOp, pack_verdicts, put_differs, put_hash,
 };
 use crate::cluster::replica::disputes::is_claim;
-use crate::cluster::replica::{Replica, stored_write};
+use crate::cluster::replica::{Replica, encode_stored};
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Digest, Span, StoredItem};
 
@@ -33,15 +34,17 @@ pub struct Budget {
     scanned_keys: usize,
     handed_items: usize,
     handed_bytes: usize,
+    flat_bytes_max: usize,
 }
 
 impl Budget {
-    pub fn new(reply_start: usize) -> Self {
+    pub fn new(env: &Env, reply_start: usize) -> Self {
         Self {
             reply_end: reply_start + REPLY_BYTES_MAX,
             scanned_keys: SCANNED_KEYS_MAX,
             handed_items: HANDED_ITEMS_MAX,
             handed_bytes: HANDED_BYTES_MAX,
+            flat_bytes_max: flat_bytes_max(env),
         }
     }
 
@@ -71,7 +74,7 @@ impl Budget {
     /// Appends an item to `handed`.
     fn hand_over(&mut self, item: StoredItem<'_>, handed: &mut Vec<u8>) {
         let before = handed.len();
-        stored_write(item).encode(handed);
+        encode_stored(item, self.flat_bytes_max, handed);
         self.handed_items = self.handed_items.saturating_sub(1);
         self.handed_bytes = self.handed_bytes.saturating_sub(handed.len() - before);
     }
@@ -202,6 +205,8 @@ impl Repair {
         let answer = replica.take_in_with(env, LocalStore::apply_copied, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             env.local.shard_mut().set_heat(hash, write.key, write.heat);
+        } else if let Some(lack) = replica.outdated_mut().get_mut(hash) {
+            lack.is_offered = true;
         }
         answer
     }

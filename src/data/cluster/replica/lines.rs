@@ -10,9 +10,15 @@ use crate::clock::{Origin, UnixMs};
 use crate::hash::KeyHash;
 
 /// A node that has not asked again within this time loses its place in a line.
-const PLACE_MS: u64 = TURN_MS / 2;
+pub(super) const PLACE_MS: u64 = TURN_MS / 2;
 /// Maximum contended keys per core. Beyond it, nodes compete for a key in no order.
 const CONTENDED_MAX: usize = 4096;
+
+/// The name under which a node waits. Its transactions wait in a key's line beside its other changes.
+#[inline]
+pub fn in_line(node: Origin, in_transaction: bool) -> Origin {
+    Origin(node.0 ^ (u32::from(in_transaction) << 31))
+}
 
 /// One core's lines.
 #[derive(Debug, Default)]
@@ -34,17 +40,18 @@ impl Lines {
         !self.contended.is_empty() && self.contended.contains_key(&hash)
     }
 
-    /// Records a refusal. A `waiting` node joins the line, or keeps its place there.
-    pub fn note_refusal(&mut self, hash: KeyHash, waiting: Option<Origin>, now: UnixMs) {
+    /// Records a refusal. A `waiting` node joins the line, or keeps its place there. It comes with the time
+    /// from which that place lasts.
+    pub fn note_refusal(&mut self, hash: KeyHash, waiting: Option<(Origin, UnixMs)>, now: UnixMs) {
         if self.contended.len() >= CONTENDED_MAX && !self.is_contended(hash) {
             return;
         }
         let contention = self.contended.entry(hash).or_default();
         contention.last_refusal = now;
-        if let Some(node) = waiting {
+        if let Some((node, since)) = waiting {
             match contention.line.iter_mut().find(|place| place.0 == node) {
-                Some(place) => place.1 = now,
-                None => contention.line.push_back((node, now)),
+                Some(place) => place.1 = since,
+                None => contention.line.push_back((node, since)),
             }
         }
     }

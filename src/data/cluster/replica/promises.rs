@@ -23,6 +23,11 @@
 //!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost or arrives
 //!    after a greater ballot has no effect, which costs only time and memory.
 //!
+//! 6. A key *awaits a transaction* while one has its promise and has not written it, or while a live
+//!    record has a newer write of it. Refuse other changes and linearizable reads of it. Then, and
+//!    while any other ballot is open, tell a transaction that the item is not sure, so that it rewrites
+//!    the key (`paxos::transaction`).
+//!
 //! **Restarts and ownership changes.** A restarted owner has forgotten what it promised and
 //! accepted. That is safe because all messages of an operation carry one [`Configuration`], which
 //! identifies each owner's process, and an owner refuses any configuration but its own. A new
@@ -44,12 +49,14 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use super::Replica;
+use super::lines::{PLACE_MS, in_line};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, PrepareOp, Refusal, WriteOp};
 use crate::cluster::view::Configuration;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::{Attributes, Tiers};
 
 /// How long after a promise its write is still accepted.
@@ -64,6 +71,8 @@ pub const PROMISES_KEPT: usize = 16_384;
 pub const PROMISES_MAX: usize = 65_536;
 /// How long other proposers wait for a promised write to arrive or be withdrawn.
 pub const TURN_MS: u64 = 100;
+/// The same for a proposer that has been left behind.
+pub const BRIEF_TURN_MS: u64 = 5;
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
@@ -74,6 +83,8 @@ struct Promise {
     ballot: Stamp,
     /// Whether nothing will be written under `ballot`.
     is_withdrawn: bool,
+    /// Whether `ballot` is a transaction's, and whether `earlier` is.
+    in_transaction: (bool, bool),
     /// The greatest ballot before it that was not withdrawn; [`NO_BALLOT`] if there is none.
     earlier: Stamp,
     /// The item reported with the earliest promise that no newer item has superseded.
@@ -98,6 +109,26 @@ impl Promise {
             true => Some(self.earlier).filter(|&earlier| earlier != NO_BALLOT),
             false => Some(self.ballot),
         }
+    }
+
+    fn is_bound_by_transaction(&self) -> bool {
+        match self.is_withdrawn {
+            true => self.in_transaction.1,
+            false => self.in_transaction.0,
+        }
+    }
+
+    /// Whether a ballot other than `own` may still write over `item`, and if so, whether it is a
+    /// transaction's.
+    fn open_ballot(&self, item: Option<Stamp>, own: Option<Stamp>) -> Option<bool> {
+        let (binding, in_transaction) = match own == Some(self.ballot) {
+            true => (
+                Some(self.earlier).filter(|&it| it != NO_BALLOT),
+                self.in_transaction.1,
+            ),
+            false => (self.binding(), self.is_bound_by_transaction()),
+        };
+        (item.max(self.stored()) < binding).then_some(in_transaction)
     }
 
     /// False if `item` arrived below this promise, whose write may still come (rule 4).
@@ -160,7 +191,14 @@ impl Promises {
     }
 
     /// Records a promise. Returns false if the table is full.
-    fn give(&mut self, hash: KeyHash, ballot: Stamp, item: Option<Stamp>, now: UnixMs) -> bool {
+    fn give(
+        &mut self,
+        hash: KeyHash,
+        ballot: Stamp,
+        in_transaction: bool,
+        item: Option<Stamp>,
+        now: UnixMs,
+    ) -> bool {
         let is_full = self.table.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
         match self
@@ -173,6 +211,7 @@ impl Promises {
                 if item >= known.binding() {
                     known.told = item;
                 }
+                known.in_transaction = (in_transaction, known.is_bound_by_transaction());
                 known.earlier = known.binding().unwrap_or(NO_BALLOT);
                 (known.ballot, known.is_withdrawn, known.since) = (ballot, false, now);
             }
@@ -182,6 +221,7 @@ impl Promises {
                     hash,
                     ballot,
                     is_withdrawn: false,
+                    in_transaction: (in_transaction, false),
                     earlier: NO_BALLOT,
                     told: item,
                     accepted: None,
@@ -290,10 +330,19 @@ impl Replica {
         let (held, holding) = self.report(env, hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
         let promise = self.promises.get(hash);
+        let awaits = awaits_transaction(env, hash, promise, item, op.ballot, now);
+        if awaits && !op.in_transaction {
+            return Answer::Refused(Refusal::InTransaction);
+        }
+        let is_repeated = op.in_transaction
+            && promise.is_some_and(|it| Some(it.ballot) == op.ballot && !it.is_withdrawn)
+            && item < op.ballot;
+        let is_open = || promise.is_some_and(|it| it.open_ballot(item, op.ballot).is_some());
+        let is_doubted = op.in_transaction && (awaits || is_open());
         let made_from = promise.and_then(|promise| promise.made_from(item));
         let told = Answer::Promised {
             holding,
-            sure: promise.is_none_or(|promise| promise.is_sure(item))
+            sure: !is_doubted && promise.is_none_or(|promise| promise.is_sure(item))
                 || planted(Mutation::TrustRepairs),
             full: match env.view.has_floors() {
                 true => env.local.shard().full_tiers(),
@@ -307,23 +356,36 @@ impl Replica {
             env.local.shard_mut().touch(hash);
             return told;
         };
-        match self.give_promise(env, (hash, op.key), ballot, op.queues, item, now) {
+        if is_repeated {
+            return told;
+        }
+        match self.give_promise(env, hash, op, ballot, item, now) {
             Ok(()) => told,
             Err(refusal) => refusal,
         }
     }
 
-    /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports, and
-    /// `queues` whether a refused proposer joins the key's line.
+    /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports.
     pub(super) fn give_promise(
         &mut self,
         env: &mut Env,
-        (hash, key): (KeyHash, &[u8]),
+        hash: KeyHash,
+        op: &PrepareOp<'_>,
         ballot: Stamp,
-        queues: bool,
         item: Option<Stamp>,
         now: UnixMs,
     ) -> Result<(), Answer<'static>> {
+        let PrepareOp {
+            key,
+            queues,
+            in_transaction,
+            is_behind,
+            ..
+        } = *op;
+        // A turn or a place is made brief by dating it back.
+        let since = |usual_ms: u64| {
+            UnixMs(now.0 - u64::from(is_behind) * usual_ms.saturating_sub(BRIEF_TURN_MS))
+        };
         if !ballot.0.is_credible(now) {
             env.counters.versions_refused += 1;
             return Err(Answer::Refused(Refusal::Skewed));
@@ -343,21 +405,45 @@ impl Replica {
         let is_taken = promised.is_some_and(|other| {
             let age_ms = now.0.saturating_sub(other.since.0);
             let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
-            is_open && other.ballot.1 != ballot.1 && age_ms < env.config.turn_ms
+            // A transaction's turn lasts until its record is retired.
+            let is_open = is_open
+                || is_record(key)
+                    && env.local.records().version(hash.partition()) == Some(other.ballot.0);
+            let is_own = other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
+            is_open && !is_own && age_ms < env.config.turn_ms
         });
-        let lines = &mut self.lines;
-        if newer.is_some() || is_taken || queues && !lines.is_next(hash, ballot.1, now) {
-            lines.note_refusal(hash, queues.then_some(ballot.1), now);
+        let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
+        if newer.is_some() || is_taken || queues && !lines.is_next(hash, waiting, now) {
+            lines.note_refusal(hash, queues.then(|| (waiting, since(PLACE_MS))), now);
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
-        lines.leave_line(hash, ballot.1);
-        if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, item, now) {
+        lines.leave_line(hash, waiting);
+        if !planted(Mutation::ForgetPromises)
+            && !self.promises.give(
+                hash,
+                ballot,
+                in_transaction,
+                item,
+                since(env.config.turn_ms),
+            )
+        {
             return Err(Answer::Refused(Refusal::Busy));
         }
         // Keep this node's future stamps above the ballot.
         env.local.observe(ballot.0);
         Ok(())
+    }
+
+    /// Whether a key awaits a transaction (rule 6).
+    pub fn awaits_transaction(
+        &self,
+        env: &Env,
+        hash: KeyHash,
+        item: Option<Stamp>,
+        now: UnixMs,
+    ) -> bool {
+        awaits_transaction(env, hash, self.promises.get(hash), item, None, now)
     }
 
     /// Handles [`PeerOp::Withdraw`](crate::cluster::message::PeerOp::Withdraw).
@@ -381,6 +467,8 @@ impl Replica {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
         let mut answer = self.promise(env, hash, op, now);
+        let flat_bytes_max = env.flat_bytes_max();
+        let value;
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| cleared(env, op.key, now));
             if op.value
@@ -388,7 +476,8 @@ impl Replica {
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;
-                held.body = HeldBody::Value(item.value.bytes());
+                value = item.value.flat(flat_bytes_max);
+                held.body = HeldBody::Value(&value);
             }
         }
         answer.encode(reply);
@@ -483,6 +572,24 @@ impl Replica {
             answer => answer,
         }
     }
+}
+
+/// Rule 6, for any transaction but that of `ballot`.
+#[inline]
+fn awaits_transaction(
+    env: &Env,
+    hash: KeyHash,
+    promise: Option<&Promise>,
+    item: Option<Stamp>,
+    ballot: Option<Stamp>,
+    now: UnixMs,
+) -> bool {
+    let records = env.local.records();
+    promise.is_some_and(|promise| promise.open_ballot(item, ballot) == Some(true))
+        && !planted(Mutation::IgnoreOpenPromise)
+        || !records.is_empty()
+            && records.version_for(env.local.shard(), hash, now) > item.map(|item| item.0)
+            && !planted(Mutation::IgnoreLiveRecord)
 }
 
 /// Whether `configuration` is valid and matches this node's.

@@ -5,6 +5,7 @@ use super::Replica;
 use super::promises::{cleared, is_configured};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp};
+use crate::cluster::message::PrepareOp;
 use crate::cluster::message::{Answer, Held, HeldBody, ProposeOp, Refusal, WriteOp};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -47,18 +48,28 @@ impl Replica {
             return self.accept(env, hash, op.configuration, Some(op.base), &op.write, now);
         }
         let is_final = self.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
+        let item = held.as_ref().map(Held::stamp);
         let may_accept = (holding || planted(Mutation::AcceptWhileCopying))
             && !is_final
             && (fits_base(env, op, held, now) || planted(Mutation::SkipBaseCheck))
             && has_room_for(env, &op.write, now)
-            && self.lines.is_next(hash, ballot.1, now);
+            && self.lines.is_next(hash, ballot.1, now)
+            && !self.awaits_transaction(env, hash, item, now);
         let answer = if !may_accept {
             Answer::Refused(Refusal::Busy)
         } else if !is_configured(env, hash, op.configuration) {
             Answer::Refused(Refusal::Reconfigured)
         } else {
-            let item = held.as_ref().map(Held::stamp);
-            match self.give_promise(env, (hash, op.write.key), ballot, false, item, now) {
+            let prepare = PrepareOp {
+                configuration: op.configuration,
+                key: op.write.key,
+                value: false,
+                ballot: Some(ballot),
+                queues: false,
+                in_transaction: false,
+                is_behind: false,
+            };
+            match self.give_promise(env, hash, &prepare, ballot, item, now) {
                 // Nothing comes between the promise and its write, so the item is still older.
                 Ok(()) => self.store_promised(env, hash, op.base, &op.write, now),
                 Err(refusal) => refusal,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::super::attributes::Attributes;
 use super::super::block::Block;
-use super::super::item::{Body, ItemId, NewItem, Resident, ValueView};
+use super::super::item::{Body, ItemId, NewItem, Resident};
 use super::super::marks::{Fate, Mark, Marks, Name};
 use super::super::span::Position;
 use super::super::tag_marks::TagMarks;
@@ -169,10 +169,10 @@ impl Shard {
             expires_at: known.expires_at,
             attributes: attributes.get(),
             kept: item.is_kept(),
-            body: match item.value() {
-                ValueView::Shared(value) => Body::Shared(Arc::clone(value)),
-                ValueView::Bytes(value) => {
-                    copied = value.to_vec();
+            body: match item.large() {
+                Some(value) => Body::Shared(value.clone()),
+                None => {
+                    copied = item.value().bytes().to_vec();
                     Body::Inline(&copied)
                 }
             },

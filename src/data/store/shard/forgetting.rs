@@ -244,7 +244,7 @@ impl Shard {
             self.partitions.moved(hash, old_id, id);
         }
         if let Some(value) = value {
-            self.let_go(value);
+            self.let_go(hash, value);
         }
         self.list_overdue(id);
     }

@@ -8,10 +8,11 @@ use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+use crate::store::shared::Large;
 
 impl Shard {
     /// Grants a copy permit for the key's item, for reads at any level or only at ONE. Returns
-    /// `None` if the item is not visible or the permit limit is reached.
+    /// `None` if the item is not visible or a rope, or the permit limit is reached.
     pub fn lend(
         &mut self,
         hash: KeyHash,
@@ -20,7 +21,8 @@ impl Shard {
         now: UnixMs,
     ) -> Option<CopyPermit> {
         let id = self.find(hash, key)?;
-        self.slab[id].is_visible(now).then_some(())?;
+        let item = self.slab.item(id);
+        (item.is_visible(now) && item.value().rope().is_none()).then_some(())?;
         if self.slab[id].attributes().tags().next().is_some() {
             if self.lent_tagged.len() >= PERMITS_MAX {
                 self.revoke_tagged_permits();
@@ -67,10 +69,20 @@ impl Shard {
     }
 
     /// Drops a shared value, or tracks it as lent if readers still reference it.
-    pub(super) fn let_go(&mut self, value: Arc<[u8]>) {
-        if Arc::strong_count(&value) > 1 {
-            self.lent_bytes += value.len();
-            self.lent.push(value);
+    pub(super) fn let_go(&mut self, hash: KeyHash, value: Large) {
+        match value {
+            Large::Bytes(value) if Arc::strong_count(&value) > 1 => {
+                self.lent_bytes += value.len();
+                self.lent.push(value);
+            }
+            Large::Bytes(_) => {}
+            // A rope that was patched lives on in the new item.
+            Large::Rope(stored, _) => {
+                if let Some(stored) = Arc::into_inner(stored) {
+                    self.drop_pins_of(hash);
+                    self.bury_rope(stored.rope);
+                }
+            }
         }
     }
 

@@ -76,7 +76,10 @@ impl Shard {
 
     /// Evicts a value or, if there is none, purges whatever is least needed.
     pub(super) fn drop_one(&mut self, shortage: Shortage) -> bool {
-        self.evict_one(shortage) || self.purge_overdue(true) || self.purge_oldest()
+        self.evict_one(shortage)
+            || self.purge_overdue(true)
+            || self.purge_oldest()
+            || self.drop_transit()
     }
 
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {

@@ -16,7 +16,7 @@ const ROWS_SHOWN = 6;
 const GAIN_MIN = 0.02;
 
 /** Each has a space, so that it cannot pass for the name of a namespace. @type {Record<string, string>} */
-const SPECIAL_NAMES = { _other: "all others", "-script": "Redis scripts" };
+const SPECIAL_NAMES = { _other: "all others", "-script": "Redis scripts", "-record": "Redis transactions" };
 const namespaceName = (/** @type {string} */ name) => Object.hasOwn(SPECIAL_NAMES, name) ? SPECIAL_NAMES[name] : name;
 
 /**

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use super::Core;
 use crate::clients::collections::{Collection, Kind, score, type_name};
+use crate::clients::redis::up_to;
 use crate::clock::{Origin, UnixMs, Version};
+use crate::collections::patch::HEAD_BYTES;
 use crate::commands::{Action, Command, Fanout, Outcome};
 use crate::node::access::{ListenerKind, Session};
 use crate::server::ApiError;
 use crate::store::Attributes;
+use crate::store::ValueIn;
 
 /// How much of a value is shown.
 const VALUE_BYTES_MAX: usize = 16 << 10;
@@ -57,16 +60,28 @@ impl Core {
         let state = self.connection(Session::in_the_clear(ListenerKind::Management));
         let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
         let consistency = self.node.settings.read_consistency;
-        let asked = fanout.ask(Command::new(key, Action::Get, consistency));
+        let request = up_to(0);
+        let asked = fanout.ask(Command::new(
+            key,
+            Action::Query(ValueIn::Bytes(&request)),
+            consistency,
+        ));
         self.run_job(&state, &mut fanout).await;
         match fanout.outcome(asked) {
             Some((_, Outcome::Missing)) => Ok(None),
-            Some((_, Outcome::Found(found))) => {
-                let value = found.value.bytes();
+            Some((_, Outcome::Found(found) | Outcome::Computed(found))) => {
+                let bytes = found.value.bytes();
+                // Of a rope there is its stub, and then its first elements.
+                let head = found.attributes().patch(bytes);
+                let value = if head.is_some() {
+                    &bytes[HEAD_BYTES..]
+                } else {
+                    bytes
+                };
                 Ok(Some(Inspected {
                     type_name: type_name(found.attributes(), value),
-                    content: content(found.attributes(), value),
-                    value_bytes: value.len(),
+                    content: content(found.attributes(), value, head.map(|it| it.len)),
+                    value_bytes: head.map_or(value.len(), |it| it.size),
                     attributes: found.attributes().bytes().to_vec(),
                     version: found.version,
                     origin: found.origin,
@@ -80,7 +95,7 @@ impl Core {
     }
 }
 
-fn content(attributes: Attributes<'_>, value: &[u8]) -> Content {
+fn content(attributes: Attributes<'_>, value: &[u8], len: Option<usize>) -> Content {
     let start = |bytes: &[u8], most: usize| bytes[..bytes.len().min(most)].to_vec();
     let kind = attributes.collection().and_then(Kind::of_number);
     let Some(collection) = kind.and_then(|kind| Collection::parse(kind, value)) else {
@@ -95,5 +110,5 @@ fn content(attributes: Attributes<'_>, value: &[u8]) -> Content {
         },
         is_cut: element.name.len().max(element.value.len()) > ELEMENT_BYTES_MAX,
     });
-    Content::Elements(elements.collect(), collection.len())
+    Content::Elements(elements.collect(), len.unwrap_or(collection.len()))
 }

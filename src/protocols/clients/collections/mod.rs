@@ -1,9 +1,9 @@
-//! [Collections](hypercache_data::collections) as clients see them.
+//! [Collections](crate::collections) as clients see them.
 
 pub mod entry;
 
+pub use crate::collections::*;
 pub use entry::Entry;
-pub use hypercache_data::collections::*;
 
 use crate::store::Attributes;
 

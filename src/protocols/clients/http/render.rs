@@ -372,7 +372,7 @@ fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView
     let notes = Notes::of(found, None, context.now);
     extra.extend(notes.fields());
     extra.extend(description(found.attributes()));
-    let length = found.value.bytes().len() as u64;
+    let length = found.size() as u64;
     writer.head(Status::Ok, None, length, &extra);
 }
 

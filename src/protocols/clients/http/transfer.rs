@@ -8,6 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
 use crate::auth::{Identity, Scope};
+use crate::budget::RESPONSES_BYTES_MAX;
 use crate::clients::collections::{Collection, KNOWS_COLLECTIONS, Kind as CollectionKind};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys::{self, value_in};
@@ -17,12 +18,15 @@ use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout
 use crate::http::{Query, Status};
 use crate::namespace::{self, Namespace};
 use crate::server::{ApiError, ResponseWriter};
+use crate::store::ValueView;
 use crate::store::{Attributes, ValueIn};
 use crate::telemetry::latency::Operation;
 
 /// The limit on the values of an export of several keys. One key can have a value of any size.
 const EXPORT_BYTES_MAX: usize = 8 << 20;
 
+/// A larger body is sent from its own buffer. No response has room for it twice.
+const COPIED_BYTES_MAX: usize = RESPONSES_BYTES_MAX / 2;
 /// The length of the shortest record.
 const RECORD_BYTES_MIN: usize = 21;
 
@@ -158,7 +162,7 @@ impl Request {
         let key = keys::stored(&record.namespace, &record.key)?;
         let attributes;
         let action = match self.kind {
-            Kind::Export => Action::Get,
+            Kind::Export => Action::get_whole(),
             Kind::Import(condition) => {
                 attributes = stored_attributes(record, self.protocol, now)?;
                 let attributes = (!attributes.is_empty()).then(|| ValueIn::Bytes(&attributes));
@@ -179,6 +183,10 @@ impl Request {
             return writer.json(Status::Ok, &imported(entries, fanout));
         }
         match exported(entries, fanout, writer) {
+            Ok(body) if body.len() > COPIED_BYTES_MAX => {
+                writer.head(Status::Ok, Some(record::MEDIA_TYPE), body.len() as u64, &[]);
+                writer.responses.push_body(ValueView::Shared(&body.into()));
+            }
             Ok(body) => writer.respond(Status::Ok, record::MEDIA_TYPE, &body, &[]),
             Err(error) if error == ApiError::over_budget() => writer.over_budget(),
             Err(error) => writer.error(&error),
@@ -276,7 +284,7 @@ fn exported(
         return Err(too_large());
     }
     // The body exists twice while it is copied into the response buffer.
-    if !writer.responses.has_room_for(2 * bytes) {
+    if bytes <= COPIED_BYTES_MAX && !writer.responses.has_room_for(2 * bytes) {
         return Err(ApiError::over_budget());
     }
     Ok(record::encode_body(writer.context.now, records))

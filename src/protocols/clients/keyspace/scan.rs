@@ -222,10 +222,9 @@ impl KeyScan {
     fn select<'k>(&self, stored: &'k [u8]) -> Option<&'k [u8]> {
         match &self.namespace {
             Some(namespace) => namespace.key(stored).filter(|key| self.filter.matches(key)),
-            None => self
-                .filter
-                .matches(namespace::split(stored).1)
-                .then_some(stored),
+            None => (self.filter.matches(namespace::split(stored).1)
+                && !namespace::is_record(stored))
+            .then_some(stored),
         }
     }
 

@@ -56,6 +56,10 @@ struct IfCas {
 }
 
 impl Decide for IfCas {
+    fn needs_elements(&self) -> bool {
+        false
+    }
+
     fn decide(
         &self,
         present: Option<Present<'_>>,
@@ -85,6 +89,10 @@ impl Touch {
 }
 
 impl Decide for Touch {
+    fn needs_elements(&self) -> bool {
+        false
+    }
+
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let known = present.ok_or(Unchanged::Unmet)?;
         let mut made = known.touched(self.expires_at);

@@ -60,6 +60,10 @@ impl Revise {
 }
 
 impl Decide for Revise {
+    fn needs_elements(&self) -> bool {
+        false
+    }
+
     fn decide(
         &self,
         present: Option<Present<'_>>,

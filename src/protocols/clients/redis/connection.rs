@@ -346,10 +346,10 @@ fn route<S: KeyService>(
     let Some(key) = command.routing_key(args) else {
         return Ok(());
     };
-    let company = match (&session.watched, &session.queue) {
-        (None, None) if is_alone => Company::Alone,
-        (None, None) => Company::Pipeline,
-        (None, Some(queue)) if queue.is_refused || queue.requests.count() == 0 => Company::Pipeline,
+    let company = match (&session.watched[..], &session.queue) {
+        ([], None) if is_alone => Company::Alone,
+        ([], None) => Company::Pipeline,
+        ([], Some(queue)) if queue.is_refused || queue.requests.count() == 0 => Company::Pipeline,
         _ => Company::Transaction,
     };
     let routed = routing.route(key, company, || service.uptime());
@@ -627,7 +627,7 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     #[inline]
     fn must_stay_open(&self) -> bool {
         self.session.queue.is_some()
-            || self.session.watched.is_some()
+            || !self.session.watched.is_empty()
             || self
                 .session
                 .routing

@@ -47,5 +47,11 @@ pub use table::command_names;
 pub const ANSWER_QUERY: crate::commands::AnswerQuery =
     |request, key, item| execution::query::answer_peer(&table::TABLE, request, key, item);
 
+/// Rebuilds the changes that other nodes delegate.
+pub const READ_CHANGE: crate::commands::ReadChange =
+    |request| execution::delegation::read_change(&table::TABLE, request).ok();
+
+pub use execution::query::up_to;
+
 /// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"-ERR max number of clients reached\r\n";

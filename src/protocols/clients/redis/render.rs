@@ -144,6 +144,9 @@ fn value(responses: &mut Responses, value: ValueView<'_>) {
 
 /// Writes the reply that an owner has computed.
 pub fn computed(responses: &mut Responses, reply: &[u8]) {
+    if let Some(error) = Error::of_reply(reply) {
+        return error.answer(responses);
+    }
     match responses.has_room_for(reply.len()) {
         true => responses.bytes.extend_from_slice(reply),
         false => over_budget(responses),
@@ -287,7 +290,7 @@ impl RedisFormat {
             Reply::Type => push_word(out, type_name(found.attributes(), bytes)),
             Reply::Encoding if found.is_collection() => push_bulk(out, b"listpack"),
             Reply::Encoding => push_bulk(out, b"raw"),
-            Reply::Memory => push_integer(out, (ITEM_OVERHEAD + key.len() + bytes.len()) as i64),
+            Reply::Memory => push_integer(out, (ITEM_OVERHEAD + key.len() + found.size()) as i64),
             Reply::Expiry(unit) => push_integer(out, unit.told(Some(found.expires_at), moment)),
             _ => push_integer(out, 1),
         }

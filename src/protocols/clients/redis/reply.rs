@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::bytes::{Malformed, Reader, put_part};
 use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
 use crate::server::{ApiError, Responses};
@@ -77,6 +78,45 @@ impl Error {
     /// An error that a script raised. Its first word is its code, which may be any.
     pub fn of_script(line: String) -> Self {
         Self::coded("", line)
+    }
+
+    /// The error that a reply is, if it is one.
+    #[inline]
+    pub fn of_reply(reply: &[u8]) -> Option<Self> {
+        let line = reply.strip_prefix(b"-")?;
+        Some(Self::of_line(line.strip_suffix(b"\r\n").unwrap_or(line)))
+    }
+
+    #[cold]
+    fn of_line(line: &[u8]) -> Self {
+        let line = String::from_utf8_lossy(line);
+        let known = ["ERR", "WRONGTYPE", "NOPERM", "NOSCRIPT"]
+            .into_iter()
+            .find_map(|code| {
+                let message = line.strip_prefix(code)?.strip_prefix(' ')?;
+                Some(Self::coded(code, message.to_owned()))
+            });
+        known.unwrap_or_else(|| Self::of_script(line.into()))
+    }
+
+    /// Appends the error for the node that has delegated its request, which writes and counts it.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        out.push(self.refusal.map_or(u8::MAX, |refusal| refusal as u8));
+        put_part(
+            out,
+            format!("{} {}", self.code, self.message)
+                .trim_start()
+                .as_bytes(),
+        );
+    }
+
+    /// The inverse of [`Error::put`].
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let refusal = Refusal::ALL.get(usize::from(reader.u8()?)).copied();
+        Ok(Self {
+            refusal,
+            ..Self::of_line(reader.part()?)
+        })
     }
 
     pub fn syntax() -> Self {

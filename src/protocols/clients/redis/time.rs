@@ -15,6 +15,7 @@ pub struct Moment {
     /// Converts between cluster time and wall-clock time.
     pub calendar: Calendar,
     pub value_bytes_max: u64,
+    pub collection_bytes_max: u64,
     pub scripts: Scripts,
     pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
@@ -30,6 +31,7 @@ impl Moment {
             now: context.now,
             calendar: *context.calendar,
             value_bytes_max: context.settings.value_limit.0,
+            collection_bytes_max: context.settings.collection_limit.0,
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
@@ -44,6 +46,7 @@ impl Moment {
             now,
             calendar: Calendar::new(now, now),
             value_bytes_max,
+            collection_bytes_max: value_bytes_max,
             scripts: Scripts::Off,
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,

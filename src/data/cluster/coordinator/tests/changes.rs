@@ -153,6 +153,8 @@ fn who_is_overtaken_before_it_can_write_begins_anew() {
                 value: false,
                 ballot: Some((ballot, Origin(7))),
                 queues: false,
+                in_transaction: false,
+                is_behind: false,
             })
             .encode(&mut newer);
             trio.nodes[0]
@@ -231,6 +233,8 @@ fn no_two_nodes_change_a_key_under_the_same_version() {
             value: false,
             ballot: Some((ballot, Origin(origin))),
             queues: false,
+            in_transaction: false,
+            is_behind: false,
         })
         .encode(&mut frame);
     }
@@ -261,6 +265,8 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
         value: false,
         ballot: Some((ballot, Origin(7))),
         queues: false,
+        in_transaction: false,
+        is_behind: false,
     });
     let write = PeerOp::Write(WriteOp {
         key: b"k",
@@ -307,6 +313,8 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
         value: false,
         ballot: Some((ballot, Origin(7))),
         queues: false,
+        in_transaction: false,
+        is_behind: false,
     })
     .encode(&mut frame);
     let since = ballot.next();

@@ -4,15 +4,17 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::ops::Range;
 
-use crate::clients::collections::{Collection, Editor, Element, Kind, Rope, patch, score};
+use crate::clients::collections::{Collection, Editor, Element, Kind, patch::Head, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
+use crate::clients::redis::execution::across::elsewhere;
 use crate::clients::redis::execution::across::{Item, Keys};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::{self, Args};
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_length, push_no_array, push_null,
 };
+use crate::clients::redis::table;
 use crate::cluster::rng::Rng;
 use crate::commands::change::{LOCK_BYTES_MAX, Made, Present};
 use crate::store::Attributes;
@@ -20,6 +22,13 @@ use crate::telemetry::refusals::Refusal;
 
 /// The limit on the length of a MATCH pattern times the size of the collection.
 const COMPARISONS_MAX: usize = 1 << 28;
+
+/// Fewer than 1/N of the elements are drawn one by one, and more in one pass.
+const SPARSE_SHARE: usize = 1024;
+/// About how many elements a step of a scan returns at least, whatever COUNT says.
+const SCAN_COUNT_MIN: u64 = 256;
+/// A cursor is the next of the hashes of names, which have 32 bits.
+const HASHES: u64 = 1 << 32;
 
 /// The result of a command that writes.
 pub type Changed = Result<Decision<'static>, Error>;
@@ -32,9 +41,13 @@ pub type Replied = Result<(), Error>;
 pub fn open(present: Option<Present<'_>>, kind: Kind) -> Result<Collection<'_>, Error> {
     match present {
         None => Ok(Collection::empty(kind)),
-        Some(known) if known.attributes.collection() == Some(kind as u8) => {
-            Collection::parse(kind, known.value).ok_or_else(Error::wrong_type)
-        }
+        Some(known) if known.attributes.collection() == Some(kind as u8) => match known.rope {
+            Some(rope) => Ok(rope.whole()),
+            None => Collection::parse(kind, known.value).ok_or_else(|| match known.is_stub() {
+                true => elsewhere(),
+                false => Error::wrong_type(),
+            }),
+        },
         Some(_) => Err(Error::wrong_type()),
     }
 }
@@ -42,11 +55,7 @@ pub fn open(present: Option<Present<'_>>, kind: Kind) -> Result<Collection<'_>, 
 /// The collection in a command's key.
 #[inline]
 pub fn open_key<'a>(lookup: &Lookup<'a>, kind: Kind) -> Result<Collection<'a>, Error> {
-    match lookup.rope.map(Rope::whole) {
-        None => open(lookup.present, kind),
-        Some(whole) if whole.kind() == kind => Ok(whole),
-        Some(_) => Err(Error::wrong_type()),
-    }
+    open(lookup.present, kind)
 }
 
 /// The write that applies the edits. The key keeps its expiry, and goes with its last element.
@@ -67,13 +76,13 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
             "hashes, lists, sets and sorted sets cannot be written while a node runs an older release",
         ));
     }
-    let bytes = lookup.rope.and_then(|_| patch::result_size(&value));
-    let (bytes, limit) = (bytes.unwrap_or(value.len()), lookup.moment.value_bytes_max);
+    let bytes = Head::of(&value).map_or(value.len(), |head| head.size);
+    let limit = lookup.moment.collection_bytes_max;
     if bytes as u64 > limit {
         return Err(Error::new(format!(
-            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_VALUE_LIMIT",
+            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set",
             kind.name()
-        )).refused(Refusal::ValueLimit));
+        )).refused(Refusal::CollectionLimit));
     }
     let attributes = lookup
         .present
@@ -89,6 +98,14 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
         expires_at: lookup.expires_at(),
         number: None,
     }))
+}
+
+/// Checks the type of a key whose elements need not be here.
+pub fn check_type(item: Option<&Item>, kind: Kind) -> Replied {
+    match item.map(|item| item.present().attributes.collection()) {
+        Some(found) if found != Some(kind as u8) => Err(Error::wrong_type()),
+        _ => Ok(()),
+    }
 }
 
 /// What the sources of a command hold.
@@ -344,6 +361,12 @@ pub fn sample<'a>(collection: Collection<'a>, count: usize, seed: u64) -> Vec<El
     if count == 1 {
         return Vec::from_iter(collection.get(rng.below(collection.len())));
     }
+    if count < collection.len() / SPARSE_SHARE {
+        let mut seen = HashSet::new();
+        let indexes = std::iter::repeat_with(|| rng.below(collection.len()));
+        let distinct = indexes.filter(|&index| seen.insert(index)).take(count);
+        return distinct.filter_map(|index| collection.get(index)).collect();
+    }
     let mut picked = Vec::with_capacity(count.min(collection.len()));
     for element in collection.iter() {
         if rng.below(collection.len() - element.at.index) < count - picked.len() {
@@ -396,21 +419,27 @@ impl Draw {
         }
         check_reply(lookup, size.saturating_mul(b"$0\r\n\r\n".len()))?;
         let (mut rng, start) = (Rng::new(lookup.seed), out.len());
-        let elements = Vec::from_iter(from.iter());
+        let all = (size >= from.len() / SPARSE_SHARE).then(|| Vec::from_iter(from.iter()));
         layout.begin(out, size);
         for _ in 0..size {
-            layout.push(out, elements[rng.below(elements.len())], kind, resp);
+            let index = rng.below(from.len());
+            let drawn = all
+                .as_ref()
+                .map_or_else(|| from.get(index), |all| Some(all[index]));
+            drawn
+                .into_iter()
+                .for_each(|element| layout.push(out, element, kind, resp));
             check_reply(lookup, out.len() - start)?;
         }
         Ok(())
     }
 }
 
-/// Checks the cursor of HSCAN, SSCAN or ZSCAN.
-pub fn check_cursor(args: Args<'_>) -> Replied {
+/// Parses the cursor of HSCAN, SSCAN or ZSCAN.
+pub fn cursor(args: Args<'_>) -> Result<u64, Error> {
     let cursor = str::from_utf8(args.get(2)).ok();
     let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
-    cursor.map(drop).ok_or_else(|| Error::new("invalid cursor"))
+    cursor.ok_or_else(|| Error::new("invalid cursor"))
 }
 
 /// Whether an option of a scan is NOVALUES or NOSCORES. `scanned` is `None` for SCAN.
@@ -432,9 +461,19 @@ pub fn asks_for_names(option: &[u8], scanned: Option<Kind>) -> Result<bool, Erro
     }
 }
 
-/// HSCAN, SSCAN and ZSCAN. They return everything at once, so no cursor has to fit another replica.
-pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Replied {
-    let (kind, mut filter) = (collection.kind(), None);
+/// HSCAN, SSCAN and ZSCAN. Up to the value limit they return everything at once. Beyond it a step takes
+/// a range of the names' hashes, which is the same on every replica and whatever is written meanwhile.
+pub fn scan(
+    lookup: &Lookup<'_>,
+    cursor: u64,
+    collection: Collection<'_>,
+    out: &mut Vec<u8>,
+) -> Replied {
+    let (args, kind, mut filter) = (lookup.args, collection.kind(), None);
+    let is_whole = lookup
+        .present
+        .is_none_or(|it| it.size() as u64 <= lookup.moment.value_bytes_max);
+    let (mut wanted, mut pattern_len) = (SCAN_COUNT_MIN, 0);
     let mut layout = Layout::of(kind.has_values(), Resp::V2);
     // Redis ignores the options for a missing key.
     let mut options = args.from(3).filter(|_| !collection.is_empty());
@@ -444,20 +483,36 @@ pub fn scan(args: Args<'_>, collection: Collection<'_>, out: &mut Vec<u8>) -> Re
             continue;
         }
         match options.next() {
-            Some(count) if is(option, "COUNT") && integer(count)? > 0 => {}
+            Some(count) if is(option, "COUNT") && integer(count)? > 0 => {
+                wanted = SCAN_COUNT_MIN.max(integer(count)?.unsigned_abs())
+            }
             Some(pattern) if is(option, "MATCH") => {
-                if check_pattern(pattern)?.len() * collection.bytes() > COMPARISONS_MAX {
-                    return Err(Error::new("the pattern is too long for a key of this size"));
-                }
+                pattern_len = pattern_len.max(check_pattern(pattern)?.len());
                 filter = (pattern != b"*").then(|| KeyFilter::Redis(pattern.to_vec()));
             }
             _ => return Err(Error::syntax()),
         }
     }
     let matches = |one: &Element<'_>| filter.as_ref().is_none_or(|it| it.matches(one.name));
-    let found = Vec::from_iter(collection.iter().filter(matches));
+    let (mut found, next) = match is_whole {
+        true => (Vec::from_iter(collection.iter()), 0),
+        false => {
+            // A step has at most about the value limit in bytes.
+            let most = HASHES.saturating_mul(lookup.moment.value_bytes_max)
+                / collection.bytes().max(1) as u64;
+            let width = HASHES.saturating_mul(wanted) / collection.len() as u64;
+            let start = cursor.min(HASHES - 1);
+            let end = HASHES.min(start + width.clamp(1, most.max(1)));
+            (collection.with_hashes(start..end), end % HASHES)
+        }
+    };
+    let bytes: usize = found.iter().map(|it| it.name.len() + it.value.len()).sum();
+    if pattern_len * bytes > COMPARISONS_MAX {
+        return Err(Error::new("the pattern is too long for a key of this size"));
+    }
+    found.retain(matches);
     push_array(out, 2);
-    push_bulk(out, b"0");
+    push_bulk(out, next.to_string().as_bytes());
     layout.begin(out, found.len());
     // Scores are strings here, also in RESP3.
     (found.into_iter()).for_each(|element| layout.push(out, element, kind, Resp::V2));
@@ -477,7 +532,18 @@ pub async fn pop_first(mut keys: Keys<'_>, kind: Kind, ends: [&str; 2]) -> Resul
     if args.len() != end + if has_count { 3 } else { 1 } {
         return Err(Error::syntax());
     }
-    for argument in distinct(args, 2..end) {
+    let sources = distinct(args, 2..end);
+    for &argument in &sources {
+        if sources.len() > 1 {
+            // As a command of its own, so that an owner can run it.
+            let words = [args.get(0), b"1", args.get(argument)]
+                .into_iter()
+                .chain(args.from(end));
+            match keys.run(table::find, words).await? {
+                reply if reply.starts_with(b"*2") => return Ok(reply),
+                _ => continue,
+            }
+        }
         let pop = move |lookup: &Lookup<'_>| {
             let collection = open_key(lookup, kind)?;
             let (mut editor, mut reply) = (Editor::new(collection), Vec::new());

@@ -138,8 +138,8 @@ pub fn hrandfield(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 
 /// HSCAN
 pub fn hscan(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    collection::check_cursor(lookup.args)?;
-    with_hash(lookup, |hash| collection::scan(lookup.args, hash, out))
+    let cursor = collection::cursor(lookup.args)?;
+    with_hash(lookup, |hash| collection::scan(lookup, cursor, hash, out))
 }
 
 /// HSET

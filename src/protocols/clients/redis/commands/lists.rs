@@ -1,14 +1,16 @@
 //! Commands on lists.
 
+use super::collection::check_type;
 use super::collection::{
-    Changed, Layout, Replied, at_least, edited, either, indexes, integer, is, open, open_key,
-    pop_count, pop_first, push_count, push_optional, signed_count, wrong_arity,
+    Changed, Layout, Replied, at_least, edited, either, indexes, integer, is, open_key, pop_count,
+    pop_first, push_count, push_optional, signed_count, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value};
-use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
+use crate::clients::redis::execution::across::{Keys, Running, undo};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_no_array, push_null};
+use crate::clients::redis::table;
 
 /// The names of the front and the back.
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
@@ -223,29 +225,32 @@ async fn move_one(
     from_back: bool,
     to_back: bool,
 ) -> Result<Option<Vec<u8>>, Error> {
-    let items = keys.read(1..3).await?;
+    let (args, items) = (keys.args(), keys.look_at(1..3).await?);
     if items[0].is_none() {
         return Ok(None);
     }
-    open(items[1].as_ref().map(Item::present), Kind::List)?;
-    let pop = move |lookup: &Lookup<'_>| take(lookup, from_back, None);
-    let Some(element) = keys.change(1, pop).await? else {
+    check_type(items[1].as_ref(), Kind::List)?;
+    let pop: &[u8] = if from_back { b"RPOP" } else { b"LPOP" };
+    let popped = keys.run(table::find, [pop, args.get(1)]).await?;
+    // A bulk string is a line with its length, and then its bytes; a null is only one line.
+    let Some(element) = popped
+        .splitn(2, |&byte| byte == b'\n')
+        .nth(1)
+        .and_then(|it| it.strip_suffix(b"\r\n"))
+    else {
         return Ok(None);
     };
-    let add = |at_back: bool| {
-        let element = element.clone();
-        move |lookup: &Lookup<'_>| {
-            let list = list(lookup)?;
-            let mut editor = Editor::new(list);
-            let at = if at_back { list.end() } else { list.start() };
-            editor.insert(at, &element, Value::None);
-            Ok((edited(lookup, editor)?, ()))
-        }
+    let push = |key, at_back| {
+        [
+            if at_back { b"RPUSH" } else { b"LPUSH" },
+            args.get(key),
+            element,
+        ]
     };
-    if let Err(error) = keys.change(2, add(to_back)).await {
-        return Err(undo(error, keys.change(1, add(from_back))).await);
+    if let Err(error) = keys.run(table::find, push(2, to_back)).await {
+        return Err(undo(error, keys.run(table::find, push(1, from_back))).await);
     }
-    Ok(Some(element))
+    Ok(Some(element.to_vec()))
 }
 
 /// Pops an element and returns it. With `to_back` it is pushed again, at the end that this names.

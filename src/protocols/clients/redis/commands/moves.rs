@@ -22,7 +22,7 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
         let no_such_key = || Error::new("no such key");
         check(&keys.database.unwrap_or_default(), args.get(2))?;
         if !replaces || args.get(1) == args.get(2) {
-            match &keys.read(1..3).await?[..] {
+            match &keys.look_at(1..3).await?[..] {
                 [None, _] => return Err(no_such_key()),
                 [_, Some(_)] => return reply(false),
                 _ => {}
@@ -30,7 +30,8 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
         }
         let take = |lookup: &Lookup<'_>| {
             let delete = lookup.present.map(|_| Default::default());
-            Ok((delete, lookup.present.map(Item::of)))
+            let copy = |present| Item::within(present, lookup.moment.work_bytes_max());
+            Ok((delete, lookup.present.map(copy).transpose()?))
         };
         let item = keys.change(1, take).await?.ok_or_else(no_such_key)?;
         let stored = put(&mut keys, 2.into(), &item, replaces).await;

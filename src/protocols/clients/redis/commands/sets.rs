@@ -3,15 +3,17 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
+use super::collection::check_type;
 use super::collection::{
     self, Changed, Draw, Replied, Sources, at_least, count_reply, distinct, edited, is, open,
     open_key, pop_count, push_count, push_each, push_optional, push_set, sample, with_sources,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
-use crate::clients::redis::execution::across::{Item, Keys, Running, undo};
-use crate::clients::redis::execution::{Decision, Lookup};
+use crate::clients::redis::execution::Lookup;
+use crate::clients::redis::execution::across::{Keys, Running, undo};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_bulk, push_integer};
+use crate::clients::redis::table;
 
 fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
     open_key(lookup, Kind::Set)
@@ -85,48 +87,33 @@ pub fn srandmember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 
 /// SSCAN
 pub fn sscan(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    collection::check_cursor(lookup.args)?;
-    collection::scan(lookup.args, set(lookup)?, out)
+    let cursor = collection::cursor(lookup.args)?;
+    collection::scan(lookup, cursor, set(lookup)?, out)
 }
 
 /// SMOVE
 pub fn smove(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
-        let (args, items) = (keys.args(), keys.read(1..3).await?);
+        let (args, items) = (keys.args(), keys.look_at(1..3).await?);
         if items[0].is_none() {
             return Ok(count_reply(0));
         }
-        let sources = [0, 1].map(|it| items[it].as_ref().map(Item::present));
-        let is_member = sets(&sources)?[0].find(args.get(3)).is_some();
-        if !is_member || args.get(1) == args.get(2) {
-            return Ok(count_reply(is_member.into()));
+        items
+            .iter()
+            .try_for_each(|item| check_type(item.as_ref(), Kind::Set))?;
+        let on = |name: &'static str, key| [name.as_bytes(), args.get(key), args.get(3)];
+        if args.get(1) == args.get(2) {
+            return keys.run(table::find, on("SISMEMBER", 1)).await;
         }
-        if !keys.change(1, take_member).await? {
-            return Ok(count_reply(0));
+        let taken = keys.run(table::find, on("SREM", 1)).await?;
+        if taken == count_reply(0) {
+            return Ok(taken);
         }
-        match keys.change(2, add_member).await {
-            Ok(()) => Ok(count_reply(1)),
-            Err(error) => Err(undo(error, keys.change(1, add_member)).await),
+        match keys.run(table::find, on("SADD", 2)).await {
+            Ok(_) => Ok(taken),
+            Err(error) => Err(undo(error, keys.run(table::find, on("SADD", 1))).await),
         }
     })
-}
-
-/// The first step of SMOVE. Returns whether the member was there.
-fn take_member(lookup: &Lookup<'_>) -> Result<(Decision<'static>, bool), Error> {
-    let set = set(lookup)?;
-    let (mut editor, member) = (Editor::new(set), set.find(lookup.args.get(3)));
-    member.into_iter().for_each(|member| editor.remove(member));
-    Ok((edited(lookup, editor)?, member.is_some()))
-}
-
-/// The second step of SMOVE.
-fn add_member(lookup: &Lookup<'_>) -> Result<(Decision<'static>, ()), Error> {
-    let (set, member) = (set(lookup)?, lookup.args.get(3));
-    let mut editor = Editor::new(set);
-    if set.find(member).is_none() {
-        editor.push(member, Value::None);
-    }
-    Ok((edited(lookup, editor)?, ()))
 }
 
 /// How several sets or sorted sets become one.

@@ -1,14 +1,24 @@
 //! Commands that begin, guard and end a [transaction](crate::clients::redis::execution::transaction).
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use crate::auth::Scope;
+use crate::clients::job::IfOverBudget;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::execution::job;
+use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
+use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::reply::OK;
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
+use crate::clients::update;
+use crate::namespace;
+use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
 /// MULTI
@@ -25,7 +35,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     let session = &mut *call.session;
     let queue = session.queue.take();
     let queue = queue.ok_or_else(|| Error::new("EXEC without MULTI"))?;
-    let watched = session.watched.take();
+    let watched = std::mem::take(&mut session.watched);
     if queue.is_refused {
         return Err(Error::coded(
             "EXECABORT",
@@ -35,14 +45,14 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
         return Ok(None);
     }
-    let watched = match watched.map(|watched| (*watched.seen.get(), watched.key.clone())) {
-        None => None,
-        Some((Some(seen), key)) => Some((key, seen)),
-        Some((None, _)) => {
-            // WATCH failed and already replied with an error.
-            push_no_array(&mut call.pipeline.responses.bytes, session.resp);
-            return Ok(None);
-        }
+    let versions = watched.into_iter().map(|watched| {
+        let seen = (*watched.seen.get())?;
+        Some((watched.key, seen))
+    });
+    let Some(watched) = versions.collect() else {
+        // WATCH failed and already replied with an error.
+        push_no_array(&mut call.pipeline.responses.bytes, session.resp);
+        return Ok(None);
     };
     if queue.scopes.iter().any(|&scope| scope != Scope::Read) {
         (session.acknowledged).note(call.command, call.args, call.context);
@@ -66,31 +76,63 @@ pub fn discard(call: Call<'_, '_>) -> Called {
 
 /// WATCH
 pub fn watch(call: Call<'_, '_>) -> Called {
-    let key = call.session.stored(call.args.get(1))?;
+    let keys = call.args.from(1).map(|key| call.session.stored(key));
+    let keys = keys.collect::<Result<Vec<_>, _>>()?;
     if call.session.queue.is_some() {
         return Err(Error::new("WATCH inside MULTI is not allowed"));
     }
-    let watched = call.session.watched.as_ref();
-    if call.args.len() > 2 || watched.is_some_and(|watched| *watched.key != *key) {
-        return Err(Error::new(
+    let watched = &call.session.watched;
+    let all = || {
+        watched
+            .iter()
+            .map(|it| &*it.key)
+            .chain(keys.iter().map(|it| &**it))
+    };
+    let is_one_key = keys.len() == 1 && watched.iter().all(|it| *it.key == *keys[0]);
+    if !is_one_key && slot::of(all().map(|key| namespace::split(key).1)).is_none() {
+        return Err(slot::refusal(
             "WATCH supports only one key: multi-key transactions are not atomic",
         )
         .refused(Refusal::WatchedKeys));
     }
-    if watched.is_some() {
-        // Watching the key again keeps the version seen first.
-        return call.ok();
-    }
-    let seen = Seen::default();
-    call.session.watched = Some(Box::new(Watched {
-        key: (&*key).into(),
-        seen: Arc::clone(&seen),
+    call.check_keys(all().count())?;
+    // Watching a key again keeps the version seen first.
+    let mut known: HashSet<&[u8]> = watched.iter().map(|it| &*it.key).collect();
+    let new = keys.iter().filter(|key| known.insert(key));
+    let new = Vec::from_iter(new.map(|key| Watched {
+        key: (&**key).into(),
+        seen: Seen::default(),
     }));
-    Ok(Some(call.update(&key, Work::Watch(seen))))
+    let (moment, resp) = (call.moment(), call.session.resp);
+    let plan = |it: &Watched| {
+        (
+            it.key.clone(),
+            Plan::new(Work::Watch(Arc::clone(&it.seen)), moment, resp),
+        )
+    };
+    let plans = Vec::from_iter(new.iter().map(plan));
+    call.session.watched.extend(new);
+    job(
+        Operation::Put,
+        plans.len() * ITEM_BYTES,
+        async move |steps| {
+            let fanout = steps.fanout();
+            let ask =
+                |(key, plan): (Box<[u8]>, _)| fanout.ask(update::command(&key, Arc::new(plan)));
+            let asked = Vec::from_iter(plans.into_iter().map(ask));
+            steps.run(IfOverBudget::Retry).await;
+            let failure = asked
+                .into_iter()
+                .find_map(|it| Error::of(&steps.outcome(it), false));
+            failure.map_or(Ok(()), Err)?;
+            steps.pipeline.responses.bytes.extend_from_slice(OK);
+            Ok(())
+        },
+    )
 }
 
 /// UNWATCH
 pub fn unwatch(call: Call<'_, '_>) -> Called {
-    call.session.watched = None;
+    call.session.watched = Vec::new();
     call.ok()
 }

@@ -6,15 +6,19 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::future::ready;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::{self, Poll, Waker};
 
+use super::command::Command as Row;
 use super::draft::Draft;
-use super::{Call, Called, Decision, Lookup, Steps, job};
+use super::plan::{Plan, Work};
+use super::{Call, Called, Decision, Lookup, Steps, job, query};
 use crate::budget::ConnectionBudget;
 use crate::clients::job::{Boxed, IfOverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
+use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::over_budget;
 use crate::clients::redis::reply::{Error, Resp};
@@ -24,8 +28,9 @@ use crate::clock::{UnixMs, Version};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::namespace::Namespace;
-use crate::store::{Attributes, ValueView};
+use crate::store::{Attributes, ValueIn, ValueView};
 use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
 
 /// The function of such a command.
 pub type Procedure = fn(Keys<'_>) -> Running<'_>;
@@ -61,10 +66,27 @@ impl Item {
     pub fn of(present: Present<'_>) -> Self {
         Self {
             version: present.version,
-            value: present.value.into(),
+            value: present
+                .rope
+                .map_or_else(|| present.value.into(), |rope| rope.flatten().into()),
             attributes: present.attributes.bytes().into(),
             expires_at: present.expires_at,
         }
+    }
+
+    /// [`Item::of`] for an item that is to be stored again.
+    ///
+    /// # Errors
+    ///
+    /// If it exceeds `bytes_max`, or its elements are not here.
+    pub fn within(present: Present<'_>, bytes_max: usize) -> Result<Self, Error> {
+        match present.size() {
+        _ if present.is_stub() => Err(elsewhere()),
+        bytes if bytes > bytes_max => Err(Error::new(format!(
+            "the key holds {bytes} bytes, and a command on several keys copies at most {bytes_max}; nothing was changed"
+        )).refused(Refusal::WorkLimit)),
+        _ => Ok(Self::of(present)),
+    }
     }
 
     /// What a read has found.
@@ -83,6 +105,7 @@ impl Item {
         Present {
             version: self.version,
             value: &self.value,
+            rope: None,
             attributes: Attributes::of(&self.attributes),
             expires_at: self.expires_at,
         }
@@ -100,11 +123,27 @@ impl Item {
     }
 }
 
+/// The error for a stub where the elements are needed. An owner should have been asked.
+#[cold]
+pub fn elsewhere() -> Error {
+    Error::new("the collection is on another node")
+}
+
 type Items = Result<Vec<Option<Item>>, Error>;
 
 /// Where a [`Procedure`] finds its keys.
 trait Keyspace {
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>) -> Boxed<'a, Items>;
+    /// Unless `is_whole`, a rope comes as its stub.
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items>;
+
+    /// Runs a command on one key, and returns its reply.
+    fn run<'a>(
+        &'a mut self,
+        command: &'static Row,
+        args: Args<'a>,
+        moment: Moment,
+        resp: Resp,
+    ) -> Running<'a>;
 
     /// `database` is `None` for the selected one.
     fn change<'a>(
@@ -134,7 +173,28 @@ impl<'a> Keys<'a> {
     pub async fn read(&mut self, arguments: impl IntoIterator<Item = usize>) -> Items {
         let args = self.args();
         let keys = arguments.into_iter().map(|argument| args.get(argument));
-        self.keyspace.read(keys.collect()).await
+        self.keyspace.read(keys.collect(), true).await
+    }
+
+    /// Like [`Keys::read`], for their types only.
+    pub async fn look_at(&mut self, arguments: Range<usize>) -> Items {
+        let keys = self.args().first(arguments.end).from(arguments.start);
+        self.keyspace.read(keys.collect(), false).await
+    }
+
+    /// Runs another command on one key atomically, and returns its reply. Unlike a [change](Keys::change),
+    /// an owner can do that for a node that lacks a large collection.
+    pub async fn run(
+        &mut self,
+        find: fn(&[u8]) -> Result<&'static Row, Error>,
+        words: impl IntoIterator<Item = &[u8]>,
+    ) -> Result<Vec<u8>, Error> {
+        let mut args = ArgsBuffer::default();
+        words.into_iter().for_each(|word| args.push(word));
+        let command = find(args.get().get(0))?;
+        self.keyspace
+            .run(command, args.get(), self.moment, self.resp)
+            .await
     }
 
     /// Changes one key atomically. `decide` may run several times, and its last result counts.
@@ -190,7 +250,6 @@ where
         let lookup = Lookup {
             args: self.args.get(),
             present,
-            rope: None,
             moment: self.moment,
             resp: self.resp,
             seed: self.moment.now.0,
@@ -220,8 +279,22 @@ impl<'a> Drafts<'a> for Draft<'a> {
 }
 
 impl Keyspace for &mut dyn Drafts<'_> {
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>) -> Boxed<'a, Items> {
-        let copy = |key| self.draft(key)?.copy();
+    fn run<'a>(
+        &'a mut self,
+        command: &'static Row,
+        args: Args<'a>,
+        _: Moment,
+        resp: Resp,
+    ) -> Running<'a> {
+        Box::pin(async move {
+            let (draft, mut reply) = (self.draft(command.key(args))?, Vec::new());
+            draft.set_resp(resp);
+            draft.request(command, args, &mut reply).map(|()| reply)
+        })
+    }
+
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
+        let copy = |key| self.draft(key)?.copy(is_whole);
         Box::pin(ready(keys.into_iter().map(copy).collect()))
     }
 
@@ -313,14 +386,40 @@ struct OnCluster<'a, 's> {
 }
 
 impl Keyspace for OnCluster<'_, '_> {
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>) -> Boxed<'a, Items> {
+    fn run<'a>(
+        &'a mut self,
+        command: &'static Row,
+        args: Args<'a>,
+        moment: Moment,
+        resp: Resp,
+    ) -> Running<'a> {
         Box::pin(async move {
+            let plan = Arc::new(Plan::new(
+                Work::Command(command, OwnedArgs::new(args)),
+                moment,
+                resp,
+            ));
+            self.change(command.key(args), None, Arc::clone(&plan) as _)
+                .await?;
+            let reply = plan.take_reply();
+            Error::of_reply(&reply).map_or(Ok(reply), Err)
+        })
+    }
+
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
+        Box::pin(async move {
+            let whole = query::up_to(self.read_bytes_max);
             // A key that is named again is fetched only once.
             let (fanout, mut known) = (self.steps.fanout(), HashMap::new());
             let ask = |key| {
                 *known.entry(key).or_insert_with(|| {
                     let key = keys::stored(&self.database, key).ok()?;
-                    Some(fanout.ask(Command::new(&key, Action::Get, self.level)))
+                    let action = if is_whole {
+                        Action::Query(ValueIn::Bytes(&whole))
+                    } else {
+                        Action::Get
+                    };
+                    Some(fanout.ask(Command::new(&key, action, self.level)))
                 })
             };
             let asked: Vec<_> = keys.into_iter().map(ask).collect();
@@ -331,7 +430,7 @@ impl Keyspace for OnCluster<'_, '_> {
                 if let Outcome::Found(found) = &outcome {
                     self.read_bytes += found.value.bytes().len();
                 }
-                match self.read_bytes <= bytes_max {
+                match self.read_bytes <= bytes_max && !matches!(outcome, Outcome::Computed(_)) {
                     true => Item::read(outcome),
                     false => Err(Error::new(format!(
                         "the keys hold more than {bytes_max} bytes in all; name fewer of them"

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::command::{Combine, Run};
 use super::draft::Draft;
 use super::plan::{Plan, Work};
+use super::transaction::slot;
 use super::{Command, Effect, Session, Table, across, multi_key, query, script};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -101,10 +102,12 @@ impl Call<'_, '_> {
             Run::Across(_) if self.command.writes() && self.command.has_one_key(self.args) => {
                 self.read_modify_write()
             }
-            Run::Across(procedure) => across::begin(&self, procedure),
+            Run::Across(procedure) => {
+                slot::begin(&self).unwrap_or_else(|| across::begin(&self, procedure))
+            }
             Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
             Run::OnEachKey(translate, combine) if !self.command.has_one_key(self.args) => {
-                multi_key::combined(self, translate, combine)
+                slot::begin(&self).unwrap_or_else(|| multi_key::combined(self, translate, combine))
             }
             Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
                 match translate(self.args, &self.moment()) {
@@ -113,7 +116,8 @@ impl Call<'_, '_> {
                     Ok(Effect::Action(action, reply)) => self.run(action, reply),
                     Ok(Effect::Decided(_)) => self.read_modify_write(),
                     Ok(Effect::Queried(reply)) => query::run(self, reply),
-                    Err(error) => Err(error),
+                    // MSETNX of several keys has no other form.
+                    Err(error) => slot::begin(&self).unwrap_or(Err(error)),
                 }
             }
         }
@@ -144,10 +148,10 @@ impl Call<'_, '_> {
     /// The consistency level for reads.
     #[inline]
     pub fn read_level(&self) -> Consistency {
-        match self.session.watched {
-            None => read_level(self.context.settings, self.session.is_tracked()),
+        match self.session.watched.is_empty() {
+            true => read_level(self.context.settings, self.session.is_tracked()),
             // A read after WATCH must not be older than the version that EXEC checks.
-            Some(_) => Consistency::Linearizable,
+            false => Consistency::Linearizable,
         }
     }
 

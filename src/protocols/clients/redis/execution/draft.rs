@@ -2,12 +2,12 @@
 //!
 //! The total work is limited, because it blocks the key's core. Each command on a flat collection
 //! searches or copies all of it. Once that has cost as much as another copy, the draft holds the
-//! collection as a [`Rope`].
+//! collection as a [`Rope`]. Of one that is stored as a rope, it makes a [`patch`].
 
 use super::across::{self, Item};
 use super::command::{Combine, Run};
 use super::{Command, Effect, Lookup};
-use crate::clients::collections::{Entry, Kind, Rope};
+use crate::clients::collections::{Entry, Kind, Rope, patch};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
@@ -29,14 +29,20 @@ const FLAT_BYTES_MIN: usize = 16 << 10;
 /// A search reads a collection's lengths and some of its names, so it is charged this part of it.
 const SEARCH_DIVISOR: usize = 8;
 
+/// So many commands on a rope fit into the budget, however much each searches or removes.
+const ROPE_COMMANDS_MIN: usize = 4;
+
 /// A working copy of a key. Nothing is committed until all requests have run.
 pub struct Draft<'a> {
     /// The stored item.
     present: Option<Present<'a>>,
     /// The pending write, if a request has changed the key.
     made: Option<Made<'static>>,
-    /// The item's collection. If it has changed, `made` has an empty value in its place.
-    rope: Option<Box<Rope>>,
+    /// The item's collection. If it has changed, `made` has the head of a patch in its place.
+    rope: Option<Box<Edited>>,
+    /// The steps of all patches so far.
+    steps: Vec<u8>,
+    is_in_script: bool,
     /// What commands were charged for the flat collection, since there last was a rope.
     flat_bytes: usize,
     /// Why the key cannot exist. It is then missing, and takes no value.
@@ -47,14 +53,43 @@ pub struct Draft<'a> {
     resp: Resp,
 }
 
+#[derive(Clone, Debug)]
+struct Edited {
+    rope: Rope,
+    /// How many bytes of the draft's steps it has taken. The last command's wait for a next one.
+    applied: usize,
+    /// Whether it began as the stored rope, and not as a flat value.
+    is_stored: bool,
+}
+
+/// A draft as it was before a script.
+#[derive(Debug)]
+pub struct BeforeScript {
+    made: Option<Made<'static>>,
+    rope: Option<Box<Edited>>,
+    steps: usize,
+    moment: Moment,
+    resp: Resp,
+}
+
 impl<'a> Draft<'a> {
     /// Time stands still at `moment` for all requests on this draft.
     pub fn new(present: Option<Present<'a>>, moment: Moment, resp: Resp) -> Self {
+        // The core that found it may have read the clock a little earlier.
+        let present = present.filter(|known| known.expires_at.is_none_or(|at| at > moment.now));
+        let rope = present.and_then(|known| known.rope).map(|rope| {
+            Box::new(Edited {
+                rope: rope.clone(),
+                applied: 0,
+                is_stored: true,
+            })
+        });
         Self {
-            // The core that found it may have read the clock a little earlier.
-            present: present.filter(|known| known.expires_at.is_none_or(|at| at > moment.now)),
+            present,
             made: None,
-            rope: None,
+            rope,
+            steps: Vec::new(),
+            is_in_script: false,
             flat_bytes: 0,
             bad_key: None,
             bytes_left: moment.work_bytes_max(),
@@ -69,26 +104,46 @@ impl<'a> Draft<'a> {
         Self { bad_key, ..self }
     }
 
-    /// The item as modified so far. Its value is empty while there is a rope.
+    pub fn set_bad_key(&mut self, bad_key: Option<Error>) {
+        self.bad_key = bad_key;
+    }
+
+    /// The item as modified so far.  Its rope lacks the last command until [`Draft::catch_up`].
     fn present(&self) -> Option<Present<'_>> {
         let present = match &self.made {
             // The version is a placeholder: no reply includes it.
             Some(made) => made.present(Version::ZERO, self.moment.now),
             None => self.present,
         }?;
-        let value = if self.rope.is_some() {
-            &[]
-        } else {
-            present.value
-        };
-        Some(Present { value, ..present })
+        Some(match &self.rope {
+            Some(edited) => Present {
+                value: edited.rope.stub(),
+                rope: Some(&edited.rope),
+                ..present
+            },
+            None => present,
+        })
+    }
+
+    #[inline]
+    fn catch_up(&mut self) {
+        if let Some(edited) = self
+            .rope
+            .as_mut()
+            .filter(|it| it.applied < self.steps.len())
+        {
+            edited.rope.apply(&self.steps[edited.applied..]);
+            edited.applied = self.steps.len();
+        }
     }
 
     /// Turns the collection into a rope if that pays. The commands before have paid for making it,
     /// and for flattening it.
     fn make_rope(&mut self) {
         let paid = self.flat_bytes;
-        let present = self.present().filter(|known| paid >= known.value.len());
+        let present = self
+            .present()
+            .filter(|known| paid >= known.value.len() && known.rope.is_none());
         let rope = present.and_then(|known| {
             Rope::of(
                 Kind::of_number(known.attributes.collection()?)?,
@@ -96,17 +151,15 @@ impl<'a> Draft<'a> {
             )
         });
         if let Some(rope) = rope {
-            (self.rope, self.flat_bytes) = (Some(Box::new(rope)), 0);
-        }
-    }
-
-    /// Gives the item its flat value back.
-    fn flatten(&mut self) {
-        let value = self.made.as_mut().and_then(|made| made.value.as_mut());
-        if let (Some(rope), Some(value)) = (self.rope.take(), value)
-            && value.is_empty()
-        {
-            *value = rope.flatten().into();
+            let (applied, is_stored) = (self.steps.len(), false);
+            (self.rope, self.flat_bytes) = (
+                Some(Box::new(Edited {
+                    rope,
+                    applied,
+                    is_stored,
+                })),
+                0,
+            );
         }
     }
 
@@ -134,7 +187,18 @@ impl<'a> Draft<'a> {
 
     /// The write to commit, or `None` if the key is unchanged.
     pub fn finish(mut self) -> Option<Made<'static>> {
-        self.flatten();
+        if let Some(is_stored) = self.rope.as_ref().map(|edited| edited.is_stored)
+            && let Some(head) = self.made.as_ref().and_then(Made::patch)
+        {
+            let value = match is_stored {
+                true => [head, &self.steps].concat(),
+                false => {
+                    self.catch_up();
+                    self.rope?.rope.flatten()
+                }
+            };
+            self.made.as_mut()?.value = Some(value.into());
+        }
         self.made
     }
 
@@ -175,18 +239,18 @@ impl<'a> Draft<'a> {
     /// Protects a script's result from eviction if it looks like a lock: it is short and expires. No
     /// single command can tell, as a lock may get its expiry from a second one.
     pub fn protect_lock(&mut self) {
-        if (self.rope.as_ref()).is_some_and(|rope| rope.size() <= LOCK_BYTES_MAX) {
-            self.flatten();
-        }
         let Some(made) = &mut self.made else { return };
         let is_lock = |value: &[u8], expires_at: Option<UnixMs>| {
             // Entries of .NET's cache are written by scripts too.
             expires_at.is_some() && value.len() <= LOCK_BYTES_MAX && Entry::of(value).is_none()
         };
         let value = made.value.as_deref();
-        let is_long = self.rope.is_some() || value.is_some_and(|it| it.len() > LOCK_BYTES_MAX);
+        let is_long =
+            value.is_some_and(|it| Attributes::of(&made.attributes).size_of(it) > LOCK_BYTES_MAX);
         let is = !is_long && value.is_some_and(|value| is_lock(value, made.expires_at));
-        let was = (self.present).is_some_and(|known| is_lock(known.value, known.expires_at));
+        let was = (self.present).is_some_and(|known| {
+            known.size() <= LOCK_BYTES_MAX && is_lock(known.value, known.expires_at)
+        });
         // A sliding window starts as small as a lock, and must not take their room once it has grown.
         let has_grown = was && is_long;
         let attributes = Attributes::of(&made.attributes);
@@ -204,22 +268,48 @@ impl<'a> Draft<'a> {
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<(), Error>,
     ) -> Result<(), Error> {
+        let before = self.enter_script()?;
+        let result = run(self);
+        self.leave_script(before, result.is_err());
+        result
+    }
+
+    /// Begins a script's commands.
+    ///
+    /// # Errors
+    ///
+    /// If what it takes to undo them exceeds the copy budget.
+    #[inline]
+    pub fn enter_script(&mut self) -> Result<BeforeScript, Error> {
+        self.catch_up();
         let value = self.made.as_ref().and_then(|made| made.value.as_ref());
-        let leaves_bytes = (self.rope.as_ref()).map_or(0, |rope| rope.leaves().clone_bytes());
-        self.charge(value.map_or(0, |value| value.len()) + leaves_bytes)?;
-        let before = self.made.clone();
-        let leaves = self.rope.as_ref().map(|rope| rope.leaves().clone());
+        let rope_bytes = self.rope.as_ref().map_or(0, |it| it.rope.clone_bytes());
+        self.charge(value.map_or(0, |value| value.len()) + rope_bytes)?;
+        let (made, rope, moment) = (self.made.clone(), self.rope.clone(), self.moment);
+        (self.moment, self.is_in_script) = (moment.in_script(), true);
         // Scripts read replies in RESP2, whatever their client speaks.
         let resp = std::mem::replace(&mut self.resp, Resp::V2);
-        let moment = self.moment;
-        self.moment = moment.in_script();
-        let result = run(self);
-        (self.resp, self.moment) = (resp, moment);
-        if result.is_err() {
-            self.made = before;
-            self.rope = leaves.map(|leaves| Box::new(leaves.into()));
+        Ok(BeforeScript {
+            made,
+            rope,
+            steps: self.steps.len(),
+            moment,
+            resp,
+        })
+    }
+
+    pub fn is_in_script(&self) -> bool {
+        self.is_in_script
+    }
+
+    /// Ends a script's commands, and undoes them if it `has_failed`.
+    #[inline]
+    pub fn leave_script(&mut self, before: BeforeScript, has_failed: bool) {
+        (self.resp, self.moment, self.is_in_script) = (before.resp, before.moment, false);
+        if has_failed {
+            (self.made, self.rope) = (before.made, before.rope);
+            self.steps.truncate(before.steps);
         }
-        result
     }
 
     /// Applies a command to the draft and appends its reply. For a command on each of several keys
@@ -245,6 +335,7 @@ impl<'a> Draft<'a> {
             reply.extend_from_slice(&written);
             return Ok(());
         }
+        self.catch_up();
         if self.flat_bytes >= FLAT_BYTES_MIN {
             self.make_rope();
         }
@@ -254,10 +345,6 @@ impl<'a> Draft<'a> {
         let before = reply.len();
         let made = match command.part(args, &self.moment)? {
             Effect::Action(action, returns) => {
-                // MEMORY USAGE is the only action that looks at the value of a collection.
-                if returns == Reply::Memory {
-                    self.flatten();
-                }
                 self.act(action, returns, command.key(args), reply)?
             }
             Effect::Decided(decide) => decide(&self.lookup(args), reply)?.map(Made::into_owned),
@@ -286,16 +373,29 @@ impl<'a> Draft<'a> {
         Ok(existed)
     }
 
-    /// A copy of the item as modified so far.
+    /// A copy of the item as modified so far; unless `is_whole`, without the elements of a rope.
     ///
     /// # Errors
     ///
     /// If it exceeds the copy budget.
-    pub fn copy(&mut self) -> Result<Option<Item>, Error> {
-        self.flatten();
-        let bytes = self.present().map_or(0, |known| known.value.len());
-        self.charge(REQUEST_BYTES + bytes)?;
-        Ok(self.present().map(Item::of))
+    pub fn copy(&mut self, is_whole: bool) -> Result<Option<Item>, Error> {
+        self.catch_up();
+        let size = |known: Present<'_>| {
+            if is_whole {
+                known.size()
+            } else {
+                known.value.len()
+            }
+        };
+        self.charge(REQUEST_BYTES + self.present().map_or(0, size))?;
+        let copy = |known| match is_whole {
+            true => Item::within(known, usize::MAX),
+            false => Ok(Item::of(Present {
+                rope: None,
+                ..known
+            })),
+        };
+        self.present().map(copy).transpose()
     }
 
     /// Applies one step of a command [across] keys.
@@ -305,7 +405,7 @@ impl<'a> Draft<'a> {
     /// As [`Draft::request`].
     pub fn change(&mut self, change: &dyn Decide) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
-        self.flatten();
+        self.catch_up();
         self.adopt(change.decide(self.present(), self.moment.now).ok(), 0)
     }
 
@@ -314,7 +414,7 @@ impl<'a> Draft<'a> {
         Lookup {
             args,
             present: self.present(),
-            rope: self.rope.as_deref(),
+
             moment: self.moment,
             resp: self.resp,
             // The version differs after each write, and the budget after each request.
@@ -324,7 +424,9 @@ impl<'a> Draft<'a> {
 
     /// The size of the item, if it is a flat collection.
     fn flat_collection_bytes(&self) -> usize {
-        let collection = self.present().filter(|it| it.attributes.is_collection());
+        let collection = self
+            .present()
+            .filter(|it| it.attributes.is_collection() && it.rope.is_none());
         collection.map_or(0, |known| known.value.len())
     }
 
@@ -336,57 +438,70 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// A collection that a command makes of a rope is a [patch](crate::clients::collections::patch).
+    /// A collection that a command makes of a rope is a patch.
     fn adopt_into_rope(
         &mut self,
         made: Option<Made<'static>>,
         reply_bytes: usize,
     ) -> Result<(), Error> {
-        let scanned = self
-            .rope
-            .as_ref()
-            .map_or(0, |rope| rope.take_scanned_bytes());
-        let bytes = reply_bytes + scanned / SEARCH_DIVISOR;
+        let rope = self.rope.as_ref().map(|edited| &edited.rope);
+        let bytes_max = self.moment.work_bytes_max() / ROPE_COMMANDS_MIN;
+        let scanned = rope.map_or(0, Rope::take_scanned_bytes) / SEARCH_DIVISOR;
+        let bytes = reply_bytes + scanned.min(bytes_max);
         let Some(mut made) = made else {
             return self.charge(bytes);
         };
-        let is_patch = Attributes::of(&made.attributes).is_collection();
-        let Some(patch) = made.value.as_mut().filter(|_| is_patch).map(std::mem::take) else {
+        let Some((rope, value)) = rope.zip(made.patch()) else {
             self.adopt_flat(Some(made), bytes)?;
             self.rope = None;
             return Ok(());
         };
-        self.charge(bytes + (self.rope.as_ref()).map_or(0, |rope| rope.bytes_to_apply(&patch)))?;
-        self.rope.iter_mut().for_each(|rope| rope.apply(&patch));
+        // It is charged no more than the flat value would be.
+        let size = Attributes::of(&made.attributes).size_of(value);
+        let applied = rope.bytes_to_apply(patch::steps(value)).min(size);
+        self.charge(reply_bytes + (scanned + applied).min(bytes_max))?;
+        self.steps.extend_from_slice(patch::steps(value));
+        (made.value.iter_mut()).for_each(|value| value.to_mut().truncate(patch::HEAD_BYTES));
         self.made = Some(made);
-        // It has expired, so the next command begins a new collection.
-        if self.present().is_none() {
-            self.flatten();
+        Ok(())
+    }
+
+    /// Checks that the key can take a value of this size. Otherwise the store would refuse the work of
+    /// other commands with it.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot.
+    #[inline]
+    pub fn check_value(&self, bytes: usize, is_collection: bool) -> Result<(), Error> {
+        if let Some(bad_key) = &self.bad_key {
+            return Err(bad_key.clone());
+        }
+        let bytes_max = match is_collection {
+            true => self.moment.collection_bytes_max,
+            false => self.moment.value_bytes_max,
+        } as usize;
+        if bytes > bytes_max {
+            let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
+            return Err(Error::from(error).refused(Refusal::ValueLimit));
         }
         Ok(())
     }
 
     fn adopt_flat(&mut self, made: Option<Made<'static>>, reply_bytes: usize) -> Result<(), Error> {
         let value = made.as_ref().and_then(|made| made.value.as_ref());
-        if let Some(bad_key) = &self.bad_key {
-            return match value {
-                Some(_) => Err(bad_key.clone()),
-                None => self.charge(reply_bytes),
-            };
-        }
-        let (bytes, bytes_max) = (
-            value.map_or(0, |value| value.len()),
-            self.moment.value_bytes_max as usize,
-        );
-        if bytes > bytes_max {
-            // Fail this command now, or the store would refuse its neighbours' work with it.
-            let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
-            return Err(Error::from(error).refused(Refusal::ValueLimit));
+        let is_collection = made
+            .as_ref()
+            .is_some_and(|it| Attributes::of(&it.attributes).is_collection());
+        let bytes = value.map_or(0, |value| value.len());
+        match value {
+            Some(_) => self.check_value(bytes, is_collection)?,
+            None if self.bad_key.is_some() => return self.charge(reply_bytes),
+            None => {}
         }
         self.charge(reply_bytes + bytes)?;
         if let Some(made) = made {
-            self.flat_bytes +=
-                bytes * usize::from(Attributes::of(&made.attributes).is_collection());
+            self.flat_bytes += bytes * usize::from(is_collection);
             self.made = Some(made);
         }
         Ok(())

@@ -6,7 +6,6 @@
 
 use std::borrow::Cow;
 
-use crate::clients::collections::Rope;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_null};
@@ -44,8 +43,7 @@ pub struct Lookup<'a> {
     pub args: Args<'a>,
     /// The current item, if any.
     pub present: Option<Present<'a>>,
-    /// The item's collection, if a draft holds it in this form. The item's value is then empty.
-    pub rope: Option<&'a Rope>,
+
     pub moment: Moment,
     /// The client's protocol version.
     pub resp: Resp,

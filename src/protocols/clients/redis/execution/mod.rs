@@ -8,6 +8,7 @@
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`draft`], [`plan`] | atomic execution on one key |
 //! | [`query`] | reads of a part of a value, here or at an owner |
+//! | [`delegation`] | changes of a large collection that an owner computes for this node |
 //! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
 //! | [`across`] | requests that carry data between keys |
 //! | [`transaction`] | MULTI and EXEC |
@@ -21,6 +22,7 @@ pub mod across;
 pub mod call;
 pub mod combined;
 pub mod command;
+pub mod delegation;
 pub mod draft;
 pub mod effect;
 pub mod flush;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use super::Command;
+use super::delegation::{self, Delegated};
 use super::draft::Draft;
 use crate::budget::{Budget, CopyBudget, CopyGrant};
 use crate::clients::redis::parser::OwnedArgs;
@@ -45,6 +46,34 @@ pub struct Plan {
 impl Decide for Plan {
     fn needs_version(&self) -> bool {
         matches!(self.work, Work::Watch(_))
+    }
+
+    fn needs_elements(&self) -> bool {
+        !self.needs_version()
+    }
+
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        let Work::Command(_, args) = &self.work else {
+            return false;
+        };
+        delegation::begin(request, Delegated::Command, self.resp, &self.moment);
+        delegation::put_args(request, args.get());
+        true
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        report.extend_from_slice(&self.reply.get());
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        let reply = &mut *self.reply.get();
+        reply.clear();
+        let reserved = self.reserve(report.len());
+        match &reserved {
+            Ok(()) => reply.extend_from_slice(report),
+            Err(error) => error.write(reply),
+        }
+        reserved.is_ok()
     }
 
     fn decide(
@@ -108,6 +137,11 @@ impl Plan {
             grant: Some(grant.into()),
             ..self
         }
+    }
+
+    /// The reply of the last decision.
+    pub fn take_reply(&self) -> Vec<u8> {
+        std::mem::take(&mut self.reply.get())
     }
 
     fn reserve(&self, reply_bytes: usize) -> Result<(), Error> {

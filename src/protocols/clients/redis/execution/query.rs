@@ -1,20 +1,21 @@
 //! Reads that compute their reply from the value and the request, such as HGET and ZRANGE.
 //!
-//! They take the path of a GET. Only one that has to wait for another core copies its request. If
-//! another node has the key, the request goes there, and a large value stays:
+//! They take the path of a GET. Only one that has to wait for another core copies its request. That
+//! goes to the key's core or node, and a large value stays there:
 //!
 //! ```text
-//! request   whether RESP3 u8, seed u64, value limit u64; for each argument its length u32 and bytes
+//! request   whether RESP3 u8, seed u64, value limit u64; the arguments
 //! ```
 //!
-//! An empty request asks for nothing of the value, and has an empty reply.
+//! An empty request asks for nothing of the value, and has an empty reply. [`up_to`] makes another kind.
 
 use std::sync::Arc;
 
+use super::delegation::{put_args, read_args};
 use super::effect::Query;
 use super::{Call, Called, Effect, Lookup, Table};
 use crate::bytes::Reader;
-use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
+use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
@@ -24,8 +25,8 @@ use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Responses};
 use crate::store::ValueView;
 
-/// A longer request stays here, and the value comes to it.
-const REQUEST_BYTES_MAX: usize = 64 << 10;
+const UP_TO: u8 = 2;
+const START_BYTES: usize = 16 << 10;
 
 /// Reads the key, and replies with what `query` makes of it.
 #[inline]
@@ -82,7 +83,9 @@ pub fn describe(call: Call<'_, '_>, reply: Reply) -> Called {
                 format.write(&key, outcome, responses, context);
             },
             request: |out: &mut Vec<u8>| {
-                !reply.needs_value() || encode(args, resp, 0, context, out)
+                if reply.needs_value() {
+                    encode(args, resp, 0, context, out);
+                }
             },
             replier: || None,
         },
@@ -90,22 +93,28 @@ pub fn describe(call: Call<'_, '_>, reply: Reply) -> Called {
     Ok(None)
 }
 
-/// Appends the request for an owner. Returns false if it is too long.
-fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mut Vec<u8>) -> bool {
-    if args.size() > REQUEST_BYTES_MAX {
-        return false;
-    }
+/// Appends the request for an owner.
+fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mut Vec<u8>) {
     out.push(u8::from(resp == Resp::V3));
     out.extend(seed.to_le_bytes());
     out.extend(context.settings.value_limit.0.to_le_bytes());
-    for argument in args.from(0) {
-        out.extend((argument.len() as u32).to_le_bytes());
-        out.extend_from_slice(argument);
-    }
-    true
+    put_args(out, args);
 }
 
-/// Computes the reply to another node's request. That node writes errors itself, to count them.
+/// The request for a whole value. A rope above `bytes_max` replies with its stub and first elements.
+pub fn up_to(bytes_max: usize) -> Vec<u8> {
+    [&[UP_TO][..], &(bytes_max as u64).to_le_bytes()].concat()
+}
+
+fn start_of_large(item: Found<ValueView<'_>>, bytes_max: u64) -> Option<Vec<u8>> {
+    let rope = item
+        .value
+        .rope()
+        .filter(|rope| rope.size() as u64 > bytes_max)?;
+    Some([rope.stub(), &rope.piece(0, START_BYTES).0].concat())
+}
+
+/// Computes the reply to another node's request.
 pub fn answer_peer(
     table: &Table,
     request: &[u8],
@@ -115,27 +124,29 @@ pub fn answer_peer(
     let (mut reader, mut reply) = (Reader(request), Vec::new());
     let resp = match reader.u8() {
         Ok(0) => Resp::V2,
-        Ok(_) => Resp::V3,
+        Ok(1) => Resp::V3,
+        Ok(UP_TO) => return start_of_large(item, reader.u64().ok()?),
+        Ok(_) => return None,
         Err(_) => return Some(reply),
     };
     let seed = reader.u64().ok()?;
     let moment = Moment::timeless(reader.u64().ok()?);
-    let mut args = ArgsBuffer::default();
-    while let Ok(length) = reader.u32() {
-        args.push(reader.take(length as usize).ok()?);
-    }
+    let args = read_args(&mut reader).ok()?;
     let args = args.get();
     match (table.find)(args.get(0)).ok()?.part(args, &moment).ok()? {
         Effect::Queried(query) => {
             let lookup = Lookup {
                 args,
                 present: Some(item.present()),
-                rope: None,
+
                 moment,
                 resp,
                 seed,
             };
-            query(&lookup, &mut reply).ok()?;
+            if let Err(error) = query(&lookup, &mut reply) {
+                reply.clear();
+                error.write_with_code(&mut reply);
+            }
         }
         Effect::Action(Action::Get, returns) => {
             let format = RedisFormat {
@@ -149,7 +160,7 @@ pub fn answer_peer(
         }
         _ => return None,
     }
-    (!reply.starts_with(b"-")).then_some(reply)
+    Some(reply)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -176,7 +187,7 @@ impl Question {
         let lookup = Lookup {
             args,
             present,
-            rope: None,
+
             moment: self.moment,
             resp: self.resp,
             seed: self.seed,

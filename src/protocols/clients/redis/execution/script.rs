@@ -14,7 +14,7 @@
 //! programs that generate scripts would fill the protected share. Both outlive FLUSHALL.
 //!
 //! ```text
-//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► on several, or as a stream
+//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► in its slot, on several, or as a stream
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 
@@ -27,15 +27,16 @@ mod stream;
 
 use std::sync::Arc;
 
+pub use host::Restart;
 #[cfg(test)]
 pub use host::{lists_keys, runs_without_key};
-pub use invocation::{Request, fresh_seed};
+pub use invocation::{Invocation, Request, fresh_seed};
+pub use known::{Known, STAND_IN};
 pub use recent::Recent;
 
-use self::host::Restart;
-use self::invocation::Invocation;
 use super::command::Run;
 use super::listing::Sample;
+use super::transaction::slot;
 use super::{Call, Called, Command as Row, Job, Steps, Table, job};
 use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
@@ -252,7 +253,23 @@ async fn finish(
         publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
         return Ok(());
     };
-    // Both are boxed, or a script on one key would pay for their size.
+    go_on(restart, invocation, place, steps).await
+}
+
+/// Runs a script that needs more than its first key, in the most atomic way that reaches its keys.
+async fn go_on(
+    mut restart: Restart,
+    invocation: Arc<Invocation>,
+    place: Place,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    if restart == Restart::InSlot {
+        match Box::pin(slot::run_script(&invocation, place.database, steps)).await? {
+            Some(wider) => restart = wider,
+            None => return Ok(()),
+        }
+    }
+    // All are boxed, or a script on one key would pay for their size.
     if restart == Restart::OnSeveralKeys
         && let Some(messages) = Box::pin(several_keys::run(
             Arc::clone(&invocation),
@@ -291,6 +308,15 @@ impl ToRun {
         })
     }
 
+    /// Whether it declares several keys that can be committed together. It most likely uses them.
+    fn declares_one_slot(&self) -> bool {
+        let is_one_slot = |keys: Args<'_>| keys.len() > 1 && slot::of(keys.from(0)).is_some();
+        slot::exist()
+            && self.place.is_some()
+            && self.moment.scripts != Scripts::SingleKey
+            && declared_keys(self.args.get()).is_ok_and(is_one_slot)
+    }
+
     /// Estimated memory use: the request, plus a value built from it.
     fn weight(&self) -> usize {
         2 * self.args.held()
@@ -311,7 +337,7 @@ impl ToRun {
 
     /// Runs the script at once, if that needs no other core or node and overtakes no request.
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
-        if lua::last_cpu_time().is_some() {
+        if lua::last_cpu_time().is_some() || self.declares_one_slot() {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
             return self.job(script);
         }
@@ -357,8 +383,11 @@ impl ToRun {
     }
 
     async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let (key, place) = (self.key.take(), self.place);
+        let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_one_slot());
         let invocation = Arc::new(self.invocation(script));
+        if let Some(place) = place.filter(|_| is_in_slot) {
+            return go_on(Restart::InSlot, invocation, place, steps).await;
+        }
         match &key {
             Some(key) => update::run(key, &invocation, steps).await,
             None => invocation.run_without_keys(&mut steps.pipeline.responses),

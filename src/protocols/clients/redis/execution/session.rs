@@ -8,6 +8,7 @@ use super::multi_key::ArrayRest;
 use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::connected::{Activity, Profile};
+use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::messaging::{Messaging, Tracking};
@@ -44,8 +45,8 @@ pub struct Session {
     pub messaging: Option<Box<Messaging>>,
     /// How many owners have its writes.
     pub acknowledged: Acknowledged,
-    /// The key named by WATCH.
-    pub watched: Option<Box<Watched>>,
+    /// The keys named by WATCH: one, or several of one slot.
+    pub watched: Vec<Watched>,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
     /// Only on a cluster port.
@@ -137,6 +138,7 @@ impl Session {
         told + self.array.as_ref().map_or(0, |array| array.held())
             + self.queue.as_ref().map_or(0, |queue| queue.requests.held())
             + self.messaging.as_ref().map_or(0, |it| it.held())
+            + self.watched.len() * ITEM_BYTES
             + self.exec.as_ref().map_or(0, |exec| exec.held())
     }
 }

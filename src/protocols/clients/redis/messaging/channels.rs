@@ -4,6 +4,7 @@
 //! name in database 0, whichever database its client has selected.
 
 use crate::auth::{Identity, Scope};
+use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::keyspace::glob::literal_len;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
@@ -36,7 +37,7 @@ pub fn may_publish(caller: &Identity, channel: &[u8]) -> bool {
     caller.may(Scope::Write, &Namespace::DEFAULT, channel)
 }
 
-/// The channels that a script's caller may publish to. The default is all.
+/// The channels and keys that a script's caller may use. The default is all.
 #[derive(Clone, Debug, Default)]
 pub struct Publisher(Option<Box<Identity>>);
 
@@ -46,6 +47,21 @@ impl Publisher {
             !caller.scopes.contains(Scope::Write) || !caller.scopes.contains(Scope::Read)
         });
         Self(restricted.cloned().map(Box::new))
+    }
+
+    /// Appends it, for an owner that runs a script in this node's place.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let mut scopes = Vec::new();
+        self.0.iter().for_each(|it| it.put_scopes(&mut scopes));
+        put_part(out, &scopes);
+    }
+
+    /// The inverse of [`Publisher::put`].
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self(match reader.part()? {
+            [] => None,
+            scopes => Some(Box::new(Identity::of_scopes(Reader(scopes))?)),
+        }))
     }
 
     /// The caller, unless it may read and write all keys.

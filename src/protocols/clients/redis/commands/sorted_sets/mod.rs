@@ -239,6 +239,6 @@ pub fn zrandmember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 
 /// ZSCAN
 pub fn zscan(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    collection::check_cursor(lookup.args)?;
-    collection::scan(lookup.args, sorted_set(lookup)?, out)
+    let cursor = collection::cursor(lookup.args)?;
+    collection::scan(lookup, cursor, sorted_set(lookup)?, out)
 }

@@ -12,6 +12,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         now: NOW,
         calendar: Calendar::new(NOW, NOW),
         value_bytes_max: 4 << 20,
+        collection_bytes_max: 4 << 20,
         scripts: Scripts::SingleKey,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
@@ -73,7 +74,10 @@ fn ropes_give_the_replies_and_bytes_of_flat_values() {
             let replies = [&mut draft, &mut alone].map(|it| format!("{:?}", run(it, &line)));
             assert_eq!(replies[0], replies[1], "seed {seed}: {line}");
             flat = alone.finish();
-            if let Some(rope) = &draft.rope {
+            draft.catch_up();
+            if let Some(Edited { rope, .. }) =
+                draft.rope.as_deref().filter(|_| draft.present().is_some())
+            {
                 let value = flat.as_ref().and_then(|made| made.value.as_deref());
                 assert!(value == Some(&rope.flatten()), "seed {seed}: {line}");
                 on_ropes += 1;

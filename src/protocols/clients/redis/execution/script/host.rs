@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::known::{DELETES_AT_ONCE, Known, Name, STAND_IN};
 use crate::auth::Scope;
+use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::across::{self, Drafts, Procedure};
 use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
+use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
@@ -18,6 +21,7 @@ use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
 use crate::runtime::wall_micros;
 use crate::settings::Scripts;
+use crate::slot::slot_of;
 use crate::telemetry::refusals::Refusal;
 
 /// What a command without a key is charged, so that a loop of them ends like any other.
@@ -40,6 +44,8 @@ const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
 #[derive(Clone, Copy)]
 pub enum Reach<'a> {
     FirstKey,
+    /// The keys of one slot, which commit together. It guesses those that are not known yet.
+    Slot(&'a Known, u16),
     /// It takes other keys for missing, and for present if it only deletes them.
     Guessing(&'a Known),
     /// It pauses for other keys. The reply is that of the listing for which it has paused.
@@ -49,8 +55,20 @@ pub enum Reach<'a> {
 /// How a script has to start over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
+    InSlot,
     OnSeveralKeys,
     AsStream,
+}
+
+impl Restart {
+    /// The inverse of `as u8`.
+    pub fn of_number(number: u8) -> Self {
+        match number {
+            0 => Self::InSlot,
+            1 => Self::OnSeveralKeys,
+            _ => Self::AsStream,
+        }
+    }
 }
 
 /// What a run did besides changing its drafts.
@@ -70,6 +88,8 @@ pub struct Effects {
     pub to_list: Option<OwnedArgs>,
     /// What TIME replies. The first one sets it.
     pub time: Option<u64>,
+    /// What it replied in an earlier run, or 0.
+    pub earlier_time: u64,
     /// What it has published. They are sent only if this run is committed.
     pub messages: Messages,
 }
@@ -88,6 +108,8 @@ pub struct Commands<'a, 'd> {
     /// The latest [`Draft::script_time`] when the run began.
     stored_time: Option<u64>,
     effects: &'a mut Effects,
+    /// In a slot: the drafts that it has used, each with its position.
+    entered: Vec<(usize, BeforeScript)>,
 }
 
 enum Failure {
@@ -139,16 +161,35 @@ impl<'a, 'd> Commands<'a, 'd> {
         publisher: &'a Publisher,
         effects: &'a mut Effects,
     ) -> Self {
+        let stored_time = match reach {
+            // A transaction may have many scripts, and many keys besides theirs.
+            Reach::Slot(known, _) => keys
+                .from(0)
+                .filter_map(|key| drafts[known.position(key)?].script_time())
+                .max(),
+            _ => drafts.iter().filter_map(Draft::script_time).max(),
+        };
         Self {
             table,
             keys,
             reach,
-            stored_time: drafts.iter().filter_map(Draft::script_time).max(),
+            stored_time,
             drafts,
             current: 0,
             may_write,
             publisher,
             effects,
+            entered: Vec::new(),
+        }
+    }
+
+    /// Ends a run in a slot, and undoes it if it `has_failed`. The stand-in gets the budget back.
+    pub fn leave_slot(self, has_failed: bool) {
+        if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, STAND_IN]) {
+            to.take_budget_of(from);
+        }
+        for (position, before) in self.entered {
+            self.drafts[position].leave_script(before, has_failed);
         }
     }
 
@@ -157,11 +198,18 @@ impl<'a, 'd> Commands<'a, 'd> {
         if self.effects.first_written.is_none() {
             return;
         }
-        for draft in self.drafts.iter_mut() {
+        let time = self.effects.time.or(self.stored_time);
+        let judge = |draft: &mut Draft<'_>| {
             draft.protect_lock();
-            if let Some(time) = self.effects.time.or(self.stored_time) {
-                draft.note_script_time(time);
-            }
+            time.into_iter()
+                .for_each(|time| draft.note_script_time(time));
+        };
+        match self.reach {
+            Reach::Slot(..) => self
+                .entered
+                .iter()
+                .for_each(|(at, _)| judge(&mut self.drafts[*at])),
+            _ => self.drafts.iter_mut().for_each(judge),
         }
     }
 
@@ -193,6 +241,16 @@ impl<'a, 'd> Commands<'a, 'd> {
         match command.run {
             Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
             Run::Across(procedure) => self.run_across(command, procedure, args, resp, reply),
+            _ if slot::is_all_or_none(command, args)
+                && command.concerns(args).all(|key| self.is_in_slot(key)) =>
+            {
+                command
+                    .concerns(args)
+                    .try_for_each(|key| self.draft_of(key).map(drop))?;
+                self.effects.first_written.get_or_insert(self.current);
+                let table = self.table;
+                Ok(slot::set_all_or_none(self, table, command, args, reply)?)
+            }
             _ => self.run_on_key(command, args, resp, |it| it.request(command, args, reply)),
         }
     }
@@ -211,7 +269,9 @@ impl<'a, 'd> Commands<'a, 'd> {
                 _ if command.writes() => self.publish(command, args, reply)?,
                 ("time", _) => {
                     let moment = self.drafts[0].moment();
-                    let first = || time_after(self.stored_time, &moment);
+                    let earlier = Some(self.effects.earlier_time)
+                        .filter(|&it| it > self.stored_time.unwrap_or(0));
+                    let first = || earlier.unwrap_or_else(|| time_after(self.stored_time, &moment));
                     push_time(*self.effects.time.get_or_insert_with(first), reply);
                 }
                 (_, 1) => push_word(reply, "PONG"),
@@ -234,7 +294,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn known(&self) -> Option<&'a Known> {
         match self.reach {
             Reach::FirstKey => None,
-            Reach::Guessing(known) | Reach::Stream(known, _) => Some(known),
+            Reach::Slot(known, _) | Reach::Guessing(known) | Reach::Stream(known, _) => Some(known),
         }
     }
 
@@ -276,10 +336,20 @@ impl<'a, 'd> Commands<'a, 'd> {
             return Ok(false);
         }
         let existed = match self.reach {
-            Reach::FirstKey => return Err(self.restart(Restart::OnSeveralKeys)),
-            Reach::Guessing(_) if self.effects.deletes.len() == DELETES_MAX => {
+            Reach::FirstKey if self.is_in_slot(key) => return Err(self.restart(Restart::InSlot)),
+            Reach::Slot(known, _)
+                if self.is_in_slot(key) && keys::check(&known.database, key).is_err() =>
+            {
+                return Ok(false);
+            }
+            Reach::Guessing(_) | Reach::Slot(..) if self.effects.deletes.len() == DELETES_MAX => {
                 return Err(self.restart(Restart::AsStream));
             }
+            Reach::Slot(..) if self.is_in_slot(key) => {
+                self.effects.to_look_for.push(key.into());
+                true
+            }
+            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
             Reach::Guessing(known) => known.exists(key).unwrap_or_else(|| {
                 self.effects.to_look_for.push(key.into());
                 true
@@ -359,7 +429,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         resp: Resp,
         apply: impl FnOnce(&mut Draft<'d>) -> Result<T, Error>,
     ) -> Result<T, Failure> {
-        let draft = self.draft_of(command.key(args))?;
+        let draft = self.draft_for(command.key(args), !only_deletes(command))?;
         draft.set_resp(resp);
         let applied = apply(draft)?;
         if command.writes() && draft.is_changed() {
@@ -381,32 +451,67 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     /// Whether the operator lets the script do more with a key than delete it.
     fn may_read(&self, key: &[u8]) -> bool {
-        self.scripts() == Scripts::MultiKey || self.is_first(key)
+        self.scripts() == Scripts::MultiKey || self.is_first(key) || self.is_in_slot(key)
+    }
+
+    /// Whether a key can be committed together with the first.
+    fn is_in_slot(&self, key: &[u8]) -> bool {
+        self.scripts() != Scripts::SingleKey
+            && match self.reach {
+                Reach::FirstKey => {
+                    self.keys.len() > 0 && slot::of([self.keys.get(0), key]).is_some()
+                }
+                Reach::Slot(_, slot) => slot_of(key) == slot,
+                _ => false,
+            }
     }
 
     /// Makes a key's draft the current one.
     fn draft_of(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Failure> {
-        let position = match self.position(key) {
-            Some(position) => position,
-            None => self.guess(key)?,
+        self.draft_for(key, true)
+    }
+
+    /// Unless it is to be `read`, the draft need not have the key's value.
+    fn draft_for(&mut self, key: &[u8], read: bool) -> Result<&mut Draft<'d>, Failure> {
+        let position = match (self.position(key), self.reach) {
+            (Some(at), Reach::Slot(known, _))
+                if !self.may_read(key) || read && !known.keys[at].is_read =>
+            {
+                self.guess(key)?
+            }
+            (Some(position), _) => position,
+            (None, _) => self.guess(key)?,
         };
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
             to.take_budget_of(from);
         }
         self.current = position;
-        Ok(&mut self.drafts[position])
+        let draft = &mut self.drafts[position];
+        if matches!(self.reach, Reach::Slot(..)) && position != STAND_IN && !draft.is_in_script() {
+            self.entered.push((position, draft.enter_script()?));
+        }
+        Ok(draft)
     }
 
     /// The position of an empty draft for a key that is not read yet. The run then only finds keys.
     #[cold]
     fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
+        let mut bad_key = None;
         match self.reach {
             _ if !self.may_read(key) => return Err(Failure::Fatal(self.refusal())),
-            Reach::FirstKey => return Err(self.restart(Restart::OnSeveralKeys)),
+            Reach::FirstKey if self.is_in_slot(key) => return Err(self.restart(Restart::InSlot)),
+            Reach::Slot(known, _) if self.is_in_slot(key) => {
+                bad_key = keys::check(&known.database, key).err()
+            }
+            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
             Reach::Stream(..) => return Err(cannot_pause()),
-            Reach::Guessing(_) => self.effects.to_read.insert(key.into()),
+            Reach::Guessing(_) => {}
         };
-        let mut missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);
+        if bad_key.is_none() {
+            self.effects.to_read.insert(key.into());
+        }
+        let missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);
+        let mut missing = missing.with_bad_key(bad_key.map(Error::from));
         missing.take_budget_of(&self.drafts[self.current]);
         self.drafts[STAND_IN] = missing;
         Ok(STAND_IN)
@@ -416,9 +521,15 @@ impl<'a, 'd> Commands<'a, 'd> {
     #[cold]
     fn restart(&mut self, restart: Restart) -> Failure {
         self.effects.restart = Some(restart);
-        Failure::Fatal(Error::new(
-            "after WATCH, or in a transaction that uses a key twice, a script may access only KEYS[1]",
-        ).refused(Refusal::ScriptUnsupported))
+        let message = match self.reach {
+            Reach::Slot(..) => {
+                "in a transaction on one hash tag, a script may access only keys with that tag"
+            }
+            _ => {
+                "after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]"
+            }
+        };
+        Failure::Fatal(Error::new(message).refused(Refusal::ScriptUnsupported))
     }
 
     /// The error for a key that the operator does not allow.
@@ -428,11 +539,16 @@ impl<'a, 'd> Commands<'a, 'd> {
             Scripts::SingleKey => "; HYPERCACHE_SCRIPTS=auto lets it delete other keys",
             _ => ", and delete other keys",
         };
-        Error::new(format!(
+        let refusal = format!(
             "a script may access only KEYS[1]{but}; HYPERCACHE_SCRIPTS=multi-key allows all keys, but \
              gives up atomicity: each key is committed on its own, so other clients can see some of its \
              writes without the others"
-        )).refused(Refusal::ScriptKeys)
+        );
+        let error = match self.scripts() {
+            Scripts::SingleKey => Error::new(refusal),
+            _ => slot::refusal(refusal),
+        };
+        error.refused(Refusal::ScriptKeys)
     }
 
     /// Whether a stream should commit what it has done, and let the core serve others.

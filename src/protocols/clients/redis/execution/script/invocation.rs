@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use super::declared_keys;
 use super::host::{Commands, Effects, Reach, Restart};
+use super::known::{Known, STAND_IN};
+use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::commit_order::Ticket;
+use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Input, Script};
@@ -28,7 +31,7 @@ use crate::store::ValueView;
 const REPLY_BYTES: usize = 64;
 
 /// A request for a script, without its arguments.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Request {
     pub script: Arc<Script>,
     /// EVAL, or one of its variants.
@@ -64,13 +67,37 @@ impl Request {
     ) -> Result<Messages, Error> {
         let mut effects = Effects::default();
         let ran = self.run_on_first(args, draft, &mut effects, reply);
-        if let Some(took) = lua::last_cpu_time() {
-            let moment = draft.moment();
-            let share = took.div_duration_f64(moment.script_cpu_limit.transaction());
-            // If this uses up the budget, the next request fails to begin, and goes in another write.
-            let _ = draft.charge((share * moment.work_bytes_max() as f64) as usize);
-        }
+        charge_cpu_time(draft);
         ran.map(|()| effects.messages)
+    }
+
+    /// Like [`Request::run`], on the drafts of a slot's `known` keys. The first has the budget, before
+    /// and after.
+    pub fn run_in_slot(
+        &self,
+        args: Args<'_>,
+        (known, slot, earlier_time): (&Known, u16, u64),
+        drafts: &mut [Draft<'_>],
+        reply: &mut Vec<u8>,
+    ) -> (Result<(), Error>, Effects) {
+        let mut effects = Effects {
+            earlier_time,
+            ..Effects::default()
+        };
+        let before = match drafts[STAND_IN].enter_script() {
+            Ok(before) => before,
+            Err(error) => return (Err(error), effects),
+        };
+        let prepared = self.prepare(args, Reach::Slot(known, slot), drafts, &mut effects);
+        let ran = prepared.and_then(|(input, mut commands)| {
+            let ran =
+                lua::run(&self.script, input, &mut commands, reply).map(|()| commands.finish());
+            commands.leave_slot(ran.is_err());
+            ran
+        });
+        drafts[STAND_IN].leave_script(before, true);
+        charge_cpu_time(&mut drafts[STAND_IN]);
+        (ran, effects)
     }
 
     fn run_on_first(
@@ -133,6 +160,16 @@ impl Request {
     }
 }
 
+/// Charges a transaction's budget for the script that has just run.
+fn charge_cpu_time(draft: &mut Draft<'_>) {
+    if let Some(took) = lua::last_cpu_time() {
+        let moment = draft.moment();
+        let share = took.div_duration_f64(moment.script_cpu_limit.transaction());
+        // If this uses up the budget, the next request fails to begin.
+        let _ = draft.charge((share * moment.work_bytes_max() as f64) as usize);
+    }
+}
+
 /// A request that runs alone, and the result of its last run.
 #[derive(Debug)]
 pub struct Invocation {
@@ -166,6 +203,46 @@ impl Invocation {
             may_go_on: false,
             ended: Ended::Replied(Vec::new(), Messages::default(), None).into(),
         }
+    }
+
+    /// The inverse of [`Decide::delegate`].
+    pub fn read(
+        table: &'static Table,
+        moment: Moment,
+        resp: Resp,
+        reader: &mut Reader<'_>,
+    ) -> Result<Self, Malformed> {
+        let (may_go_on, seed, publisher) =
+            (reader.u8()? != 0, reader.u64()?, Publisher::read(reader)?);
+        let script = lua::compile(reader.array()?, reader.part()?).map_err(|_| Malformed)?;
+        let (command, args) = delegation::read_command(table, reader)?;
+        let request = Request {
+            script,
+            command,
+            table,
+            resp,
+            publisher,
+            seed,
+        };
+        Ok(Self::new(request, OwnedArgs::new(args.get()), moment, None).going_on_if(may_go_on))
+    }
+
+    pub fn moment(&self) -> Moment {
+        self.moment
+    }
+
+    /// The inverse of [`Decide::report`].
+    fn read_report(&self, reader: &mut Reader<'_>) -> Result<Ended, Malformed> {
+        Ok(match reader.u8()? {
+            0 => {
+                let (reply, messages) = (reader.part()?.to_vec(), Messages::read(reader)?);
+                let ticket = self.ticket_for(&messages);
+                Ended::Replied(reply, messages, ticket)
+            }
+            1 => Ended::Failed(Error::read(reader)?),
+            2 => Ended::Stopped(Error::read(reader)?),
+            restart => Ended::Restarts(Restart::of_number(restart - 3)),
+        })
     }
 
     /// Leaves the reply to the job, if the script needs more than its first key.
@@ -228,6 +305,54 @@ impl Decide for Invocation {
 
     fn was_slow(&self) -> bool {
         lua::last_cpu_time().is_some()
+    }
+
+    fn needs_elements(&self) -> bool {
+        !matches!(*self.ended.get(), Ended::Stopped(_))
+    }
+
+    fn delegate(&self, out: &mut Vec<u8>) -> bool {
+        let Request {
+            script,
+            publisher,
+            seed,
+            resp,
+            ..
+        } = &self.request;
+        delegation::begin(out, Delegated::Script, *resp, &self.moment);
+        out.push(self.may_go_on.into());
+        out.extend(seed.to_le_bytes());
+        publisher.put(out);
+        out.extend(script.hash);
+        put_part(out, &script.text);
+        delegation::put_args(out, self.args.get());
+        true
+    }
+
+    fn report(&self, out: &mut Vec<u8>) {
+        match &*self.ended.get() {
+            Ended::Replied(reply, messages, _) => {
+                out.push(0);
+                put_part(out, reply);
+                messages.write(out);
+            }
+            ended @ (Ended::Failed(error) | Ended::Stopped(error)) => {
+                out.push(if matches!(ended, Ended::Failed(_)) {
+                    1
+                } else {
+                    2
+                });
+                error.put(out);
+            }
+            Ended::Restarts(restart) => out.push(3 + *restart as u8),
+        }
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        let ended = self.read_report(&mut Reader(report));
+        let is_read = ended.is_ok();
+        *self.ended.get() = ended.unwrap_or_else(|_| Ended::Failed(delegation::unreadable()));
+        is_read
     }
 
     fn decide(

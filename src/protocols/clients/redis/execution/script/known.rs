@@ -37,6 +37,8 @@ pub type Name = Box<[u8]>;
 pub struct Key {
     pub name: Name,
     pub item: Option<Item>,
+    /// False for a key of a transaction that only deletes or overwrites it.
+    pub is_read: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -55,7 +57,11 @@ impl Known {
         let (name, item) = Default::default();
         Self {
             database,
-            keys: vec![Key { name, item }],
+            keys: vec![Key {
+                name,
+                item,
+                is_read: true,
+            }],
             positions: HashMap::new(),
             existence: HashMap::new(),
         }
@@ -63,6 +69,21 @@ impl Known {
 
     pub fn position(&self, name: &[u8]) -> Option<usize> {
         self.positions.get(name).copied()
+    }
+
+    /// Adds a key of a transaction, whose item comes with each run.
+    pub fn add(&mut self, name: &[u8], is_read: bool) {
+        match self.position(name) {
+            Some(position) => self.keys[position].is_read |= is_read,
+            None => {
+                self.positions.insert(name.into(), self.keys.len());
+                self.keys.push(Key {
+                    name: name.into(),
+                    item: None,
+                    is_read,
+                });
+            }
+        }
     }
 
     /// How many keys were read.
@@ -124,12 +145,16 @@ impl Known {
         }
         for (index, names) in names.chunks(READS_AT_ONCE).enumerate() {
             let asked = self
-                .ask(names, || Action::Get, Consistency::Linearizable, steps)
+                .ask(names, Action::get_whole, Consistency::Linearizable, steps)
                 .await;
             for (name, asked) in names.iter().cloned().zip(asked) {
                 let item = Item::read(steps.outcome(asked))?;
                 self.positions.insert(name.clone(), self.keys.len());
-                self.keys.push(Key { name, item });
+                self.keys.push(Key {
+                    name,
+                    item,
+                    is_read: true,
+                });
             }
             memory.hold(self.held());
             // The budget has let the values of one step in already.

@@ -14,6 +14,7 @@
 //! The keys that it deletes without reading them come last. If a tag's set went after its members,
 //! a member that is stored again in between would stay without its tag.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -56,11 +57,16 @@ const RERUNS_MAX: usize = 32;
 
 /// Whether a script cannot tell two states of a key apart. Versions are not compared: repairs change
 /// them, and changes that are committed together have none yet.
-fn is_same(one: Option<Present<'_>>, other: Option<Present<'_>>) -> bool {
+fn is_same<'a>(one: Option<Present<'a>>, other: Option<Present<'a>>) -> bool {
     let described =
         |known: Present<'_>| known.attributes.for_another_value().get().with_kept(false);
-    one.map(|known| (known.value, known.expires_at, described(known)))
-        == other.map(|known| (known.value, known.expires_at, described(known)))
+    let state = |known: Present<'a>| {
+        let value = known
+            .rope
+            .map_or(Cow::Borrowed(known.value), |rope| rope.flatten().into());
+        (value, known.expires_at, described(known))
+    };
+    one.map(state) == other.map(state)
 }
 
 /// One reading of the keys.

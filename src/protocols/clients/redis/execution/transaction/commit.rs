@@ -39,13 +39,18 @@ impl Commit {
             }
             // Reads and changes do not share a step: one whose reads find no memory is run again.
             let level = read_level(steps.core.context().settings, is_tracked);
-            self.run_groups(steps, |group| {
-                (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
-            })
-            .await;
-            self.run_groups(steps, |group| {
-                let changes = matches!(group.access, Access::Change | Access::Watched(_));
-                changes.then(|| update::command(&group.key, Arc::clone(group) as _))
+            let large = self
+                .run_groups(steps, |_, group| {
+                    (group.access == Access::Read)
+                        .then(|| Command::new(&group.key, Action::Get, level))
+                })
+                .await;
+            self.run_groups(steps, |index, group| {
+                let changes = matches!(group.access, Access::Change | Access::Watched(_))
+                    || large.contains(&index);
+                group.transaction().or_else(|| {
+                    changes.then(|| update::command(&group.key, Arc::clone(group) as _))
+                })
             })
             .await;
         })
@@ -81,27 +86,30 @@ impl Commit {
         }
     }
 
-    /// Runs the groups for which there is a `command`, and ends them.
+    /// Runs the groups for which there is a `command`, and ends them. Returns those that have read only
+    /// the stub of a collection: they have to run where it is, like changes.
     async fn run_groups(
         &self,
         steps: &mut Steps<'_>,
-        command: impl Fn(&Arc<Group>) -> Option<Command<'_>>,
-    ) {
+        command: impl Fn(usize, &Arc<Group>) -> Option<Command<'_>>,
+    ) -> Vec<usize> {
         let fanout = steps.fanout();
-        let ask = |(index, group)| Some((index, fanout.ask(command(group)?)));
+        let ask = |(index, group)| Some((index, fanout.ask(command(index, group)?)));
         let asked: Vec<_> = self.groups.iter().enumerate().filter_map(ask).collect();
         if !asked.is_empty() {
             steps.run(IfOverBudget::Retry).await;
         }
+        let mut large = Vec::new();
         for (index, asked) in asked {
             let group = &self.groups[index];
             match steps.outcome(asked) {
+                Outcome::Found(found) if found.present().is_stub() => large.push(index),
                 Outcome::Found(found) => end_read(group, Some(found.present())),
                 Outcome::Missing => end_read(group, None),
                 // It ran ahead, and reads again in its turn.
                 Outcome::OverBudget if index > 0 => {}
                 outcome => {
-                    let failure = Error::of(&outcome, false);
+                    let failure = group.failure(&outcome);
                     if failure.is_none() {
                         group.publish(steps).await;
                     }
@@ -109,6 +117,7 @@ impl Commit {
                 }
             }
         }
+        large
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Requests;
 use super::commit::{Called, Commit};
 use super::group::{Aborted, Access, Common, Group, Part};
+use super::slot::{self, WatchedVersion};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -19,7 +20,8 @@ use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
-use crate::clock::Version;
+use crate::namespace;
+
 use crate::cluster::pubsub::Messages;
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -37,13 +39,17 @@ pub struct Exec {
     /// Where its scripts may publish.
     pub publisher: Publisher,
     table: &'static Table,
-    /// The watched key in stored form, and its version, until its group is made.
-    watched: Option<(Box<[u8]>, Option<Version>)>,
+    /// The watched keys, until their group is made.
+    watched: Vec<WatchedVersion>,
+    /// Set if the segment is one group, on several keys of this slot.
+    slot: Option<u16>,
     stage: Stage,
     /// The request that is answered next.
     next: usize,
     /// The end of the segment that has been grouped.
     end: usize,
+    /// Up to here, the requests were looked at for a common slot.
+    mixed_end: usize,
     segment: Option<Segment>,
     /// What the keys of the next request have replied so far, if it has several.
     combined: Option<Combined>,
@@ -106,14 +112,14 @@ impl Exec {
     /// Begins a transaction and its reply.
     pub fn new(
         requests: Requests,
-        watched: Option<(Box<[u8]>, Option<Version>)>,
+        watched: Vec<WatchedVersion>,
         table: &'static Table,
         moment: Moment,
         out: &mut Vec<u8>,
     ) -> Self {
-        let stage = match watched {
-            Some(_) => Stage::Watching,
-            None => {
+        let stage = match watched.is_empty() {
+            false => Stage::Watching,
+            true => {
                 push_array(out, requests.count());
                 Stage::Replying
             }
@@ -121,15 +127,17 @@ impl Exec {
         Self {
             requests: Arc::new(requests),
             moment: Moment {
-                has_looked: watched.is_some(),
+                has_looked: !watched.is_empty(),
                 ..moment
             },
             publisher: Publisher::default(),
             table,
             watched,
+            slot: None,
             stage,
             next: 0,
             end: 0,
+            mixed_end: 0,
             segment: None,
             combined: None,
         }
@@ -157,7 +165,10 @@ impl Exec {
     pub fn turn(&mut self, resp: Resp, out: &mut Vec<u8>) -> Turn {
         let count = self.requests.count();
         match (self.stage, &mut self.segment) {
-            (Stage::Watching, None) => return Turn::Group(0..count),
+            (Stage::Watching, None) => {
+                self.slot = self.slot_of(0..count);
+                return Turn::Group(0..count);
+            }
             (Stage::Watching, Some(segment)) => {
                 self.stage = Stage::Checking;
                 return Turn::Run(segment.run(0));
@@ -182,6 +193,9 @@ impl Exec {
         }
         if self.next == self.end {
             (self.segment, self.stage) = (None, Stage::Replying);
+            if let Some(end) = self.slot_segment() {
+                return Turn::Group(self.next..end);
+            }
             let is_barrier = |index| {
                 let (command, args) = self.requests.get(index);
                 command.is_barrier(args) || script::may_span_keys(command, args, &self.moment)
@@ -197,11 +211,50 @@ impl Exec {
             self.advance();
             return Turn::Replied(None);
         }
-        self.reply(out)
+        self.reply(resp, out)
+    }
+
+    /// The end of the next segment, if that is to be one group on a slot.
+    fn slot_segment(&mut self) -> Option<usize> {
+        let is_barrier = |&index: &usize| {
+            let (command, args) = self.requests.get(index);
+            slot::keys_of(command, args).is_none() && command.is_barrier(args)
+        };
+        self.slot = None;
+        // Keys of several slots are grouped key by key, and those segments are shorter.
+        if !slot::exist() || self.next < self.mixed_end {
+            return None;
+        }
+        let count = self.requests.count();
+        let end = (self.next..count).find(is_barrier).unwrap_or(count);
+        self.mixed_end = end;
+        // A write that is alone makes its own group.
+        let is_alone =
+            end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
+        self.slot = self.slot_of(self.next..end).filter(|_| !is_alone);
+        self.slot.map(|_| end)
+    }
+
+    /// The slot of a segment's keys and the watched ones, unless one key's group does as well.
+    fn slot_of(&self, segment: Range<usize>) -> Option<u16> {
+        let requests = segment.map(|index| self.requests.get(index));
+        let named = requests
+            .clone()
+            .filter_map(|(command, args)| slot::keys_of(command, args));
+        let watched = self.watched.iter().map(|(key, _)| namespace::split(key).1);
+        let keys = Vec::from_iter(watched.chain(named.filter(|_| slot::exist()).flatten()));
+        // A script may derive further keys.
+        let has_script = || {
+            requests
+                .clone()
+                .any(|(command, _)| matches!(command.run, Run::Script(_)))
+        };
+        let is_one_key = keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2;
+        slot::of(keys.iter().copied()).filter(|_| !is_one_key || has_script())
     }
 
     /// Writes the next request's reply from its groups, if it has any.
-    fn reply(&mut self, out: &mut Vec<u8>) -> Turn {
+    fn reply(&mut self, resp: Resp, out: &mut Vec<u8>) -> Turn {
         let next = self.next;
         let Some(segment) = self
             .segment
@@ -211,7 +264,7 @@ impl Exec {
             return Turn::Request(next);
         };
         let (command, args) = self.requests.get(next);
-        if let (Run::OnEachKey(_, combine), None) = (command.run, &self.combined) {
+        if let (Run::OnEachKey(_, combine), None, None) = (command.run, &self.combined, self.slot) {
             let keys = keys_of(command, args).count();
             self.combined = Some(Combined::begin(combine, keys, out));
         }
@@ -220,6 +273,13 @@ impl Exec {
             let Some(reply) = segment.groups[group].take_reply() else {
                 return Turn::Run(segment.run(group));
             };
+            if reply.as_ref().is_err_and(|it| !it.is_unknown())
+                && segment.groups[group].needs_more()
+            {
+                // The rest of the segment is grouped key by key.
+                self.end = next;
+                return self.turn(resp, out);
+            }
             segment.parts.pop_front();
             messages = segment.groups[group].take_messages(next);
             if let Ok(applied) = &reply {
@@ -249,6 +309,11 @@ impl Exec {
         let requests = || segment.clone().map(|index| self.requests.get(index));
         let is_script = |command: &Command| matches!(command.run, Run::Script(_));
         requests().find(|(command, _)| command.publishes() || is_script(command))?;
+        // A script that has no company orders its messages itself, and keeps its reach.
+        let mut parts = requests().filter(|&(command, args)| {
+            command.publishes() || keys_of(command, args).next().is_some()
+        });
+        parts.nth(usize::from(!self.moment.has_looked))?;
         let mut writes = requests().filter(|(command, _)| command.writes());
         let key = writes.find_map(|(command, args)| keys_of(command, args).next())?;
         // A script without keys publishes in its turn, and the group must not overtake it.
@@ -264,6 +329,23 @@ impl Exec {
     /// The requests of a segment that must be part of groups: those with a key that is used twice, or
     /// all that [one key publishes for](Self::publishes_for).
     pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
+        if self.slot.is_some() {
+            let requests = segment.map(|index| (index, self.requests.get(index)));
+            let messages = requests
+                .clone()
+                .filter(|(_, (command, _))| command.publishes());
+            // The messages travel as one batch.
+            let fit = messages
+                .map(|(_, (_, args))| args.size() as u64)
+                .sum::<u64>()
+                <= self.moment.value_bytes_max;
+            let has_keys =
+                |command, args| slot::keys_of(command, args).is_some_and(|it| !it.is_empty());
+            let parts = requests.filter(|&(_, (command, args))| {
+                has_keys(command, args) || fit && command.publishes()
+            });
+            return parts.map(|(index, _)| index).collect();
+        }
         let hashes = |index| {
             let (command, args) = self.requests.get(index);
             keys_of(command, args).map(|key| KeyHash::of(key).0)
@@ -306,6 +388,12 @@ impl Exec {
         budget: &ConnectionBudget,
     ) -> Result<(), Error> {
         self.end = segment.end;
+        // After SELECT, a key with the watched one's name is another key.
+        if let [(watched, _)] = &self.watched[..]
+            && database.key(watched).is_none()
+        {
+            self.slot = slot::of([namespace::split(watched).1]);
+        }
         if grouped.is_empty() && !self.is_watching() {
             return Ok(());
         }
@@ -323,22 +411,31 @@ impl Exec {
             self.stage = Stage::Refusing;
             return Ok(());
         }
-        let common = Arc::new(Common {
-            requests: Arc::clone(&self.requests),
-            table: self.table,
-            moment: self.moment,
+        let requests = Arc::clone(&self.requests);
+        let common = Arc::new(Common::new(
+            requests,
+            self.table,
+            self.moment,
             resp,
-            scripts: Default::default(),
-            seed: script::fresh_seed(),
-            publisher: self.publisher.clone(),
-            spare_bytes: 0.into(),
-            waiting_bytes: 0.into(),
-        });
-        let watched = self.watched.take();
-        let watched = watched.map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
-        let (mut groups, mut parts) = group_by_key(&common, watched, grouped, database);
+            self.publisher.clone(),
+        ));
+        let mut watched = std::mem::take(&mut self.watched);
+        let (mut groups, mut parts) = match self.slot {
+            Some(number) => {
+                let group = Group::in_slot(number, grouped, watched, *database, &common);
+                let parts = group.parts.iter().map(|&part| (part, 0)).collect();
+                (vec![group], parts)
+            }
+            None => {
+                let watched = watched
+                    .pop()
+                    .map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
+                group_by_key(&common, watched, grouped, database)
+            }
+        };
         // Without a write that is valid and authorized, each PUBLISH runs alone.
-        if let (Some(key), [group]) = (self.publishes_for(segment.clone()), &mut groups[..])
+        if self.slot.is_none()
+            && let (Some(key), [group]) = (self.publishes_for(segment.clone()), &mut groups[..])
             && matches!(group.access, Access::Change | Access::Watched(_))
         {
             let messages =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Requests;
+use super::slot::Slot;
 use crate::budget::RESPONSE_BYTES_ALWAYS;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
@@ -38,6 +39,28 @@ pub struct Common {
     pub spare_bytes: AtomicUsize,
     /// The size of the replies that wait for their turn.
     pub waiting_bytes: AtomicUsize,
+}
+
+impl Common {
+    pub fn new(
+        requests: Arc<Requests>,
+        table: &'static Table,
+        moment: Moment,
+        resp: Resp,
+        publisher: Publisher,
+    ) -> Self {
+        Self {
+            requests,
+            table,
+            moment,
+            resp,
+            scripts: Default::default(),
+            seed: script::fresh_seed(),
+            publisher,
+            spare_bytes: 0.into(),
+            waiting_bytes: 0.into(),
+        }
+    }
 }
 
 /// The text of each script, or why it is not known.
@@ -74,8 +97,10 @@ pub struct Group {
     pub is_ordered: bool,
     /// If it sends the segment's messages itself: its key as the client names it.
     pub publishes_for: Option<Box<[u8]>>,
-    common: Arc<Common>,
-    progress: Shared<Progress>,
+    /// Set if it is on several keys. `key` is then that of their record.
+    pub slot: Option<Shared<Slot>>,
+    pub(super) common: Arc<Common>,
+    pub(super) progress: Shared<Progress>,
 }
 
 /// The reply to a [`Part`].
@@ -97,22 +122,22 @@ pub enum Aborted {
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+pub(super) struct Progress {
     /// How many parts have their final reply.
-    done: usize,
+    pub(super) done: usize,
     /// The final replies that are not written yet.
     replies: VecDeque<PartReply>,
     /// The replies of the last decision, which count once it is committed.
-    decided: Vec<PartReply>,
+    pub(super) decided: Vec<PartReply>,
     /// The messages, each with its request: of the last decision, and final ones.
-    published: Vec<(usize, Messages)>,
+    pub(super) published: Vec<(usize, Messages)>,
     messages: VecDeque<(usize, Messages)>,
     /// For the messages of the last decision, if the group sends them itself.
     ticket: Option<Ticket>,
-    aborted: Option<Aborted>,
+    pub(super) aborted: Option<Aborted>,
     /// By request: the error of each script that exceeded a limit, and what its run was charged.
     /// Later decisions do not run it again.
-    stopped: HashMap<usize, (Error, usize)>,
+    pub(super) stopped: HashMap<usize, (Error, usize)>,
     /// The room for replies if the client waits for this group; `None` if it runs ahead.
     room: Option<usize>,
     /// What the last decision took of [`Common::spare_bytes`].
@@ -145,6 +170,7 @@ impl Group {
             access,
             is_ordered: false,
             publishes_for: None,
+            slot: None,
             common: Arc::clone(common),
             progress: Shared::default(),
         }
@@ -238,8 +264,51 @@ impl Group {
         self.progress.get().aborted.take()
     }
 
-    fn apply(&self, part: Part, draft: &mut Draft<'_>, progress: &mut Progress) -> PartReply {
-        let Common { table, resp, .. } = *self.common;
+    /// The request for a script of the transaction.
+    pub(super) fn script(
+        &self,
+        request: usize,
+        source: Source<'_>,
+        draft: &mut Draft<'_>,
+    ) -> Result<script::Request, Error> {
+        let Common {
+            table,
+            resp,
+            moment,
+            ..
+        } = *self.common;
+        script::check_enabled(&moment)?;
+        let stored;
+        let text = match source {
+            Source::Text(text) => text,
+            Source::Hash(hash) => {
+                let text = self
+                    .common
+                    .scripts
+                    .get()
+                    .get(&hash.to_ascii_lowercase())
+                    .cloned();
+                stored = text.ok_or_else(script::no_script)??;
+                &stored
+            }
+        };
+        draft.charge(text.len())?;
+        Ok(script::Request {
+            script: script::parse(text, &moment)?,
+            command: self.common.requests.get(request).0,
+            table,
+            resp,
+            publisher: self.common.publisher.clone(),
+            seed: self.common.seed.wrapping_add(request as u64),
+        })
+    }
+
+    pub(super) fn apply(
+        &self,
+        part: Part,
+        draft: &mut Draft<'_>,
+        progress: &mut Progress,
+    ) -> PartReply {
         let (command, args) = self.common.requests.get(part.request);
         let (mut reply, mut existed) = (Vec::new(), false);
         match command.run {
@@ -248,30 +317,7 @@ impl Group {
                 existed = draft.request_for_key(command, args, &mut reply)?;
             }
             Run::Script(source) => {
-                script::check_enabled(&self.common.moment)?;
-                let stored;
-                let text = match source(args) {
-                    Source::Text(text) => text,
-                    Source::Hash(hash) => {
-                        let text = self
-                            .common
-                            .scripts
-                            .get()
-                            .get(&hash.to_ascii_lowercase())
-                            .cloned();
-                        stored = text.ok_or_else(script::no_script)??;
-                        &stored
-                    }
-                };
-                draft.charge(text.len())?;
-                let request = script::Request {
-                    script: script::parse(text, &self.common.moment)?,
-                    command,
-                    table,
-                    resp,
-                    publisher: self.common.publisher.clone(),
-                    seed: self.common.seed.wrapping_add(part.request as u64),
-                };
+                let request = self.script(part.request, source(args), draft)?;
                 if let Some((error, charged)) = progress.stopped.get(&part.request) {
                     let _ = draft.charge(*charged);
                     return Err(error.clone());
@@ -338,6 +384,44 @@ impl Group {
     }
 }
 
+impl Group {
+    /// Forgets the last decision.
+    pub(super) fn begin_decision(&self, progress: &mut Progress) {
+        progress.decided.clear();
+        progress.published.clear();
+        progress.ticket = None;
+        progress.aborted = None;
+        let taken = std::mem::take(&mut progress.spare_taken);
+        self.common.spare_bytes.fetch_add(taken, Relaxed);
+    }
+
+    /// Ends a decision in which the parts were `applied`. Returns whether its writes are to be made.
+    pub(super) fn end_decision(&self, progress: &mut Progress, applied: Result<(), Error>) -> bool {
+        let error = match applied {
+            Ok(()) if self.reserve(progress) => {
+                let key = self.publishes_for.as_deref();
+                progress.ticket = key
+                    .filter(|_| !progress.published.is_empty())
+                    .map(Ticket::take);
+                return true;
+            }
+            Ok(()) => ApiError::over_budget().into(),
+            Err(error) => error,
+        };
+        progress.published.clear();
+        match progress.room {
+            // It ran ahead, and runs again in its turn.
+            None => progress.decided.clear(),
+            Some(_) if self.slot.is_some() => {
+                progress.decided = vec![Err(error.clone()); self.parts.len()]
+            }
+            Some(_) => progress.decided.fill(Err(error.clone())),
+        }
+        progress.aborted = Some(Aborted::Failed(error));
+        false
+    }
+}
+
 impl Decide for Group {
     fn needs_version(&self) -> bool {
         matches!(self.access, Access::Watched(_))
@@ -347,42 +431,34 @@ impl Decide for Group {
         lua::last_cpu_time().is_some()
     }
 
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        self.put_request(request);
+        true
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        self.put_report(report);
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        self.take_report(report)
+    }
+
     fn decide(
         &self,
         present: Option<Present<'_>>,
         now: UnixMs,
     ) -> Result<Made<'static>, Unchanged> {
         let progress = &mut *self.progress.get();
-        progress.decided.clear();
-        progress.published.clear();
-        progress.ticket = None;
-        progress.aborted = None;
-        let taken = std::mem::take(&mut progress.spare_taken);
-        self.common.spare_bytes.fetch_add(taken, Relaxed);
+        self.begin_decision(progress);
         if matches!(self.access, Access::Watched(seen) if seen != present.map(|known| known.version))
         {
             progress.aborted = Some(Aborted::KeyChanged);
             return Err(Unchanged::Unmet);
         }
         let mut draft = Draft::new(present, self.common.moment.at(now), self.common.resp);
-        let error = match self.apply_rest(progress, &mut draft) {
-            Ok(()) if self.reserve(progress) => {
-                let key = self.publishes_for.as_deref();
-                progress.ticket = key
-                    .filter(|_| !progress.published.is_empty())
-                    .map(Ticket::take);
-                return draft.finish().ok_or(Unchanged::Unmet);
-            }
-            Ok(()) => ApiError::over_budget().into(),
-            Err(error) => error,
-        };
-        progress.published.clear();
-        match progress.room {
-            // It ran ahead, and runs again in its turn.
-            None => progress.decided.clear(),
-            Some(_) => progress.decided.fill(Err(error.clone())),
-        }
-        progress.aborted = Some(Aborted::Failed(error));
-        Err(Unchanged::Unmet)
+        let applied = self.apply_rest(progress, &mut draft);
+        let made = self.end_decision(progress, applied).then(|| draft.finish());
+        made.flatten().ok_or(Unchanged::Unmet)
     }
 }

@@ -1,4 +1,4 @@
-//! MULTI and EXEC. A transaction is atomic for each key, but not across keys.
+//! MULTI and EXEC. A transaction is atomic for each key, and across keys only if they share a [`slot`].
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does. All commands
@@ -16,19 +16,24 @@
 //! messages right after its write, in [the order of commits](crate::clients::commit_order). Otherwise
 //! each message is sent in its request's turn.
 //!
-//! After WATCH there is one segment and one group, which commits only if the key is unchanged.
+//! After WATCH there is one segment and one group, which commits only if the keys are unchanged.
 //!
 //! | file | |
 //! |---|---|
 //! | [`queue`] | the requests between MULTI and EXEC |
 //! | [`exec`] | finds the groups, and writes the replies in order |
 //! | [`group`] | the commands on one key, as one conditional write |
+//! | [`slot`] | the commands on several keys of one slot, as one group |
+//! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
 
 mod commit;
+mod delegated;
 mod exec;
 mod group;
 mod queue;
+pub mod slot;
 
 pub use exec::{Exec, Turn};
+pub use group::Group;
 pub use queue::{Queue, Requests, Watched};

@@ -1,11 +1,14 @@
 //! The requests between MULTI and EXEC.
 
+use super::slot;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::plan::Seen;
 use crate::clients::redis::execution::{Command, Session};
 use crate::clients::redis::parser::{Args, ArgsList};
 use crate::clients::redis::reply::Error;
+use crate::namespace;
 use crate::server::ApiError;
 use crate::telemetry::refusals::Refusal;
 
@@ -27,6 +30,11 @@ pub struct Requests {
 }
 
 impl Requests {
+    pub fn push(&mut self, command: &'static Command, args: Args<'_>) {
+        self.commands.push(command);
+        self.args.push(args);
+    }
+
     pub fn count(&self) -> usize {
         self.commands.len()
     }
@@ -62,7 +70,7 @@ impl Session {
 
     /// Drops the queue and the watch. Returns whether a transaction was open.
     pub fn discard(&mut self) -> bool {
-        self.watched = None;
+        self.watched = Vec::new();
         self.queue.take().is_some()
     }
 
@@ -70,7 +78,7 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If the memory budget is exceeded, or a key is watched and the request is not on that key.
+    /// If the memory budget is exceeded, or a key is watched and the request is not on its slot.
     #[inline]
     pub fn queues(
         &mut self,
@@ -81,8 +89,14 @@ impl Session {
         let Some(queue) = self.queue.as_mut().filter(|_| !command.is_never_queued) else {
             return Ok(false);
         };
-        if let Some(watched) = &self.watched {
-            if command.is_barrier(args) {
+        let shares_slot = |watched: &Watched| {
+            let keys = slot::keys_of(command, args);
+            keys.is_some_and(|keys| {
+                slot::of([namespace::split(&watched.key).1].into_iter().chain(keys)).is_some()
+            })
+        };
+        if let Some(watched) = self.watched.first().filter(|it| !shares_slot(it)) {
+            if command.is_barrier(args) && !matches!(command.run, Run::Across(_)) {
                 let name = command.name;
                 return Err(Error::new(format!(
                     "'{name}' is not allowed in a transaction after WATCH"
@@ -94,7 +108,7 @@ impl Session {
                     && *self.database.stored(command.key(args)) == *watched.key
             };
             if command.uses_data() && !command.is_script_without_keys(args) && !is_watched() {
-                return Err(Error::new(
+                return Err(slot::refusal(
                     "after WATCH, a transaction may access only the watched key",
                 )
                 .refused(Refusal::WatchedKeys));
@@ -103,8 +117,7 @@ impl Session {
         if !budget.may_grow(args.size()) {
             return Err(ApiError::over_budget().into());
         }
-        queue.requests.commands.push(command);
-        queue.requests.args.push(args);
+        queue.requests.push(command, args);
         if let Some(scope) = command.scope
             && !queue.scopes.contains(&scope)
         {

@@ -1,0 +1,770 @@
+//! Transactions: atomic changes of several keys of one partition.
+//!
+//! Several writes in one message would not do. If it reached one owner, repair would spread one key
+//! while another had moved on. So Paxos still decides one item, the partition's *commit record*, whose
+//! value is all the writes. Repair, snapshots and rebalancing carry it like any item.
+//!
+//! ```text
+//!  Prepare the record and the keys, with one ballot ◄─── further keys, values, or a validation
+//!        │ a quorum has promised each                           ▲
+//!        ▼                                                      │
+//!  run the transactions ────────────────────────────────────────┴─► nothing to write: done
+//!        ▼
+//!  Accept the record: the commit ──► Install the keys ──► a quorum has them: retire the record
+//! ```
+//!
+//! 1. A key never holds an uncommitted write, so repairs may deliver keys in any order.
+//! 2. A committed write is in a live record, or on a quorum. A transaction that replaces a record
+//!    first commits it once more as it is, and delivers its writes. Then it starts over, and rewrites
+//!    those keys that are not proven.
+//! 3. No other change or linearizable read passes a transaction on its keys (`replica::promises`,
+//!    rule 6). One that is refused queues an empty transaction on its key, which finishes or supersedes
+//!    the other. Owners queue one for a record that stays live.
+//! 4. A record is never evicted, and holds back its partition's horizon.
+//! 5. A record has a patch only on a proven base, which no repair can replace by another change. Any
+//!    other base is rewritten first, like a single key, once a record has superseded all earlier ones.
+//!
+//! Plain writes wait for nothing. One that is newer than the ballot counts as later than the
+//! transaction. It could have ended before the keys were all held, though, unseen by a mere quorum. So
+//! unless all owners have answered, they are asked again: the *validation*.
+//!
+//! The transactions queued behind the first share its rounds, as the changes of one key do.
+
+use std::sync::Arc;
+
+use super::group::{Request, follower};
+use super::rounds::{ChangeWork, Round, Step, Votes, committed, first_owner};
+use super::slate::{Key, Ran, Slate};
+use crate::bytes::Reader;
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer};
+use crate::cluster::message::{Answer, Items, PeerOp, Refusal, WriteOp};
+use crate::cluster::quorum::spread::resend;
+use crate::cluster::replica::Replica;
+use crate::cluster::replica::runs::read_writes;
+use crate::cluster::view::NodeIx;
+use crate::commands::change::{Made, Present};
+use crate::commands::transaction::Writes;
+use crate::commands::{Action, Change, Command, Consistency, Outcome, Transact};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::{Attributes, Heat, Resident, Tiers, ValueView};
+
+/// No follower joins a group that has so many keys.
+const SHARED_KEYS_MAX: usize = 1024;
+
+/// A transaction that only takes its turn on a key, or on none.
+#[derive(Debug)]
+pub(super) struct Empty(pub(super) Option<Box<[u8]>>);
+
+impl Transact for Empty {
+    fn keys(&self, visit: &mut dyn FnMut(&[u8], bool)) {
+        self.0.iter().for_each(|key| visit(key, false));
+    }
+
+    fn decide(&self, _: &[Option<Present<'_>>], _: UnixMs) -> Option<Writes> {
+        Some(Writes::new())
+    }
+}
+
+/// What the change of a record has beyond any other.
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    /// The first transaction and its followers. Empty until the keys are asked for.
+    members: Vec<Arc<dyn Transact>>,
+    slate: Slate,
+    /// How many answers on keys each owner owes, by the number of its bit.
+    owed: [u32; u32::BITS as usize],
+    /// Set by an answer that more of the same owner follow: there is nothing to look at yet.
+    is_mid_answer: bool,
+    /// How many keys a quorum had promised when the owners were last asked.
+    held_keys: usize,
+    /// The owners that are too far behind to keep the lines of keys.
+    behind: u32,
+    /// The record's value, from the Accept round on.
+    record: Vec<u8>,
+    /// Set if that is an earlier transaction's, or empty: the items to rewrite beside it.
+    renewals: Option<Vec<u8>>,
+    /// Whether the members have changed nothing. The record only rewrites keys, and can be made again.
+    pub(super) only_reads: bool,
+    /// The ballots of the records that may hold the last decisions, and the members' outcomes.
+    decided: (Vec<Version>, Vec<Outcome<ValueView<'static>>>),
+}
+
+fn transaction_of(command: &Command<'_>) -> Option<Arc<dyn Transact>> {
+    match &command.action {
+        Action::Change(_, Change::Transaction(transaction)) => Some(Arc::clone(transaction)),
+        _ => None,
+    }
+}
+
+impl Transaction {
+    /// The owners that owe answers.
+    pub(super) fn open(&self) -> u32 {
+        let owed = self.owed.iter().enumerate();
+        owed.fold(0, |open, (number, owed)| {
+            open | u32::from(*owed > 0) << number
+        })
+    }
+
+    fn owed_by(&mut self, bit: u32) -> &mut u32 {
+        &mut self.owed[bit.trailing_zeros() as usize % u32::BITS as usize]
+    }
+
+    /// See [`Committed::more`](crate::cluster::quorum::spread::Committed::more).
+    pub(super) fn more_owed(&self) -> Vec<u32> {
+        Vec::from(self.owed.map(|owed| owed.saturating_sub(1)))
+    }
+
+    pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
+        self.slate.keys.iter().map(|key| key.work.hash)
+    }
+
+    /// Forgets the keys.
+    pub(super) fn clear(&mut self, env: &mut Env) {
+        self.slate.keys.iter_mut().for_each(|key| key.clear(env));
+        let (decided, behind) = (std::mem::take(&mut self.decided), self.behind);
+        *self = Self {
+            decided,
+            behind,
+            ..Self::default()
+        };
+    }
+
+    /// Withdraws the promises that are not used.
+    pub(super) fn withdraw(&mut self, env: &mut Env, replica: &mut Replica) {
+        for Key { name, work, .. } in &mut self.slate.keys {
+            work.withdraw(env, replica, &Key::command(name, work.hash, false));
+        }
+    }
+
+    /// Gives up the places in the lines of keys whose first owner has refused them.
+    pub(super) fn leave_lines(&mut self, env: &mut Env, replica: &mut Replica) {
+        for Key { name, work, .. } in &mut self.slate.keys {
+            work.leave_line(env, replica, &Key::command(name, work.hash, false));
+        }
+    }
+
+    /// An owner may have the record, so the keys must go on awaiting it.
+    pub(super) fn keep_promises(&mut self) {
+        self.slate
+            .keys
+            .iter_mut()
+            .for_each(|key| key.work.promised = 0);
+    }
+}
+
+impl ChangeWork {
+    /// Runs `step` with the transaction taken out.
+    fn with_transaction<T>(&mut self, step: impl FnOnce(&mut Self, &mut Transaction) -> T) -> T {
+        let mut transaction = self.transaction.take().unwrap_or_default();
+        let result = step(self, &mut transaction);
+        self.transaction = Some(transaction);
+        result
+    }
+
+    /// Asks for the keys once all owners are asked for the record. Returns a step if that is all for now.
+    pub(super) fn ask_for_keys(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Option<Step> {
+        self.with_transaction(|work, transaction| {
+            if std::mem::take(&mut transaction.is_mid_answer) {
+                return Some(Step::Wait);
+            }
+            if work.unasked != 0 && work.votes.done == 0 || !transaction.members.is_empty() {
+                return None;
+            }
+            let followers =
+                (0..work.group.size).map_while(|at| transaction_of(&follower(env, first, at)?));
+            for member in transaction_of(first).into_iter().chain(followers) {
+                transaction.slate.add_all(&*member);
+                transaction.members.push(member);
+                if transaction.slate.keys.len() >= SHARED_KEYS_MAX {
+                    break;
+                }
+            }
+            work.prepare_keys(env, replica, transaction, now);
+            None
+        })
+    }
+
+    /// Asks all owners to promise every key and report it, also those that have done so before.
+    fn prepare_keys(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        transaction: &mut Transaction,
+        now: UnixMs,
+    ) {
+        let targets = self.targets;
+        let first = targets
+            .among(first_owner(env, replica, &targets) & !transaction.behind)
+            .next();
+        transaction.owed.fill(0);
+        for key in &mut transaction.slate.keys {
+            key.clear(env);
+            let Key {
+                name,
+                work,
+                needs_value,
+                ..
+            } = key;
+            env.local.shard_mut().heed_soft_marks(work.hash, name, now);
+            (work.slot, work.ballot, work.round) = (self.slot, self.ballot, Round::Prepare);
+            (work.targets, work.configuration) = (targets, self.configuration);
+            // In the line of a busy key, it gets its turn among the changes of that key alone.
+            (work.votes, work.line) = (Votes::default(), first.map(|(_, owner)| owner));
+            let command = Key::command(name, work.hash, *needs_value);
+            work.ask_to_promise(env, replica, &command, targets.all(), now);
+            for (bit, _) in targets.among(work.votes.open) {
+                transaction.owed[bit.trailing_zeros() as usize] += 1;
+            }
+        }
+    }
+
+    /// Goes on once a quorum has promised the record.
+    pub(super) fn transact(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
+        let step = self.with_transaction(|work, transaction| {
+            loop {
+                if let Some(step) = work.await_keys(env, transaction, now) {
+                    return step;
+                }
+                let keys = transaction.slate.keys.len();
+                if let Some(step) = work.decide(env, replica, transaction, first, now) {
+                    return step;
+                }
+                if env.steady.now() >= work.patience {
+                    return Step::Done(work.targets.shortage(Consistency::Quorum, 0, 0));
+                }
+                // The record's promises stand. Late answers on the keys would be taken for new ones.
+                env.operations.renew_call(work.slot);
+                (work.votes.open, work.delegation, transaction.held_keys) = (0, None, keys);
+                work.prepare_keys(env, replica, transaction, now);
+            }
+        });
+        match step {
+            Step::Ask(Round::Install) if planted(Mutation::NoRecord) => {
+                self.install(env, replica, first, now)
+            }
+            Step::Ask(Round::Install) => self.commit_record(env, replica, first, now),
+            step => step,
+        }
+    }
+
+    /// `None` once a quorum has promised every key, and the prompt owners have all answered.
+    fn await_keys(
+        &mut self,
+        env: &mut Env,
+        transaction: &mut Transaction,
+        now: UnixMs,
+    ) -> Option<Step> {
+        let open = transaction.open();
+        if open & !env.slow_among(&self.targets, open) != 0 {
+            return Some(Step::Wait);
+        }
+        for Key { work, .. } in &mut transaction.slate.keys {
+            if work.suffices(work.votes.done) {
+                match work.weigh_denials(env, now) {
+                    true => continue,
+                    false => return Some(work.await_verdict()),
+                }
+            }
+            work.unasked = 0;
+            if work.is_worth_waiting(env, work.votes.done) {
+                return Some(Step::Wait);
+            }
+            // The withdrawals and the next ballot travel together, so nobody gets in between.
+            self.has_turn = work.votes.heard;
+            return Some(if self.has_turn {
+                Step::Ask(Round::Prepare)
+            } else {
+                Step::Pause
+            });
+        }
+        None
+    }
+
+    /// Computes the record. `None` if the owners have to be asked again first. Returns
+    /// `Ask(Install)` if there is one to commit.
+    fn decide(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        transaction: &mut Transaction,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Option<Step> {
+        let newest = self.seen.newest.as_ref();
+        let is_own = |it: &Best| {
+            it.origin == env.local.origin() && transaction.decided.0.contains(&it.version)
+        };
+        let has_decided = self.unconfirmed.is_some() && newest.is_some_and(is_own);
+        if !has_decided && !self.may_write(env, first, now) {
+            return Some(Step::Done(Outcome::Unknown));
+        }
+        let live = match newest.filter(|it| it.is_visible(now)) {
+            Some(newest) => match env.value_of(first, newest, now) {
+                Some((value, _)) => Some(value.bytes().to_vec()),
+                None => return Some(Step::Pause),
+            },
+            None => None,
+        };
+        let entries = Items(
+            live.as_deref()
+                .filter(|_| !planted(Mutation::NoWidening))
+                .unwrap_or_default(),
+        );
+        let slate = &mut transaction.slate;
+        let is_held = transaction.held_keys == slate.keys.len() || slate.keys.len() < 2;
+        let is_valid = is_held
+            || slate
+                .keys
+                .iter()
+                .all(|key| key.work.votes.done == self.targets.all());
+        let has_grown = entries
+            .iter()
+            .fold(false, |grown, it| grown | slate.add(it.key, false).1);
+        if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
+            return None;
+        }
+        let is_awaited = |entry: WriteOp<'_>| {
+            slate
+                .position(entry.key)
+                .is_some_and(|at| slate.keys[at].awaits(env, &entry, now))
+        };
+        if has_decided || entries.iter().any(is_awaited) {
+            transaction
+                .decided
+                .0
+                .extend(has_decided.then_some(self.ballot));
+            self.group.set_outcomes(transaction.decided.1.clone());
+            self.renews = !has_decided;
+            (transaction.record, transaction.renewals) = (entries.0.to_vec(), Some(Vec::new()));
+            return Some(Step::Ask(Round::Install));
+        }
+        if lacks_values(
+            env,
+            slate,
+            |key| key.needs_value && !key.found_no_room(now),
+            now,
+        ) {
+            return None;
+        }
+        let (members, mut results) = (&transaction.members[..], None);
+        if members
+            .first()
+            .is_some_and(|it| slate.lacks_value_for(&**it, now))
+        {
+            match self.run_elsewhere(env, replica, first.key, (slate, members), now) {
+                Ok(answer) => results = Some(answer),
+                Err(step) => return step,
+            }
+        }
+        // The members forget their last decisions, so no earlier record stands for them.
+        transaction.decided.0.clear();
+        let outcomes = self.run_members(env, transaction, results.as_deref(), now)?;
+        let slate = &mut transaction.slate;
+        let has_writes = |slate: &Slate| slate.keys.iter().any(|key| key.write.is_some());
+        transaction.only_reads = !has_writes(slate);
+        if has_writes(slate) && self.seen.full.with(Tiers::RECORDS) == self.seen.full {
+            return Some(Step::Done(Outcome::OverBudget));
+        }
+        if !planted(Mutation::ReadUnproven) {
+            let is_doubted = |key: &Key| {
+                key.write.is_none() && (key.work.seen.has_doubt || !key.is_proven(env, now))
+            };
+            if slate
+                .keys
+                .iter()
+                .any(|key| is_doubted(key) && key.found_no_room(now))
+            {
+                return Some(Step::Done(Outcome::OverBudget));
+            }
+            if lacks_values(env, slate, is_doubted, now) {
+                return None;
+            }
+            slate
+                .keys
+                .iter_mut()
+                .filter(|key| is_doubted(key))
+                .for_each(|key| key.rewrite(env, now));
+        }
+        let is_premature = |key: &Key| {
+            let is_patch = key
+                .write
+                .as_ref()
+                .is_some_and(|it| it.made.patch().is_some());
+            is_patch && !key.is_proven(env, now) && !planted(Mutation::PatchUnproven)
+        };
+        self.renews = slate.keys.iter().any(is_premature);
+        if self.renews {
+            for key in &mut slate.keys {
+                let is_renewed = is_premature(key);
+                key.write = None;
+                if is_renewed {
+                    key.rewrite(env, now);
+                }
+            }
+            transaction.renewals = Some(slate.encode(env, self.ballot, now));
+            transaction.record = entries.0.to_vec();
+            return Some(Step::Ask(Round::Install));
+        }
+        self.group.set_outcomes(outcomes.clone());
+        if !has_writes(slate)
+            && live.is_none()
+            && self.unconfirmed.is_none()
+            && self.settles.is_none()
+        {
+            return Some(Step::Unchanged(outcomes[0]));
+        }
+        transaction.record = slate.encode(env, self.ballot, now);
+        transaction.decided = (vec![self.ballot], outcomes);
+        Some(Step::Ask(Round::Install))
+    }
+
+    /// Runs the first transaction and as many followers as can share its record, unless there are an
+    /// owner's `results`. `None` if they have found further keys.
+    fn run_members(
+        &self,
+        env: &mut Env,
+        transaction: &mut Transaction,
+        results: Option<&[u8]>,
+        now: UnixMs,
+    ) -> Option<Vec<Outcome<ValueView<'static>>>> {
+        let (slate, mut results) = (&mut transaction.slate, results.map(Reader));
+        let (mut outcomes, mut bytes, mut has_widened) = (Vec::new(), 0, false);
+        for member in &transaction.members {
+            let had_widened = member.has_widened();
+            if has_widened && had_widened && results.is_none() {
+                continue;
+            }
+            let is_alone = outcomes.is_empty();
+            let reported = match results.as_mut().map(read_writes) {
+                Some(Ok(reported)) => Some(reported),
+                None if !slate.lacks_value_for(&**member, now) => None,
+                _ => break,
+            };
+            match slate.run(env, (&**member, reported), self.ballot, &mut bytes, now) {
+                // The owner has run the others on its writes.
+                Ran::Declined => {
+                    outcomes.push(Outcome::Stored(self.ballot));
+                    break;
+                }
+                Ran::Decided => outcomes.push(Outcome::Stored(self.ballot)),
+                // Its keys may depend on those before it, as on a counter. They commit first.
+                Ran::Guessed if had_widened && !has_widened && !is_alone => break,
+                // The others run too, so that one more round finds the keys of all.
+                Ran::Guessed | Ran::Widened => {
+                    slate.add_all(&**member);
+                    has_widened = true;
+                }
+                Ran::Failed(outcome) if is_alone => {
+                    outcomes.push(outcome);
+                    if results.is_some() {
+                        break;
+                    }
+                }
+                // It may fit in a record of its own.
+                Ran::Failed(_) => break,
+            }
+            if results.is_none() && member.was_slow() {
+                break;
+            }
+        }
+        (!has_widened && !outcomes.is_empty()).then_some(outcomes)
+    }
+
+    /// Sends the record to the other owners. This one stores it last, like a proposal: if all others
+    /// refuse, nobody has it.
+    fn commit_record(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
+        self.with_transaction(|work, transaction| {
+            let write = WriteOp {
+                key: first.key,
+                version: work.ballot,
+                origin: env.local.origin(),
+                value: Some(&transaction.record),
+                attributes: Attributes::KEPT,
+                expires_at: None,
+                heat: Heat::UNKNOWN,
+            };
+            work.begin_accepting(env, &Made::default(), &write);
+            transaction.owed.fill(0);
+            let (op, call) = (work.accept_op(write), env.operations.call(work.slot));
+            let targets = work.targets;
+            work.unasked = targets.bit(env.view.me());
+            for (bit, owner) in targets.among(!work.unasked) {
+                if env.push(owner, Lane::Data, call, &op) {
+                    work.votes.open |= bit;
+                }
+            }
+            if work.suffices(work.unasked) {
+                work.accept_own_record(env, replica, &op, now);
+            }
+        });
+        self.step_of_change(env, replica, first, now)
+    }
+
+    /// The operation that stores a write over the newest item.
+    fn accept_op<'a>(&self, write: WriteOp<'a>) -> PeerOp<'a> {
+        let newest = self.seen.newest.as_ref().map(Best::stamp);
+        PeerOp::Accept {
+            configuration: self.configuration,
+            made_from: Some(newest.unwrap_or((write.version.previous(), Origin::DENIAL))),
+            write,
+        }
+    }
+
+    pub(super) fn accept_own_record(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        op: &PeerOp<'_>,
+        now: UnixMs,
+    ) {
+        let me = std::mem::take(&mut self.unasked);
+        if let (
+            1..,
+            PeerOp::Accept {
+                configuration,
+                made_from,
+                write,
+            },
+        ) = (me, op)
+        {
+            let answer = replica.accept(env, self.hash, *configuration, *made_from, write, now);
+            self.note_accepted(env, me, write, &answer, now);
+        }
+    }
+
+    /// Sends the keys of a committed record to all owners. `votes.lost` are those that refuse any.
+    pub(super) fn install(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
+        self.begin_round(env, Round::Install);
+        (self.unasked, self.missed) = Default::default();
+        if planted(Mutation::RetireEarly) {
+            self.retire(env, replica, first, now);
+        }
+        self.with_transaction(|work, transaction| {
+            let record = std::mem::take(&mut transaction.record);
+            transaction.owed.fill(0);
+            let (delivered, new) = match transaction.renewals.as_mut().map(std::mem::take) {
+                Some(renewals) => (record, renewals),
+                None => (Vec::new(), record),
+            };
+            for write in Items(&delivered).iter() {
+                work.send_key(env, replica, transaction, &PeerOp::Apply(write), now);
+            }
+            for write in Items(&new).iter() {
+                if let Some(position) = transaction.slate.position(write.key) {
+                    let key = &mut transaction.slate.keys[position].work;
+                    key.promised = 0;
+                    let op = key.accept_op(write);
+                    work.send_key(env, replica, transaction, &op, now);
+                }
+            }
+            transaction.withdraw(env, replica);
+        });
+        self.after_installing(env, replica, first, now)
+    }
+
+    fn send_key(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        transaction: &mut Transaction,
+        op: &PeerOp<'_>,
+        now: UnixMs,
+    ) {
+        let (Some(write), call) = (op.write(), env.operations.call(self.slot)) else {
+            return;
+        };
+        let targets = self.targets;
+        for (bit, owner) in targets.among(targets.all()) {
+            if owner == env.view.me() {
+                let hash = KeyHash::of(write.key);
+                if let PeerOp::Accept {
+                    configuration,
+                    made_from,
+                    ..
+                } = *op
+                {
+                    let answer = replica.accept(env, hash, configuration, made_from, write, now);
+                    self.note_installed(bit, &answer);
+                    if matches!(answer, Answer::Stored { .. }) {
+                        continue;
+                    }
+                }
+                replica.take_in(env, hash, write, now);
+            } else if env.push(owner, Lane::Data, call, op) {
+                *transaction.owed_by(bit) += 1;
+            } else {
+                env.note_missed(owner, write);
+                self.votes.lost |= bit;
+            }
+        }
+    }
+
+    fn note_installed(&mut self, bit: u32, answer: &Answer<'_>) {
+        self.votes.lost |= if is_installed(answer) { 0 } else { bit };
+        // It may have refused the record, and so not have told before.
+        if let Answer::Stored { holding: true } | Answer::Stale { holding: true, .. } = answer {
+            self.seen.held |= bit;
+        }
+    }
+
+    pub(super) fn after_installing(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
+        self.votes.open = self.transaction.as_ref().map_or(0, |it| it.open());
+        self.votes.done = self.targets.all() & !self.votes.open & !self.votes.lost;
+        self.votes.refused = self.votes.lost != 0;
+        let is_installed = self.suffices(self.votes.done);
+        if !is_installed && self.is_worth_waiting(env, self.votes.done) {
+            return Step::Wait;
+        }
+        if self.renews {
+            self.has_turn = true;
+            return self.await_base();
+        }
+        // Deliveries ignore promises, so they prove nothing to the next transaction.
+        if is_installed
+            && self
+                .transaction
+                .as_ref()
+                .is_some_and(|it| it.renewals.is_none())
+        {
+            self.retire(env, replica, first, now);
+        }
+        // A record that stays live is left to the next transaction.
+        committed(first, self)
+    }
+
+    fn retire(&self, env: &mut Env, replica: &mut Replica, first: &Request<'_>, now: UnixMs) {
+        let retired = Resident {
+            version: self.ballot.next(),
+            origin: env.local.origin(),
+            tombstone: true,
+            expires_at: Some(env.local.tombstone_expiry(now)),
+        };
+        let write = WriteOp::tombstone(first.key, retired);
+        for (_, owner) in self.targets.among(self.targets.all()) {
+            if owner == env.view.me() {
+                replica.take_in(env, self.hash, &write, now);
+            } else {
+                env.push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
+            }
+        }
+    }
+
+    /// Records an owner's answer on one of the keys.
+    pub(super) fn note_key_response(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        op: &PeerOp<'_>,
+        peer: &PeerAnswer<'_>,
+        now: UnixMs,
+    ) {
+        let bit = self.targets.bit(peer.node);
+        self.votes.heard = true;
+        self.with_transaction(|work, transaction| {
+            if let PeerOp::Accept { write, .. } = op {
+                work.note_installed(bit, peer.answer);
+                work.votes.lost |= if peer.agrees { 0 } else { bit };
+                // The write is committed, so an owner that refuses it gets it as a repair.
+                if !matches!(peer.answer, Answer::Stored { .. })
+                    && resend(env, work.slot, peer.node, write)
+                {
+                    return;
+                }
+            } else if let (PeerOp::Prepare(_), Some(position)) =
+                (op, op.key().and_then(|key| transaction.slate.position(key)))
+            {
+                transaction.slate.keys[position]
+                    .work
+                    .note_response(env, replica, op, peer, now);
+                if *peer.answer == Answer::Refused(Refusal::Behind) {
+                    transaction.behind |= bit;
+                }
+            }
+            *transaction.owed_by(bit) -= 1;
+            transaction.is_mid_answer =
+                work.round == Round::Prepare && *transaction.owed_by(bit) > 0;
+        });
+    }
+
+    /// Records a failed call on one of the keys.
+    pub(super) fn note_key_failure(&mut self, env: &mut Env, node: NodeIx, op: &PeerOp<'_>) {
+        let bit = self.targets.bit(node);
+        self.with_transaction(|work, transaction| {
+            if let Some(write) = op.write() {
+                work.votes.lost |= bit;
+                env.note_missed(node, write);
+            } else if let Some(position) = op.key().and_then(|key| transaction.slate.position(key))
+            {
+                let votes = &mut transaction.slate.keys[position].work.votes;
+                (votes.open, votes.heard) = (votes.open & !bit, true);
+            }
+            *transaction.owed_by(bit) -= 1;
+            transaction.is_mid_answer =
+                work.round == Round::Prepare && *transaction.owed_by(bit) > 0;
+        });
+    }
+}
+
+/// Whether the next transaction will find a key's write or a later one at this owner. An owner that
+/// refuses it for a promise may have reported the older item already.
+fn is_installed(answer: &Answer<'_>) -> bool {
+    match *answer {
+        Answer::Stored { .. } => true,
+        Answer::Stale {
+            version, origin, ..
+        } => {
+            !version.is_conditional()
+                || origin == Origin::DENIAL
+                || planted(Mutation::InstallIgnoresPromises)
+        }
+        _ => false,
+    }
+}
+
+/// Whether any key that `is_meant` has its value on other nodes. They are then all asked for it.
+fn lacks_values(
+    env: &Env,
+    slate: &mut Slate,
+    mut is_meant: impl FnMut(&Key) -> bool,
+    now: UnixMs,
+) -> bool {
+    let mut lacks_any = false;
+    for key in &mut slate.keys {
+        if is_meant(key) && key.lacks_value(env, now) {
+            (key.needs_value, key.work.values, lacks_any) = (true, true, true);
+        }
+    }
+    lacks_any
+}

@@ -1,0 +1,100 @@
+//! The live commit records of a shard. See `paxos::transaction`.
+//!
+//! A record's value is its transaction's writes, as [`Items`]. It is *live* until it is retired.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use super::message::Items;
+use crate::clock::{UnixMs, Version};
+use crate::commands::transaction::record_key;
+use crate::hash::{KeyHash, PartitionId};
+use crate::store::Shard;
+
+/// A record that is live for this long has lost its coordinator.
+const ABANDONED_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub struct Records(BTreeMap<PartitionId, Live>);
+
+#[derive(Debug)]
+struct Live {
+    version: Version,
+    /// When it came, or was last found abandoned.
+    since: UnixMs,
+    /// The hash of each key and the version of its write, sorted. Most records are retired before anyone asks.
+    keys: OnceCell<Vec<(KeyHash, Version)>>,
+}
+
+impl Records {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Call it after each write of a record's key.
+    #[cold]
+    pub(super) fn follow(&mut self, shard: &Shard, partition: PartitionId, now: UnixMs) {
+        let key = record_key(partition);
+        match shard.peek(KeyHash::of(key), key, now) {
+            Some(record) if self.version(partition) == Some(record.version) => {}
+            Some(record) => {
+                let (version, keys) = (record.version, OnceCell::new());
+                self.0.insert(
+                    partition,
+                    Live {
+                        version,
+                        since: now,
+                        keys,
+                    },
+                );
+            }
+            None => drop(self.0.remove(&partition)),
+        }
+    }
+
+    /// The version of a partition's record, if that is live.
+    #[inline]
+    pub fn version(&self, partition: PartitionId) -> Option<Version> {
+        Some(self.0.get(&partition)?.version)
+    }
+
+    /// The version of a live record's write of a key.
+    pub fn version_for(&self, shard: &Shard, hash: KeyHash, now: UnixMs) -> Option<Version> {
+        let live = self.0.get(&hash.partition())?;
+        let keys = live.keys.get_or_init(|| {
+            let key = record_key(hash.partition());
+            let record = shard.peek(KeyHash::of(key), key, now);
+            let writes = Items(record.map_or(&[][..], |record| record.value.bytes()));
+            let mut keys = Vec::from_iter(
+                writes
+                    .iter()
+                    .map(|write| (KeyHash::of(write.key), write.version)),
+            );
+            keys.sort_unstable();
+            keys
+        });
+        Some(keys[keys.binary_search_by_key(&hash, |it| it.0).ok()?].1)
+    }
+
+    /// The partitions whose records someone has to finish. Each is returned again after a while.
+    pub(super) fn take_abandoned(
+        &mut self,
+        shard: &Shard,
+        now: UnixMs,
+    ) -> Vec<(PartitionId, Version)> {
+        let mut abandoned = Vec::new();
+        self.0.retain(|&partition, live| {
+            if live.since.0.abs_diff(now.0) < ABANDONED_MS {
+                return true;
+            }
+            // A clear or a rebalance removes a record without a write.
+            let key = record_key(partition);
+            let is_there = shard.peek(KeyHash::of(key), key, now).is_some();
+            abandoned.extend(is_there.then_some((partition, live.version)));
+            live.since = now;
+            is_there
+        });
+        abandoned
+    }
+}

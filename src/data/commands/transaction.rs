@@ -1,0 +1,73 @@
+//! Atomic changes of several keys of one partition. `cluster::paxos::transaction` commits them.
+
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use super::change::{Made, Present};
+use super::{Action, Change, Command, Condition, Consistency};
+use crate::clock::UnixMs;
+use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
+use crate::namespace::Namespace;
+
+/// A key's new state, after its position among the transaction's keys.
+pub type Writes = Vec<(usize, Made<'static>)>;
+
+/// Computes the new state of several keys. Runs on the core that owns them, possibly more than once;
+/// the last result counts.
+pub trait Transact: fmt::Debug + Send + Sync {
+    /// Visits its keys so far, in stored form, with whether it needs their values.
+    fn keys(&self, visit: &mut dyn FnMut(&[u8], bool));
+
+    /// `items` are in the order of the keys. `None` if it has found further keys, and has to run again.
+    fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes>;
+
+    /// Whether a run has found further keys.
+    fn has_widened(&self) -> bool {
+        false
+    }
+
+    /// See [`Decide::delegate`](super::change::Decide::delegate). The owner's copy has the same keys.
+    fn delegate(&self, _request: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// See [`Decide::report`](super::change::Decide::report). It includes further keys.
+    fn report(&self, _report: &mut Vec<u8>) {}
+
+    /// See [`Decide::adopt`](super::change::Decide::adopt).
+    fn adopt(&self, _report: &[u8]) -> bool {
+        false
+    }
+
+    /// See [`Decide::was_slow`](super::change::Decide::was_slow).
+    fn was_slow(&self) -> bool {
+        false
+    }
+}
+
+/// The command that runs a transaction on keys of this partition.
+pub fn command(partition: PartitionId, transaction: Arc<dyn Transact>) -> Command<'static> {
+    let action = Action::Change(Condition::Any, Change::Transaction(transaction));
+    Command::new(record_key(partition), action, Consistency::Linearizable)
+}
+
+/// The key of a partition's commit record: the first of a sequence of names that falls into it.
+pub fn record_key(partition: PartitionId) -> &'static [u8] {
+    static KEYS: LazyLock<Vec<Box<[u8]>>> = LazyLock::new(|| {
+        let (mut keys, mut missing) = (vec![Box::default(); PARTITION_COUNT], PARTITION_COUNT);
+        let mut key = Namespace::RECORDS.stored(&[0; 4]).into_owned();
+        let name = key.len() - 4;
+        for number in 0_u32.. {
+            key[name..].copy_from_slice(&number.to_be_bytes());
+            let place: &mut Box<[u8]> = &mut keys[KeyHash::of(&key).partition().index()];
+            if place.is_empty() {
+                (*place, missing) = (key[..].into(), missing - 1);
+            }
+            if missing == 0 {
+                break;
+            }
+        }
+        keys
+    });
+    &KEYS[partition.index()]
+}

@@ -1,0 +1,305 @@
+//! Large collections, which a shard holds as [ropes](Rope) and changes by [patches](patch).
+//!
+//! A collection becomes a rope when it is written or read, and flat again once it has shrunk to half
+//! the size for that. One that is kept, or whose rope would exceed the item limit, stays flat. So does
+//! one from a snapshot until it is written, or read while there is room: a snapshot needs no more memory than its node had.
+
+use std::sync::Arc;
+
+use super::{Replaces, Shard};
+use crate::clock::UnixMs;
+use crate::collections::patch::{self, Head};
+use crate::collections::rope::Remains;
+use crate::collections::{Collection, Kind, Rope};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::attributes::Attributes;
+use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
+use crate::store::patch_log::{LoggedPatch, PatchLog};
+use crate::store::shared::{Large, StoredRope};
+use crate::store::write::{Content, SHARED_VALUE_BYTES, TooLarge, Write};
+
+/// The size from which nodes hold a collection as a rope.
+pub const ROPE_BYTES_MIN: usize = SHARED_VALUE_BYTES;
+/// A rope's log takes 1/N of its size, and at least [`LOG_BYTES_MIN`].
+const LOG_SHARE: usize = 16;
+const LOG_BYTES_MIN: usize = 1 << 10;
+/// A write frees a step of dead ropes, and another for each so many bytes that it takes.
+const WRITTEN_BYTES_PER_STEP: usize = 64 << 10;
+
+/// A shard's rules for ropes, and those that it no longer stores.
+pub(super) struct Ropes {
+    /// The size from which a collection becomes a rope.
+    pub(super) bytes_min: usize,
+    /// Whether other owners may ask for patches.
+    keeps_logs: bool,
+    /// Not counted: they are freed at least as fast as memory is taken.
+    dead: Vec<Remains>,
+}
+
+impl Ropes {
+    pub(super) fn new(value_bytes_max: usize) -> Self {
+        Self {
+            bytes_min: value_bytes_max.saturating_add(1),
+            keeps_logs: false,
+            dead: Vec::new(),
+        }
+    }
+}
+
+/// The form of a collection that is about to be stored.
+pub(super) enum Form {
+    /// The write's own bytes.
+    AsWritten,
+    Flat(Vec<u8>),
+    Rope(Arc<StoredRope>),
+}
+
+impl Form {
+    /// `None` for the write's own bytes.
+    #[inline]
+    pub(super) fn body(&self) -> Option<Body<'_>> {
+        match self {
+            Self::AsWritten => None,
+            Self::Flat(flat) => Some(Body::of(flat)),
+            Self::Rope(stored) => Some(Body::Shared(Large::Rope(
+                Arc::clone(stored),
+                stored.charge(),
+            ))),
+        }
+    }
+}
+
+fn kind_of(attributes: Attributes<'_>) -> Option<Kind> {
+    Kind::of_number(attributes.collection()?)
+}
+
+fn stored(rope: Rope) -> Arc<StoredRope> {
+    let log = PatchLog::default();
+    Arc::new(StoredRope { rope, log })
+}
+
+impl Shard {
+    /// Limits collections, which otherwise have the limit of values.
+    #[must_use]
+    pub fn with_collection_limit(self, bytes_max: usize) -> Self {
+        Self {
+            collection_bytes_max: bytes_max,
+            ..self
+        }
+    }
+
+    /// Sets the size from which collections become ropes. Without one, only those above the value
+    /// limit do: no command could work on them otherwise.
+    pub fn set_rope_rules(&mut self, bytes_min: Option<usize>, keeps_logs: bool) {
+        let above_values = self.value_bytes_max.saturating_add(1);
+        self.ropes.bytes_min = above_values.min(bytes_min.unwrap_or(usize::MAX));
+        self.ropes.keeps_logs = keeps_logs;
+    }
+
+    /// Runs `restore` with collections staying as flat as they come.
+    pub fn while_flat<T>(&mut self, restore: impl FnOnce(&mut Self) -> T) -> T {
+        let above_values = self.value_bytes_max.saturating_add(1);
+        let bytes_min = std::mem::replace(&mut self.ropes.bytes_min, above_values);
+        let restored = restore(self);
+        self.ropes.bytes_min = bytes_min;
+        restored
+    }
+
+    /// The rope of a flat value, if it is to be held as one and surely fits into `room`.
+    fn rope_for(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        attributes: Attributes<'_>,
+        room: usize,
+    ) -> Option<Rope> {
+        let kind = kind_of(attributes).filter(|_| value.len() >= self.ropes.bytes_min)?;
+        let len = Collection::parse(kind, value)?.len();
+        let fits = Rope::charge_max(kind, value.len(), len) <= self.rope_charge_max(key).min(room);
+        (fits && !attributes.is_kept()).then(|| Rope::of(kind, value))?
+    }
+
+    /// Leaves room for the item's block.
+    pub(super) fn rope_charge_max(&self, key: &[u8]) -> usize {
+        self.charge_max_of(key)
+            .saturating_sub(key.len() + (1 << 10))
+    }
+
+    /// Checks that a patch whose result is too large to be edited flat leaves a rope that fits.
+    pub(super) fn check_rope(&self, write: &Write<'_>) -> Result<(), TooLarge> {
+        if let Content::Value {
+            value, attributes, ..
+        } = &write.content
+            && let Some((head, kind)) = attributes.patch(value.bytes()).zip(kind_of(*attributes))
+            && head.size > self.value_bytes_max
+        {
+            let bytes = Rope::charge_max(kind, head.size, head.len);
+            let bytes_max = self.rope_charge_max(write.key);
+            if bytes > bytes_max {
+                return Err(TooLarge { bytes, bytes_max });
+            }
+        }
+        Ok(())
+    }
+
+    /// The form in which a write that is newer than its key's item is stored. A patch is applied, to
+    /// the item's own rope if it has one. `None` if the item is not the patch's base.
+    #[inline(never)]
+    pub(super) fn form_of(&mut self, write: &Write<'_>, old: Option<ItemId>) -> Option<Form> {
+        let Content::Value {
+            value,
+            attributes,
+            expires_at,
+        } = &write.content
+        else {
+            return Some(Form::AsWritten);
+        };
+        let (value, stamp) = (value.bytes(), (write.version, write.origin));
+        let Some(head) = attributes.patch(value) else {
+            let rope = self.rope_for(write.key, value, *attributes, usize::MAX);
+            return Some(rope.map_or(Form::AsWritten, |mut rope| {
+                rope.set_base(stamp);
+                Form::Rope(stored(rope))
+            }));
+        };
+        let log_bytes_max = match self.is_pinned(write.hash) {
+            true => head.size,
+            false => head.size / LOG_SHARE,
+        };
+        let (kind, keeps_logs) = (kind_of(*attributes)?, self.ropes.keeps_logs);
+        let mut made = self.base_made_for(head, kind, old)?;
+        let base = match &mut made {
+            Some(made) => made,
+            None => self.slab.rope_mut(old?)?,
+        };
+        let StoredRope { rope, log } = Arc::get_mut(base)?;
+        if rope.kind() != kind || !patch::fits(value, rope.whole().len(), kind.has_values()) {
+            return None;
+        }
+        rope.apply(patch::steps(value));
+        rope.set_base(stamp);
+        match keeps_logs && head.base != stamp {
+            true => log.push(
+                LoggedPatch::new(stamp, *expires_at, *attributes, value),
+                log_bytes_max.max(LOG_BYTES_MIN),
+            ),
+            false => *log = PatchLog::default(),
+        }
+        let patched = Arc::clone(base);
+        self.charge_pins(write.hash, &patched.rope);
+        let stays = patched.rope.size() >= self.ropes.bytes_min / 2
+            && patched.charge() <= self.rope_charge_max(write.key);
+        Some(match stays && !attributes.is_kept() {
+            true => Form::Rope(patched),
+            false => Form::Flat(patched.rope.flatten()),
+        })
+    }
+
+    /// `None` if this shard lacks the base of a patch, and `Some(None)` if it is the item's rope.
+    fn base_made_for(
+        &mut self,
+        head: Head,
+        kind: Kind,
+        old: Option<ItemId>,
+    ) -> Option<Option<Arc<StoredRope>>> {
+        if let Some(received) = self.take_received(head.base) {
+            return Some(Some(stored(received)));
+        }
+        let old = self.slab.item(old?);
+        if (old.version(), old.origin()) != head.base && !planted(Mutation::PatchAnyBase) {
+            return None;
+        }
+        match old.value() {
+            ValueView::Rope(_) => Some(None),
+            _ if kind_of(old.attributes()) != Some(kind) => None,
+            flat => Some(Some(stored(Rope::of(kind, flat.bytes())?))),
+        }
+    }
+
+    /// Whether an item that is being read may have to become a rope.
+    #[inline]
+    pub(super) fn is_due_rope(&self, item: Item<'_>) -> bool {
+        !item.attributes().is_empty()
+            && matches!(item.value(), ValueView::Shared(flat) if flat.len() >= self.ropes.bytes_min)
+    }
+
+    /// Makes a rope of an item, if it is a collection that is to be one. Returns its id.
+    #[cold]
+    pub(super) fn make_rope(&mut self, id: ItemId, now: UnixMs) -> ItemId {
+        let item = self.slab.item(id);
+        // A read evicts nothing.
+        let quota = self.groups[self.group_of(id)].room_in_quota();
+        let room = self
+            .bytes_max
+            .saturating_sub(self.bytes())
+            .min(quota)
+            .saturating_add(item.charge());
+        let Some(mut rope) = self.rope_for(
+            item.block.key(),
+            item.value().bytes(),
+            item.attributes(),
+            room,
+        ) else {
+            return id;
+        };
+        rope.set_base((item.version(), item.origin()));
+        self.reform(id, &Form::Rope(stored(rope)), now)
+    }
+
+    /// Flattens a key's rope if it is too small to become one now, as beside an older release.
+    #[cold]
+    pub fn flatten(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
+        if let Some(id) = self.find(hash, key)
+            && let ValueView::Rope(rope) = self.slab.item(id).value()
+            && rope.size() < self.ropes.bytes_min
+        {
+            self.reform(id, &Form::Flat(rope.flatten()), now);
+        }
+    }
+
+    fn reform(&mut self, id: ItemId, form: &Form, now: UnixMs) -> ItemId {
+        let (Some(body), item) = (form.body(), self.slab.item(id)) else {
+            return id;
+        };
+        let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
+        let attributes = item.attributes().bytes().to_vec();
+        let new = NewItem {
+            key: &key,
+            version: known.version,
+            origin: known.origin,
+            expires_at: known.expires_at,
+            attributes: Attributes::of(&attributes),
+            kept: item.is_kept(),
+            body,
+        };
+        self.replace(id, hash, &new, Replaces::Another, now)
+    }
+
+    /// Queues a rope to be freed in steps.
+    pub(super) fn bury_rope(&mut self, rope: Rope) {
+        self.ropes.dead.push(rope.into_remains());
+        self.free_ropes(2);
+    }
+
+    /// Frees dead ropes for a write of so many bytes.
+    #[inline]
+    pub(super) fn free_ropes_for(&mut self, bytes: impl FnOnce() -> usize) {
+        if !self.ropes.dead.is_empty() {
+            self.free_ropes(1 + bytes() / WRITTEN_BYTES_PER_STEP);
+        }
+    }
+
+    /// Frees about a quarter of a megabyte of dead ropes in each step.
+    #[cold]
+    pub fn free_ropes(&mut self, steps: usize) {
+        for _ in 0..steps {
+            self.ropes.dead.pop_if(|remains| !remains.free_some());
+        }
+    }
+
+    /// Whether ropes wait to be freed, or are on their way to or from another owner.
+    pub fn has_rope_work(&self) -> bool {
+        !self.ropes.dead.is_empty() || self.transit.is_active()
+    }
+}

@@ -1,0 +1,145 @@
+//! Changes of a large collection that this node lacks. It sends an owner the request, and gets back
+//! the patch and the reply. The cluster passes both on as bytes.
+//!
+//! ```text
+//! request   its kind u8, whether RESP3 u8, the moment; then the kind's own fields
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command::{Command, Table};
+use super::plan::{Plan, Work};
+use super::script::Invocation;
+use super::transaction::Group;
+use crate::bytes::{Malformed, Reader, put_part};
+use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clock::UnixMs;
+use crate::commands::Change;
+use crate::server::Calendar;
+use crate::settings::{ScriptCpuLimit, Scripts};
+use crate::store::ValueIn;
+
+/// What is delegated. The numbers are sent.
+#[derive(Clone, Copy)]
+pub enum Delegated {
+    Command = 0,
+    Script = 1,
+    Group = 2,
+    /// A group on several keys.
+    Slot = 3,
+}
+
+/// The positions are sent.
+const SCRIPTS: [Scripts; 4] = [
+    Scripts::Off,
+    Scripts::SingleKey,
+    Scripts::Auto,
+    Scripts::MultiKey,
+];
+
+/// Begins a request. The owner runs it under this node's settings and clock.
+pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
+    let scripts = SCRIPTS
+        .iter()
+        .take_while(|it| **it != moment.scripts)
+        .count();
+    out.extend([
+        kind as u8,
+        (resp == Resp::V3).into(),
+        scripts as u8,
+        moment.has_looked.into(),
+    ]);
+    let cpu_micros = match moment.script_cpu_limit {
+        ScriptCpuLimit::Auto => u64::MAX,
+        ScriptCpuLimit::Given(limit) => limit.as_micros() as u64,
+    };
+    let (wall, skew_ms) = (moment.calendar.shown(moment.now).0, moment.calendar.skew_ms);
+    let numbers = [
+        moment.now.0,
+        wall.0,
+        skew_ms as u64,
+        moment.value_bytes_max,
+        moment.collection_bytes_max,
+        cpu_micros,
+    ];
+    out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+}
+
+/// Rebuilds a change from its request.
+///
+/// # Errors
+///
+/// If that is malformed, or of a later release.
+pub fn read_change(
+    table: &'static Table,
+    request: &[u8],
+) -> Result<Change<ValueIn<'static>>, Malformed> {
+    let reader = &mut Reader(request);
+    let [kind, is_resp3, scripts, has_looked] = reader.array()?;
+    let (now, wall) = (UnixMs(reader.u64()?), UnixMs(reader.u64()?));
+    let moment = Moment {
+        now,
+        calendar: Calendar::new(wall, now).with_skew(reader.u64()? as i64),
+        value_bytes_max: reader.u64()?.min(u32::MAX.into()),
+        collection_bytes_max: reader.u64()?,
+        script_cpu_limit: match reader.u64()? {
+            u64::MAX => ScriptCpuLimit::Auto,
+            micros => ScriptCpuLimit::Given(Duration::from_micros(micros.clamp(1, 1_000_000))),
+        },
+        scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
+        has_looked: has_looked != 0,
+        knows_collections: true,
+    };
+    let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };
+    if kind == Delegated::Slot as u8 {
+        return Ok(Change::Transaction(Arc::new(Group::read_in_slot(
+            table, moment, resp, reader,
+        )?)));
+    }
+    Ok(Change::Decided(match kind {
+        0 => {
+            let (command, args) = read_command(table, reader)?;
+            Arc::new(Plan::new(
+                Work::Command(command, OwnedArgs::new(args.get())),
+                moment,
+                resp,
+            ))
+        }
+        1 => Arc::new(Invocation::read(table, moment, resp, reader)?),
+        2 => Arc::new(Group::read(table, moment, resp, reader)?),
+        _ => return Err(Malformed),
+    }))
+}
+
+pub fn put_args(out: &mut Vec<u8>, args: Args<'_>) {
+    out.extend((args.len() as u32).to_le_bytes());
+    args.from(0).for_each(|argument| put_part(out, argument));
+}
+
+/// The inverse of [`put_args`].
+pub fn read_args(reader: &mut Reader<'_>) -> Result<ArgsBuffer, Malformed> {
+    let mut args = ArgsBuffer::default();
+    for _ in 0..reader.u32()? {
+        args.push(reader.part()?);
+    }
+    Ok(args)
+}
+
+/// [`read_args`], and the command that they name.
+pub fn read_command(
+    table: &Table,
+    reader: &mut Reader<'_>,
+) -> Result<(&'static Command, ArgsBuffer), Malformed> {
+    let args = read_args(reader)?;
+    let command = (table.find)(args.get().get(0)).map_err(|_| Malformed)?;
+    command.check(args.get().len()).map_err(|_| Malformed)?;
+    Ok((command, args))
+}
+
+/// The error for a report that is malformed.
+pub fn unreadable() -> Error {
+    Error::new("an owner's answer could not be read; nothing was changed")
+}

@@ -1,0 +1,294 @@
+//! A group on a large collection that this node lacks, as a [delegated](crate::clients::redis::execution::delegation) change.
+//!
+//! The owner gets the parts that are left, each as a request of its own.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::group::{Aborted, Access, Applied, Common, Group, Part, Progress};
+use super::queue::Requests;
+use super::slot::{Guessed, Slot};
+use crate::bytes::{Malformed, Reader, put_part};
+use crate::clients::redis::execution::command::{Run, Table};
+use crate::clients::redis::execution::delegation::{self, Delegated};
+use crate::clients::redis::execution::script::{Known, Restart, STAND_IN, Source};
+use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::parser::ArgsBuffer;
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clock::Version;
+use crate::cluster::pubsub::Messages;
+use crate::namespace::Namespace;
+
+fn put_keys<'k>(out: &mut Vec<u8>, keys: impl ExactSizeIterator<Item = (&'k [u8], bool)>) {
+    out.extend((keys.len() as u32).to_le_bytes());
+    for (key, is_read) in keys {
+        put_part(out, key);
+        out.push(is_read.into());
+    }
+}
+
+fn read_keys(reader: &mut Reader<'_>) -> Result<Guessed, Malformed> {
+    (0..reader.u32()?)
+        .map(|_| Ok((reader.part()?.into(), reader.u8()? != 0)))
+        .collect()
+}
+
+fn put_times(out: &mut Vec<u8>, times: &BTreeMap<u32, u64>) {
+    out.extend((times.len() as u32).to_le_bytes());
+    for (position, time) in times {
+        out.extend(position.to_le_bytes());
+        out.extend(time.to_le_bytes());
+    }
+}
+
+fn read_times(reader: &mut Reader<'_>) -> Result<BTreeMap<u32, u64>, Malformed> {
+    (0..reader.u32()?)
+        .map(|_| Ok((reader.u32()?, reader.u64()?)))
+        .collect()
+}
+
+/// No item has version zero.
+fn seen_version(number: u64) -> Option<Version> {
+    Version::new(number).filter(|_| number != 0)
+}
+
+impl Slot {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend(
+            [
+                u32::from(self.number),
+                self.runs as u32,
+                self.watched.len() as u32,
+            ]
+            .map(u32::to_le_bytes)
+            .as_flattened(),
+        );
+        for (key, seen) in &self.watched {
+            put_part(out, key);
+            out.extend(seen.map_or(0, Version::get).to_le_bytes());
+        }
+        put_times(out, &self.times);
+        put_part(out, self.known.database.name().as_bytes());
+        put_keys(
+            out,
+            self.known.keys[STAND_IN + 1..]
+                .iter()
+                .map(|key| (&*key.name, key.is_read)),
+        );
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (number, runs) = (reader.u32()? as u16, reader.u32()? as usize);
+        let watched =
+            (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
+        let watched = watched.collect::<Result<_, _>>()?;
+        let times = read_times(reader)?;
+        let mut known = Known::new(Namespace::parse(reader.part()?).ok_or(Malformed)?);
+        read_keys(reader)?
+            .iter()
+            .for_each(|(key, is_read)| known.add(key, *is_read));
+        Ok(Self {
+            runs,
+            times,
+            ..Self::new(number, watched, known)
+        })
+    }
+}
+
+impl Group {
+    pub(super) fn put_request(&self, out: &mut Vec<u8>) {
+        let common = &self.common;
+        let slot = self.slot.as_ref().map(|slot| slot.get());
+        let kind = if slot.is_some() {
+            Delegated::Slot
+        } else {
+            Delegated::Group
+        };
+        delegation::begin(out, kind, common.resp, &common.moment);
+        slot.iter().for_each(|slot| slot.put(out));
+        common.publisher.put(out);
+        out.extend(common.seed.to_le_bytes());
+        let watched = match self.access {
+            Access::Watched(seen) => seen.map_or(0, Version::get),
+            _ => u64::MAX,
+        };
+        out.extend(watched.to_le_bytes());
+        let (scripts, mut sent) = (common.scripts.get(), Vec::new());
+        for part in &self.parts[self.progress.get().done..] {
+            let (command, args) = common.requests.get(part.request);
+            let mut text = None;
+            if let Run::Script(source) = command.run
+                && let Source::Hash(hash) = source(args)
+                && !sent.contains(&hash)
+            {
+                sent.push(hash);
+                let alone = slot
+                    .as_ref()
+                    .and_then(|slot| Some(&*slot.script.as_ref()?.script.text));
+                text = alone.or_else(|| scripts.get(&hash.to_ascii_lowercase())?.as_deref().ok());
+            }
+            put_part(out, text.unwrap_or_default());
+            if slot.is_none() && matches!(command.run, Run::OnEachKey(..)) {
+                let mut own = ArgsBuffer::default();
+                let words = [args.get(0)]
+                    .into_iter()
+                    .chain(command.for_key(args, part.key).from(1));
+                words.for_each(|word| own.push(word));
+                delegation::put_args(out, own.get());
+            } else {
+                delegation::put_args(out, args);
+            }
+        }
+    }
+
+    /// The inverse of [`Group::put_request`].
+    ///
+    /// # Errors
+    ///
+    /// If the request is malformed.
+    pub fn read(
+        table: &'static Table,
+        moment: Moment,
+        resp: Resp,
+        reader: &mut Reader<'_>,
+    ) -> Result<Self, Malformed> {
+        let (publisher, seed) = (Publisher::read(reader)?, reader.u64()?);
+        let access = match reader.u64()? {
+            u64::MAX => Access::Change,
+            seen => Access::Watched(seen_version(seen)),
+        };
+        let (mut requests, mut scripts) = (Requests::default(), Vec::new());
+        while !reader.0.is_empty() {
+            let (text, (command, args)) =
+                (reader.part()?, delegation::read_command(table, reader)?);
+            if !text.is_empty() {
+                scripts.push((args.get().get(1).to_ascii_lowercase(), Ok(text.into())));
+            }
+            requests.push(command, args.get());
+        }
+        let parts = (0..requests.count()).map(|request| Part { request, key: 0 });
+        let common = Arc::new(Common {
+            seed,
+            ..Common::new(Arc::new(requests), table, moment, resp, publisher)
+        });
+        common.scripts.get().extend(scripts);
+        let mut group = Self::new(b"", access, &common);
+        group.parts.extend(parts);
+        // The node that has the client finds room for the replies.
+        group.begin(Some(usize::MAX));
+        Ok(group)
+    }
+
+    /// [`Group::read`] for a group on several keys.
+    ///
+    /// # Errors
+    ///
+    /// If the request is malformed.
+    pub fn read_in_slot(
+        table: &'static Table,
+        moment: Moment,
+        resp: Resp,
+        reader: &mut Reader<'_>,
+    ) -> Result<Self, Malformed> {
+        let slot = Some(Slot::read(reader)?.into());
+        Ok(Self {
+            slot,
+            ..Self::read(table, moment, resp, reader)?
+        })
+    }
+
+    pub(super) fn put_report(&self, out: &mut Vec<u8>) {
+        if let Some(slot) = self.slot.as_ref().map(|slot| slot.get()) {
+            out.push(slot.restart.map_or(0, |restart| 1 + restart as u8));
+            put_times(out, &slot.times);
+            put_keys(
+                out,
+                slot.guessed.iter().map(|(key, is_read)| (&**key, *is_read)),
+            );
+        }
+        let progress = self.progress.get();
+        match &progress.aborted {
+            None => out.push(0),
+            Some(Aborted::KeyChanged) => out.push(1),
+            Some(Aborted::Failed(error)) => {
+                out.push(2);
+                error.put(out);
+            }
+        }
+        let mut published = progress.published.iter().peekable();
+        for (number, reply) in progress.decided.iter().enumerate() {
+            match reply {
+                Ok(applied) => {
+                    out.push(applied.existed.into());
+                    put_part(out, &applied.reply);
+                }
+                Err(error) => {
+                    out.push(2);
+                    error.put(out);
+                }
+            }
+            match published.next_if(|(of, _)| *of == number) {
+                Some((_, messages)) => messages.write(out),
+                None => Messages::default().write(out),
+            }
+        }
+    }
+
+    /// Makes the owner's decision this group's. Returns whether its write is to be made.
+    pub(super) fn take_report(&self, report: &[u8]) -> bool {
+        let progress = &mut *self.progress.get();
+        self.begin_decision(progress);
+        let applied = match self.read_report(progress, &mut Reader(report)) {
+            Ok(None) => Ok(()),
+            Ok(Some(Aborted::Failed(error))) => Err(error),
+            Ok(changed) => {
+                progress.aborted = changed;
+                return false;
+            }
+            Err(Malformed) => {
+                progress.decided.resize(
+                    self.parts.len() - progress.done,
+                    Err(delegation::unreadable()),
+                );
+                Err(delegation::unreadable())
+            }
+        };
+        self.end_decision(progress, applied)
+    }
+
+    fn read_report(
+        &self,
+        progress: &mut Progress,
+        reader: &mut Reader<'_>,
+    ) -> Result<Option<Aborted>, Malformed> {
+        if let Some(mut slot) = self.slot.as_ref().map(|slot| slot.get()) {
+            slot.restart = reader.u8()?.checked_sub(1).map(Restart::of_number);
+            slot.times = read_times(reader)?;
+            match read_keys(reader)? {
+                guessed if guessed.is_empty() => {}
+                guessed => slot.widen(guessed),
+            }
+        }
+        let aborted = match reader.u8()? {
+            0 => None,
+            1 => Some(Aborted::KeyChanged),
+            _ => Some(Aborted::Failed(Error::read(reader)?)),
+        };
+        for part in &self.parts[progress.done..] {
+            let Ok(kind) = reader.u8() else { break };
+            progress.decided.push(match kind {
+                2 => Err(Error::read(reader)?),
+                _ => Ok(Applied {
+                    reply: reader.part()?.to_vec(),
+                    existed: kind == 1,
+                }),
+            });
+            let messages = Messages::read(reader)?;
+            progress
+                .published
+                .extend((!messages.is_empty()).then_some((part.request, messages)));
+        }
+        Ok(aborted)
+    }
+}

@@ -1,0 +1,617 @@
+//! Requests on several keys of one slot. Under slot placement those keys share a partition, so their
+//! drafts commit as one [transaction](crate::commands::transaction).
+//!
+//! That is one [`Group`], whose parts are whole requests: those of a segment, or one that comes alone,
+//! such as MSET or a script. A script that turns to a further key of the slot guesses it, and the
+//! group runs again with that key.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
+use super::queue::Requests;
+use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::across::{self, Drafts};
+use crate::clients::redis::execution::combined::Combined;
+use crate::clients::redis::execution::command::{Combine, Command, Run, Table};
+use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::script::{self, Invocation, Known, Restart, STAND_IN};
+use crate::clients::redis::execution::{Call, Called, Effect, Steps, job};
+use crate::clients::redis::lua;
+use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::parser::Args;
+use crate::clients::redis::reply::{Error, push_integer};
+use crate::clients::redis::time::Moment;
+use crate::clock::{UnixMs, Version};
+use crate::commands::change::Present;
+use crate::commands::transaction::{self, Transact, Writes};
+use crate::commands::{self, Action, Change, Outcome};
+use crate::hash::{PartitionId, Placement};
+use crate::namespace::Namespace;
+use crate::slot::slot_of;
+use crate::store::ValueView;
+use crate::telemetry::latency::Operation;
+use crate::telemetry::refusals::Refusal;
+
+/// How many keys one transaction may have.
+const KEYS_MAX: usize = 10_000;
+/// How many of its runs may find further keys.
+const RUNS_MAX: usize = 64;
+/// A script that declares more keys most likely only deletes them.
+const DECLARED_READ_MAX: usize = 128;
+
+/// A watched key in stored form, and the version that WATCH saw.
+pub type WatchedVersion = (Box<[u8]>, Option<Version>);
+
+/// Whether the keys of a slot can be changed together.
+#[inline]
+pub fn exist() -> bool {
+    Placement::chosen() == Placement::Slots
+}
+
+/// The slot of some keys, if they can be changed together.
+pub fn of<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Option<u16> {
+    let mut slots = keys.into_iter().map(slot_of);
+    let first = exist().then(|| slots.next())??;
+    slots.all(|slot| slot == first).then_some(first)
+}
+
+/// The error for a request that could not be atomic, with the way out.
+#[cold]
+pub fn refusal(what: impl Into<Cow<'static, str>>) -> Error {
+    let way_out = match exist() {
+        true => "keys with the same {hash tag} are atomic together",
+        false => {
+            "with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together"
+        }
+    };
+    Error::new(format!("{}; {way_out}", what.into()))
+}
+
+/// The keys of a request; `None` if it cannot be part of a slot's group.
+pub fn keys_of<'a>(command: &Command, args: Args<'a>) -> Option<Vec<&'a [u8]>> {
+    let is_apart =
+        matches!(command.run, Run::Handler(_)) || command.concerns_elsewhere(args).next().is_some();
+    (!is_apart).then(|| command.named_keys(args))
+}
+
+/// Whether the request is an MSETNX of several keys.
+pub fn is_all_or_none(command: &Command, args: Args<'_>) -> bool {
+    args.len() > 3 && command.name == "msetnx"
+}
+
+/// Checks that every key of an MSET or MSETNX can take its value, before the first one does.
+fn check_pairs(
+    drafts: &mut dyn Drafts<'_>,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let mut pairs = (0..command.key_count(args)?).map(|index| command.for_key(args, index));
+    pairs.try_for_each(|pair| {
+        drafts
+            .draft(pair.get(1))?
+            .check_value(pair.get(2).len(), false)
+    })
+}
+
+/// Runs such a request.
+///
+/// # Errors
+///
+/// If a key lacks its value or cannot take it.
+pub fn set_all_or_none(
+    drafts: &mut dyn Drafts<'_>,
+    table: &Table,
+    command: &Command,
+    args: Args<'_>,
+    reply: &mut Vec<u8>,
+) -> Result<(), Error> {
+    let (count, [exists, mset]) = (
+        command.key_count(args)?,
+        [&b"exists"[..], b"mset"].map(table.find),
+    );
+    let (exists, mset, mut is_new) = (exists?, mset?, true);
+    check_pairs(drafts, command, args)?;
+    for args in (0..count).map(|index| command.for_key(args, index)) {
+        is_new &= !drafts
+            .draft(args.get(1))?
+            .request_for_key(exists, args.first(2), reply)?;
+    }
+    for args in (0..count)
+        .filter(|_| is_new)
+        .map(|index| command.for_key(args, index))
+    {
+        drafts
+            .draft(args.get(1))?
+            .request_for_key(mset, args, reply)?;
+    }
+    push_integer(reply, is_new.into());
+    Ok(())
+}
+
+/// Whether a request needs the values of its keys. Otherwise they stay with their owners.
+fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
+    match command.run {
+        Run::OnEachKey(_, combine) => combine == Combine::Array,
+        Run::OnKey(_) if is_all_or_none(command, args) => false,
+        Run::OnKey(translate) => !matches!(
+            translate(args, moment),
+            Ok(Effect::Action(
+                Action::Put { .. } | Action::Change(_, Change::Put { .. }),
+                _
+            ))
+        ),
+        Run::Script(_) => {
+            script::declared_keys(args).is_ok_and(|keys| keys.len() <= DECLARED_READ_MAX)
+        }
+        _ => true,
+    }
+}
+
+/// What a group on several keys has beyond any other.
+#[derive(Debug)]
+pub struct Slot {
+    pub(super) number: u16,
+    pub(super) watched: Vec<WatchedVersion>,
+    pub(super) known: Known,
+    /// How many runs have found further keys.
+    pub(super) runs: usize,
+    /// The keys that the last run has found.
+    pub(super) guessed: Guessed,
+    /// What TIME last replied, by the position of each script's part. Keys may be made of it.
+    pub(super) times: BTreeMap<u32, u64>,
+    /// A script that comes alone.
+    pub(super) script: Option<script::Request>,
+    /// How the last script has to start over, if it needs more than the slot.
+    pub(super) restart: Option<Restart>,
+}
+
+/// Keys that a script has guessed, each with whether it reads it.
+pub(super) type Guessed = Vec<(Box<[u8]>, bool)>;
+
+impl Slot {
+    pub(super) fn new(number: u16, watched: Vec<WatchedVersion>, known: Known) -> Self {
+        Self {
+            number,
+            watched,
+            known,
+            runs: 0,
+            guessed: Vec::new(),
+            times: BTreeMap::new(),
+            script: None,
+            restart: None,
+        }
+    }
+
+    /// Adds keys for the next run.
+    pub(super) fn widen(&mut self, guessed: Guessed) {
+        guessed
+            .iter()
+            .for_each(|(key, is_read)| self.known.add(key, *is_read));
+        (self.runs, self.guessed) = (self.runs + 1, guessed);
+    }
+}
+
+/// The drafts of a slot's known keys, by position. Between requests the stand-in has the budget.
+struct SlotDrafts<'k, 'd> {
+    known: &'k Known,
+    drafts: Vec<Draft<'d>>,
+    current: usize,
+}
+
+impl SlotDrafts<'_, '_> {
+    fn turn_to(&mut self, position: usize) {
+        if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
+            to.take_budget_of(from);
+        }
+        self.current = position;
+    }
+}
+
+impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
+    fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Error> {
+        let position = self.known.position(key);
+        self.turn_to(position.unwrap_or(STAND_IN));
+        let draft = &mut self.drafts[self.current];
+        if position.is_none() {
+            draft.set_bad_key(
+                keys::check(&self.known.database, key)
+                    .err()
+                    .map(Error::from),
+            );
+        }
+        Ok(draft)
+    }
+}
+
+impl Group {
+    /// The group of these requests, whose keys are all in one slot.
+    pub(super) fn in_slot(
+        number: u16,
+        requests: &[usize],
+        watched: Vec<WatchedVersion>,
+        database: Namespace,
+        common: &Arc<Common>,
+    ) -> Self {
+        let record = transaction::record_key(PartitionId::of_slot(number));
+        let (mut group, mut known) = (
+            Self::new(record, Access::Change, common),
+            Known::new(database),
+        );
+        for &request in requests {
+            let (command, args) = common.requests.get(request);
+            let is_read = reads(command, args, &common.moment);
+            for key in keys_of(command, args).into_iter().flatten() {
+                if slot_of(key) == number && keys::check(&database, key).is_ok() {
+                    known.add(key, is_read);
+                }
+            }
+            group.parts.push(Part { request, key: 0 });
+        }
+        // Messages wait in the line of their partition, which the record's key names too.
+        group.publishes_for = Some(record.into());
+        group.slot = Some(Slot::new(number, watched, known).into());
+        group
+    }
+
+    /// The command that commits a group on several keys.
+    pub(super) fn transaction(self: &Arc<Self>) -> Option<commands::Command<'static>> {
+        let partition = PartitionId::of_slot(self.slot.as_ref()?.get().number);
+        Some(transaction::command(partition, Arc::clone(self) as _))
+    }
+
+    /// Whether it has done nothing, because a script needs more than the slot.
+    pub(super) fn needs_more(&self) -> bool {
+        !self.common.moment.has_looked
+            && self
+                .slot
+                .as_ref()
+                .is_some_and(|slot| slot.get().restart.is_some())
+    }
+
+    /// The error of a write that has failed.
+    pub(super) fn failure(&self, outcome: &Outcome<ValueView<'_>>) -> Option<Error> {
+        match outcome {
+            Outcome::TooLarge(size) if self.slot.is_some() => Some(
+                Error::new(format!(
+                    "the transaction is too large for this node: {size}; nothing was changed"
+                ))
+                .refused(Refusal::WorkLimit),
+            ),
+            _ => Error::of(outcome, false),
+        }
+    }
+
+    /// Applies a request that is no script.
+    fn apply_in_slot(
+        &self,
+        part: Part,
+        drafts: &mut SlotDrafts<'_, '_>,
+        progress: &mut Progress,
+    ) -> PartReply {
+        let Common { table, resp, .. } = *self.common;
+        let ((command, args), mut reply) = (self.common.requests.get(part.request), Vec::new());
+        match command.run {
+            Run::OnEachKey(_, combine) => {
+                let count = command.key_count(args)?;
+                if combine == Combine::AllOk {
+                    check_pairs(drafts, command, args)?;
+                }
+                let mut combined = Combined::begin(combine, count, &mut reply);
+                for args in (0..count).map(|index| command.for_key(args, index)) {
+                    match drafts
+                        .draft(args.get(1))?
+                        .request_for_key(command, args, &mut reply)
+                    {
+                        Ok(existed) => combined.add(existed),
+                        Err(error) => combined.fail(error, &mut reply),
+                    }
+                }
+                combined.end(command, args, &mut reply)?;
+            }
+            Run::Across(procedure) => {
+                let moment = drafts.drafts[STAND_IN].moment();
+                reply = across::run_on(drafts, procedure, args, moment, resp)?;
+            }
+            _ if is_all_or_none(command, args) => {
+                set_all_or_none(drafts, table, command, args, &mut reply)?
+            }
+            _ if command.publishes() => {
+                return self.apply(part, &mut drafts.drafts[STAND_IN], progress);
+            }
+            _ => return self.apply(part, drafts.draft(command.key(args))?, progress),
+        }
+        Ok(Applied {
+            reply,
+            existed: false,
+        })
+    }
+
+    /// Applies all parts.
+    fn apply_all(
+        &self,
+        slot: &mut Slot,
+        drafts: Vec<Draft<'_>>,
+        progress: &mut Progress,
+    ) -> Result<Ran, Error> {
+        let mut drafts = SlotDrafts {
+            known: &slot.known,
+            drafts,
+            current: STAND_IN,
+        };
+        let is_alone = self.parts.len() == 1 && slot.watched.is_empty();
+        for (position, &part) in (0..).zip(&self.parts) {
+            let (command, args) = self.common.requests.get(part.request);
+            drafts.turn_to(STAND_IN);
+            let reply = match command.run {
+                // Another run would hold the core as long again.
+                Run::Script(_) if progress.stopped.contains_key(&part.request) => {
+                    Err(progress.stopped[&part.request].0.clone())
+                }
+                Run::Script(source) => {
+                    let (own, mut reply) = (slot.script.clone(), Vec::new());
+                    let request = own.map_or_else(
+                        || self.script(part.request, source(args), &mut drafts.drafts[STAND_IN]),
+                        Ok,
+                    );
+                    let (ran, effects) = match request {
+                        Ok(request) => request.run_in_slot(
+                            args,
+                            (
+                                &slot.known,
+                                slot.number,
+                                slot.times.get(&position).map_or(0, |it| *it),
+                            ),
+                            &mut drafts.drafts,
+                            &mut reply,
+                        ),
+                        Err(error) => (Err(error), Default::default()),
+                    };
+                    slot.times.extend(effects.time.map(|time| (position, time)));
+                    let read = effects.to_read.into_iter().map(|key| (key, true));
+                    let guessed = Vec::from_iter(
+                        read.chain(effects.to_look_for.into_iter().map(|key| (key, false))),
+                    );
+                    match &ran {
+                        Err(error) if lua::exceeded_limit() => {
+                            drop(progress.stopped.insert(part.request, (error.clone(), 0)))
+                        }
+                        // With a guess, it may have gone a way that it would not go otherwise.
+                        _ if !guessed.is_empty() && effects.restart != Some(Restart::AsStream) => {
+                            return Ok(Ran::Guessed(guessed));
+                        }
+                        _ => slot.restart = effects.restart,
+                    }
+                    // Without WATCH, the requests can run without the slot instead.
+                    if let (Err(error), Some(_), false) =
+                        (&ran, slot.restart, self.common.moment.has_looked)
+                    {
+                        return Err(error.clone());
+                    }
+                    let has_messages = ran.is_ok() && !effects.messages.is_empty();
+                    progress
+                        .published
+                        .extend(has_messages.then_some((part.request, effects.messages)));
+                    ran.map(|()| Applied {
+                        reply,
+                        existed: false,
+                    })
+                }
+                _ => self.apply_in_slot(part, &mut drafts, progress),
+            };
+            match reply {
+                // As in Redis, a command that fails does not stop the others. One that is alone leaves nothing.
+                Err(error) if is_alone || drafts.drafts[drafts.current].is_exhausted() => {
+                    return Err(error);
+                }
+                reply => progress.decided.push(reply),
+            }
+        }
+        let drafts = drafts.drafts.into_iter().skip(STAND_IN + 1);
+        let writes = (slot.watched.len()..)
+            .zip(drafts)
+            .filter_map(|(at, draft)| Some((at, draft.finish()?)));
+        Ok(Ran::Whole(writes.collect()))
+    }
+}
+
+enum Ran {
+    Whole(Writes),
+    Guessed(Guessed),
+}
+
+impl Transact for Group {
+    fn keys(&self, visit: &mut dyn FnMut(&[u8], bool)) {
+        let Some(slot) = &self.slot else { return };
+        let Slot { watched, known, .. } = &*slot.get();
+        if known.count() <= KEYS_MAX {
+            watched.iter().for_each(|(key, _)| visit(key, false));
+            let named = known.keys.iter().skip(STAND_IN + 1);
+            named.for_each(|key| visit(&known.database.stored(&key.name), key.is_read));
+        }
+    }
+
+    fn has_widened(&self) -> bool {
+        self.slot.as_ref().is_some_and(|slot| slot.get().runs > 0)
+    }
+
+    fn was_slow(&self) -> bool {
+        lua::last_cpu_time().is_some()
+    }
+
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        self.put_request(request);
+        true
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        self.put_report(report);
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        self.take_report(report)
+    }
+
+    fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes> {
+        let (slot, progress) = (&mut *self.slot.as_ref()?.get(), &mut *self.progress.get());
+        self.begin_decision(progress);
+        (slot.guessed, slot.restart) = Default::default();
+        let refused = |message: String| Err(Error::new(message).refused(Refusal::WorkLimit));
+        let version = |item: &Option<Present<'_>>| item.map(|known| known.version);
+        let ran = if slot.known.count() > KEYS_MAX {
+            refused(format!(
+                "a transaction on one hash tag may have at most {KEYS_MAX} keys; nothing was changed"
+            ))
+        } else if slot.runs > RUNS_MAX {
+            refused(format!(
+                "the script still finds further keys after {RUNS_MAX} runs; nothing was changed; declare its keys in KEYS"
+            ))
+        } else if slot
+            .watched
+            .iter()
+            .zip(items)
+            .any(|((_, seen), item)| *seen != version(item))
+        {
+            progress.aborted = Some(Aborted::KeyChanged);
+            return Some(Writes::new());
+        } else {
+            let items = [&None].into_iter().chain(&items[slot.watched.len()..]);
+            let draft = |item: &_| Draft::new(*item, self.common.moment.at(now), self.common.resp);
+            self.apply_all(slot, items.map(draft).collect(), progress)
+        };
+        let (writes, applied) = match ran {
+            Ok(Ran::Guessed(keys)) => {
+                slot.widen(keys);
+                return None;
+            }
+            Ok(Ran::Whole(writes)) => {
+                slot.times.clear();
+                (writes, Ok(()))
+            }
+            Err(error) => (Writes::new(), Err(error)),
+        };
+        Some(if self.end_decision(progress, applied) {
+            writes
+        } else {
+            Writes::new()
+        })
+    }
+}
+
+/// The group of a request that comes alone.
+fn alone(
+    number: u16,
+    (command, args): (&'static Command, Args<'_>),
+    database: Namespace,
+    common: impl FnOnce(Arc<Requests>) -> Common,
+) -> Group {
+    let mut requests = Requests::default();
+    requests.push(command, args);
+    Group::in_slot(
+        number,
+        &[0],
+        Vec::new(),
+        database,
+        &Arc::new(common(Arc::new(requests))),
+    )
+}
+
+/// Commits such a group and sends its messages. Returns its reply.
+async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
+    group.begin(Some(steps.pipeline.responses.room));
+    let mut failure = None;
+    if let Some(command) = group.transaction() {
+        failure = group.failure(&steps.ask(command).await);
+    }
+    if failure.is_none() {
+        group.publish(steps).await;
+    }
+    group.end(failure);
+    group
+        .take_reply()
+        .unwrap_or_else(|| Err(Error::new("the change was not decided")))
+}
+
+/// The job for a write of several keys, if they are in one slot.
+#[inline(never)]
+pub fn begin(call: &Call<'_, '_>) -> Option<Called> {
+    let (command, args) = (call.command, call.args);
+    if !exist() || !command.writes() || command.has_one_key(args) {
+        return None;
+    }
+    let keys = keys_of(command, args)?;
+    // Eviction may remove any of them, so very many keys are deleted one by one.
+    if keys.len() > KEYS_MAX && matches!(command.run, Run::OnEachKey(_, Combine::Count)) {
+        return None;
+    }
+    let (number, weight) = (
+        of(keys.iter().copied())?,
+        3 * args.held() + keys.len() * ITEM_BYTES,
+    );
+    let common = |requests| {
+        Common::new(
+            requests,
+            call.table,
+            call.moment(),
+            call.session.resp,
+            Publisher::default(),
+        )
+    };
+    let group = Arc::new(alone(
+        number,
+        (command, args),
+        call.session.database,
+        common,
+    ));
+    Some(job(Operation::BatchPut, weight, async move |steps| {
+        let reply = commit(&group, steps).await?.reply;
+        steps.pipeline.responses.bytes.extend_from_slice(&reply);
+        Ok(())
+    }))
+}
+
+/// Runs a script on the slot of its first key, and writes its reply. If it needs more than that slot,
+/// it has done nothing, and the result says how it goes on.
+///
+/// # Errors
+///
+/// The script's, or if the commit fails.
+pub async fn run_script(
+    invocation: &Arc<Invocation>,
+    database: Namespace,
+    steps: &mut Steps<'_>,
+) -> Result<Option<Restart>, Error> {
+    let (request, args) = (&invocation.request, invocation.args.get());
+    let common = |requests| Common {
+        seed: request.seed,
+        ..Common::new(
+            requests,
+            request.table,
+            invocation.moment(),
+            request.resp,
+            request.publisher.clone(),
+        )
+    };
+    let group = Arc::new(alone(
+        slot_of(request.command.key(args)),
+        (request.command, args),
+        database,
+        common,
+    ));
+    (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
+    let reply = commit(&group, steps).await;
+    let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
+    match reply {
+        Ok(applied) => steps
+            .pipeline
+            .responses
+            .bytes
+            .extend_from_slice(&applied.reply),
+        // After an unknown outcome, an earlier run may have been committed.
+        Err(error) if restart.is_none() || error.is_unknown() => return Err(error),
+        Err(_) => return Ok(restart),
+    }
+    Ok(None)
+}

@@ -1,0 +1,316 @@
+//! Collections that their owners hold as ropes.
+
+use std::collections::BTreeSet;
+
+use super::client::{Client, LISTENS};
+use super::scripts::eval;
+use super::scripts_that_clean_up::PATIENT;
+use crate::support::cluster::{Cluster, until};
+use crate::support::files::Folder;
+use crate::support::node::Node;
+
+/// Requests wait for every node, even on a busy machine.
+const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
+const SMALL_VALUES: (&str, &str) = ("HYPERCACHE_VALUE_LIMIT", "64KiB");
+const LARGE_COLLECTIONS: (&str, &str) = ("HYPERCACHE_COLLECTION_LIMIT", "8MiB");
+/// Half a megabyte of them.
+const MEMBERS: usize = 10_000;
+
+fn member(number: usize) -> String {
+    format!("{number:050}")
+}
+
+fn fill(client: &mut Client, command: &str, key: &str) {
+    for first in (0..MEMBERS).step_by(500) {
+        let words = [command.to_owned(), key.to_owned()]
+            .into_iter()
+            .chain((first..first + 500).map(member));
+        let reply = client.ask_words(words);
+        assert!(!reply.starts_with('-'), "{reply}");
+    }
+}
+
+fn peer_bytes(cluster: &Cluster) -> u64 {
+    let received = |node| cluster.metric(node, "PeerBytesReceived");
+    cluster.running().map(received).sum()
+}
+
+#[test]
+fn every_kind_of_write_through_any_node_leaves_the_value_where_it_is() {
+    let cluster = Cluster::start(
+        5,
+        &[
+            LISTENS,
+            PATIENT,
+            WAITS,
+            SMALL_VALUES,
+            LARGE_COLLECTIONS,
+            ("HYPERCACHE_SYNC_INTERVAL", "1h"),
+        ],
+    );
+    fill(&mut Client::of(cluster.node(0)), "SADD", "set");
+    fill(&mut Client::of(cluster.node(1)), "RPUSH", "list");
+    let mut subscriber = Client::of(cluster.node(0));
+    assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
+    // The metrics are published a moment after the bytes have gone.
+    until("the filling is counted", || {
+        peer_bytes(&cluster) > 2_000_000
+    });
+    let before = peer_bytes(&cluster);
+    for node in 0..5 {
+        let mut client = Client::of(cluster.node(node));
+        client.send("SADD set a\r\nEXPIRE set 900\r\nSADD set a\r\nSREM set a\r\nHSET set a b\r\nTTL set\r\n");
+        let replies = [(); 6].map(|()| client.reply());
+        assert_eq!(replies[..4], ["1", "1", "0", "1"]);
+        assert!(
+            replies[4].starts_with("-WRONGTYPE") && replies[5].parse::<u64>().is_ok(),
+            "{replies:?}"
+        );
+        assert_eq!(
+            client.transaction(&[
+                "SADD set b",
+                "SREM set b",
+                "PUBLISH news multi",
+                "SCARD set"
+            ]),
+            "[1 1 1 10000]"
+        );
+        assert_eq!(
+            client.transaction(&["SISMEMBER set b", "SCARD set"]),
+            "[0 10000]"
+        );
+        assert_eq!(client.ask("WATCH set"), "OK");
+        assert_eq!(client.ask("SISMEMBER set c"), "0");
+        assert_eq!(client.transaction(&["SADD set c"]), "[1]");
+        let script =
+            "redis.call('publish', 'news', 'script') return redis.call('srem', KEYS[1], 'c')";
+        assert_eq!(eval(&mut client, script, &["set"]), "1");
+        assert!(
+            eval(
+                &mut client,
+                "redis.call('del', KEYS[1]) error('no')",
+                &["set"]
+            )
+            .starts_with("-ERR")
+        );
+        assert_eq!(
+            [subscriber.reply(), subscriber.reply()],
+            ["[message news multi]", "[message news script]"]
+        );
+        assert_eq!(
+            client.ask(&format!("SMOVE set small {}", member(node))),
+            "1"
+        );
+        assert_eq!(
+            client.ask(&format!("SMOVE small set {}", member(node))),
+            "1"
+        );
+        assert_eq!(client.ask("LMOVE list taken LEFT RIGHT"), member(2 * node));
+        assert_eq!(
+            client.ask("LMPOP 2 none list LEFT"),
+            format!("[list [{}]]", member(2 * node + 1))
+        );
+        assert!(client.ask("GET set").starts_with("-WRONGTYPE"));
+        assert!(client.ask("MEMORY USAGE set").parse::<usize>().unwrap() > 500_000);
+    }
+    until("the writes are counted", || {
+        peer_bytes(&cluster) > before + 10_000
+    });
+    assert!(
+        peer_bytes(&cluster) - before < 400_000,
+        "{}",
+        peer_bytes(&cluster) - before
+    );
+}
+
+#[test]
+fn a_collection_above_the_value_limit_needs_its_setting() {
+    let node = Node::start(&[LISTENS, SMALL_VALUES]);
+    let words = ["SADD".to_owned(), "set".to_owned()]
+        .into_iter()
+        .chain((0..2_000).map(member));
+    assert!(
+        Client::of(&node)
+            .ask_words(words)
+            .contains("HYPERCACHE_COLLECTION_LIMIT")
+    );
+    let node = Node::start(&[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    let mut client = Client::of(&node);
+    fill(&mut client, "SADD", "set");
+    assert!(
+        client
+            .ask_words(["SET", "string", &"v".repeat(70_000)])
+            .starts_with('-')
+    );
+}
+
+#[test]
+fn a_move_beyond_the_work_limit_leaves_its_source() {
+    let node = Node::start(&[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    let mut client = Client::of(&node);
+    (0..3).for_each(|_| fill(&mut client, "RPUSH", "list"));
+    assert!(
+        client
+            .ask("RENAME list other")
+            .contains("nothing was changed")
+    );
+    assert_eq!(client.ask("LLEN list"), "30000");
+}
+
+#[test]
+fn a_scan_across_nodes_returns_every_member_that_stays() {
+    let cluster = Cluster::start(4, &[LISTENS, WAITS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    let mut clients = [0, 1, 2, 3].map(|node| Client::of(cluster.node(node)));
+    fill(&mut clients[0], "SADD", "set");
+    let (mut cursor, mut seen, mut steps) = ("0".to_owned(), BTreeSet::new(), 0);
+    while steps == 0 || cursor != "0" {
+        let client = &mut clients[steps % 4];
+        let reply = client
+            .ask(&format!("SSCAN set {cursor}"))
+            .replace(['[', ']'], "");
+        let mut words = reply.split(' ').map(str::to_owned);
+        cursor = words.next().unwrap();
+        seen.extend(words);
+        assert_eq!(client.ask(&format!("SREM set {}", member(steps))), "1");
+        assert_eq!(client.ask(&format!("SADD set new-{steps}")), "1");
+        steps += 1;
+    }
+    assert!((20..100).contains(&steps), "{steps}");
+    assert!((steps..MEMBERS).all(|number| seen.contains(&member(number))));
+}
+
+#[test]
+fn a_large_collection_outlives_the_replacement_of_every_owner() {
+    let mut cluster = Cluster::start(3, &[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    fill(&mut Client::of(cluster.node(0)), "RPUSH", "list");
+    for node in 0..3 {
+        cluster.kill(node);
+        assert_eq!(
+            Client::of(cluster.node((node + 1) % 3)).ask("LPOP list"),
+            member(node)
+        );
+        cluster.launch(node);
+        cluster.settle();
+    }
+    for node in 0..3 {
+        let all = Client::of(cluster.node(node)).ask("LRANGE list 0 -1");
+        assert!(all == format!("[{}]", Vec::from_iter((3..MEMBERS).map(member)).join(" ")));
+    }
+}
+
+#[test]
+fn a_transaction_on_a_tag_leaves_its_collection_where_it_is() {
+    let slots = ("HYPERCACHE_PLACEMENT", "slots");
+    let cluster = Cluster::start(
+        5,
+        &[
+            LISTENS,
+            WAITS,
+            PATIENT,
+            slots,
+            SMALL_VALUES,
+            LARGE_COLLECTIONS,
+        ],
+    );
+    fill(&mut Client::of(cluster.node(0)), "RPUSH", "{t}list");
+    until("the filling is counted", || {
+        peer_bytes(&cluster) > 1_000_000
+    });
+    let before = peer_bytes(&cluster);
+    let take = "local job = redis.call('lpop', KEYS[1]) redis.call('publish', 'taken', job) return redis.call('set', '{t}' .. job, 1)";
+    let mut subscriber = Client::of(cluster.node(0));
+    assert_eq!(subscriber.ask("SUBSCRIBE taken"), "[subscribe taken 1]");
+    for node in 0..5 {
+        let mut client = Client::of(cluster.node(node));
+        assert_eq!(eval(&mut client, take, &["{t}list"]), "OK");
+        assert_eq!(
+            subscriber.reply(),
+            format!("[message taken {}]", member(node))
+        );
+        let (watch, delete) = (
+            format!("WATCH {{t}}{}", member(node)),
+            format!("DEL {{t}}none {{t}}{}", member(node)),
+        );
+        assert_eq!(client.ask(&watch), "OK");
+        let replies = client.transaction(&["RPUSH {t}list x", "INCR {t}count", &delete]);
+        assert_eq!(replies, format!("[{MEMBERS} {} 1]", node + 1));
+        assert_eq!(client.ask(&watch), "OK");
+        assert_eq!(client.ask(&format!("SET {{t}}{} 2", member(node))), "OK");
+        assert_eq!(client.transaction(&["RPUSH {t}list y"]), "nil");
+    }
+    until("the writes are counted", || {
+        peer_bytes(&cluster) > before + 10_000
+    });
+    let bytes = peer_bytes(&cluster) - before;
+    assert!(bytes < 400_000, "{bytes}");
+}
+
+#[test]
+fn a_collection_beyond_the_work_limit_can_be_pruned() {
+    let node = Node::start(&[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    let mut client = Client::of(&node);
+    (0..4).for_each(|_| fill(&mut client, "RPUSH", "list"));
+    assert_eq!(
+        client.transaction(&["LTRIM list -10 -1", "LLEN list"]),
+        "[OK 10]"
+    );
+}
+
+#[test]
+fn strings_that_replace_collections_reuse_their_memory() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_MEMORY_LIMIT", "64MiB")]);
+    let (mut client, empty) = (Client::of(&node), node.resident_bytes());
+    let element = "e".repeat(1_000);
+    for number in 0..600 {
+        let key = format!("list-{}", number % 100);
+        client.ask_words(["RPUSH", &key].into_iter().chain([&*element; 100]));
+    }
+    assert_eq!(client.ask("FLUSHALL SYNC"), "OK");
+    for number in 0..8_000 {
+        client.ask_words(["SET", &number.to_string(), &element.repeat(8)]);
+    }
+    let grown_mib = (node.resident_bytes() - empty) >> 20;
+    assert!(grown_mib < 64 + 32, "{grown_mib}");
+}
+
+#[test]
+fn an_owner_runs_a_script_within_its_callers_scopes() {
+    let folder = Folder::new();
+    let policy = "allow_anonymous: true
+tokens:
+- {id: all, token: all, scopes: [read, write]}
+- {id: writer, token: writer, scopes: [write, 'read:3/{t}app:']}
+- {id: app, token: app, scopes: ['read:3/{t}app:', 'write:3/{t}app:']}";
+    let policy = folder.file("policy.yaml", policy);
+    let (slots, peers) = (
+        ("HYPERCACHE_PLACEMENT", "slots"),
+        ("HYPERCACHE_PEER_TOKEN", "a-token-of-the-peers"),
+    );
+    let cluster = Cluster::start(
+        4,
+        &[
+            LISTENS,
+            WAITS,
+            PATIENT,
+            slots,
+            peers,
+            ("HYPERCACHE_AUTH_CONFIG", &policy),
+        ],
+    );
+    let client = |node, token| {
+        let mut client = Client::of(cluster.node(node));
+        assert_eq!(
+            [client.ask(&format!("AUTH {token}")), client.ask("SELECT 3")],
+            ["OK"; 2]
+        );
+        client
+    };
+    fill(&mut client(0, "all"), "RPUSH", "{t}app:list");
+    let count = "return redis.call('llen', KEYS[1]) + redis.call('incrby', KEYS[2], 0)";
+    let stray = "redis.call('incr', KEYS[2]) return redis.call('get', '{t}secret')";
+    for (node, token) in (0..4).flat_map(|node| [(node, "writer"), (node, "app")]) {
+        let (mut client, keys) = (client(node, token), ["{t}app:list", "{t}app:count"]);
+        assert!(eval(&mut client, stray, &keys).starts_with("-NOPERM"));
+        assert_eq!(eval(&mut client, count, &keys), MEMBERS.to_string());
+    }
+}

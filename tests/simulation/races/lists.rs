@@ -1,0 +1,657 @@
+//! Races on three lists of one partition: changes of one, which are patches once it is a rope, and
+//! transactions on several. Ropes begin at a few elements, and travel in pieces of a few.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use hypercache_data::bytes::{Reader, put_part};
+use hypercache_data::clock::UnixMs;
+use hypercache_data::cluster::coordinator::Lane;
+use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
+use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
+use hypercache_data::collections::{Collection, Editor, Kind, Value};
+use hypercache_data::commands::change::{Decide, Made, Present, Unchanged};
+use hypercache_data::commands::transaction::{self, Transact, Writes, record_key};
+use hypercache_data::commands::{
+    Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
+    WHOLE,
+};
+use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};
+use hypercache_data::store::{Attributes, ValueIn, ValueView};
+
+use super::serial::{KEYS, List, Operation, is_serial};
+use super::{Delivery, NODES, Race, ix, links};
+use crate::history::Broken;
+use crate::seeds;
+
+pub const ROPE_BYTES_MIN: usize = 40;
+pub const PIECE_BYTES: usize = 24;
+const HISTORIES: usize = 30;
+const OPERATIONS: usize = 12;
+const CLIENTS: usize = 4;
+/// How many frames and answers travel while no time passes.
+const DELIVERIES_MAX: usize = 20_000;
+/// The replies are numbered from here on, apart from those of attempts.
+const REPLIES: usize = 1 << 20;
+
+fn elements(present: Present<'_>) -> Collection<'_> {
+    let flat = || Collection::parse(Kind::List, present.value).unwrap();
+    present.rope.map_or_else(flat, |rope| rope.whole())
+}
+
+fn numbers(present: Present<'_>) -> Vec<u8> {
+    elements(present)
+        .iter()
+        .map(|element| element.name[0])
+        .collect()
+}
+
+fn pushed(present: Option<Present<'_>>, numbers: &[u8]) -> Made<'static> {
+    let mut editor = Editor::new(present.map_or(Collection::empty(Kind::List), elements));
+    let names = Vec::from_iter(numbers.iter().map(|&number| [number; 4]));
+    names.iter().for_each(|name| editor.push(name, Value::None));
+    Made {
+        value: editor.finish().map(Into::into),
+        attributes: Attributes::NONE.as_collection(Kind::List as u8).into(),
+        ..Made::default()
+    }
+}
+
+pub fn answer_query(request: &[u8], _: &[u8], item: Found<ValueView<'_>>) -> Option<Vec<u8>> {
+    (request != WHOLE).then(|| numbers(item.present()))
+}
+
+pub fn read_change(request: &[u8]) -> Option<Change<ValueIn<'static>>> {
+    let reader = &mut Reader(request);
+    let [number, declared] = reader.array().unwrap();
+    let pushes = reader
+        .part()
+        .unwrap()
+        .iter()
+        .map(|&key| key.into())
+        .collect();
+    let keys =
+        std::iter::from_fn(|| Some((reader.u8().ok()?.into(), reader.part().unwrap().to_vec())));
+    let job = Arc::new(Job::new(number, keys.collect(), pushes));
+    *job.declared.lock().unwrap() = declared.into();
+    Some(match job.keys.len() {
+        1 => Change::Decided(job),
+        _ => Change::Transaction(job),
+    })
+}
+
+/// Reads some keys, and appends its number to some of them.
+#[derive(Debug)]
+pub struct Job {
+    number: u8,
+    keys: Vec<(usize, Vec<u8>)>,
+    pushes: Vec<usize>,
+    /// How many of the keys it has told of.
+    declared: Mutex<usize>,
+    saw: Mutex<Vec<List>>,
+}
+
+impl Job {
+    fn new(number: u8, keys: Vec<(usize, Vec<u8>)>, pushes: Vec<usize>) -> Self {
+        let (declared, saw) = (keys.len().into(), Mutex::default());
+        Self {
+            number,
+            keys,
+            pushes,
+            declared,
+            saw,
+        }
+    }
+}
+
+impl Decide for Job {
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
+        *self.saw.lock().unwrap() = vec![present.map(numbers)];
+        let made = (!self.pushes.is_empty()).then(|| pushed(present, &[self.number]));
+        made.ok_or(Unchanged::Unmet)
+    }
+
+    fn needs_version(&self) -> bool {
+        false
+    }
+
+    /// The others need the whole value.
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        Transact::delegate(self, request) && !self.number.is_multiple_of(7)
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        Transact::report(self, report);
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        Transact::adopt(self, report)
+    }
+}
+
+impl Transact for Job {
+    fn keys(&self, visit: &mut dyn FnMut(&[u8], bool)) {
+        let declared = &self.keys[..*self.declared.lock().unwrap()];
+        declared.iter().for_each(|(_, key)| visit(key, true));
+    }
+
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        request.extend([self.number, *self.declared.lock().unwrap() as u8]);
+        put_part(
+            request,
+            &Vec::from_iter(self.pushes.iter().map(|&key| key as u8)),
+        );
+        for (key, name) in &self.keys {
+            request.push(*key as u8);
+            put_part(request, name);
+        }
+        true
+    }
+
+    fn has_widened(&self) -> bool {
+        self.number.is_multiple_of(2)
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        report.push(*self.declared.lock().unwrap() as u8);
+        for list in &*self.saw.lock().unwrap() {
+            put_part(report, list.as_deref().unwrap_or_default());
+        }
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        let reader = &mut Reader(report);
+        *self.declared.lock().unwrap() = reader.u8().unwrap().into();
+        let lists = std::iter::from_fn(|| reader.part().ok());
+        *self.saw.lock().unwrap() = lists
+            .map(|list| (!list.is_empty()).then(|| list.to_vec()))
+            .collect();
+        true
+    }
+
+    fn decide(&self, items: &[Option<Present<'_>>], _: UnixMs) -> Option<Writes> {
+        if items.len() < self.keys.len() {
+            *self.declared.lock().unwrap() += 1;
+            return None;
+        }
+        *self.saw.lock().unwrap() = items.iter().map(|item| item.map(numbers)).collect();
+        let written = (0..items.len()).filter(|&at| self.pushes.contains(&self.keys[at].0));
+        Some(
+            written
+                .map(|at| (at, pushed(items[at], &[self.number])))
+                .collect(),
+        )
+    }
+}
+
+/// An operation that has no outcome yet.
+struct Open {
+    fanout: Fanout,
+    id: CommandId,
+    job: Option<Arc<Job>>,
+    /// The key that it reads, if it is a read.
+    read: Option<usize>,
+}
+
+pub struct Lists {
+    pub race: Race,
+    pub keys: [Vec<u8>; KEYS],
+    pub operations: Vec<Operation>,
+    open: BTreeMap<usize, Open>,
+    /// The answers on the bulk lane that are still on their way.
+    answers: BTreeMap<(usize, usize), (u64, Vec<u8>)>,
+    /// How many operations have had a known outcome, and how many not.
+    pub outcomes: [usize; 2],
+    replies: usize,
+}
+
+impl Lists {
+    pub fn new(seed: u64, turn_ms: u64) -> Self {
+        let mut lists = Self {
+            race: Race::new(seed, PROMISES_KEPT, turn_ms),
+            keys: Default::default(),
+            operations: Vec::new(),
+            open: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            outcomes: [0; 2],
+            replies: REPLIES,
+        };
+        lists.choose_keys(0);
+        lists
+    }
+
+    fn choose_keys(&mut self, history: usize) {
+        let mut names = (0..).map(|number| format!("list-{history}-{number}").into_bytes());
+        self.race.key = names.next().unwrap();
+        let partition = self.partition();
+        self.keys = [(); KEYS].map(|()| {
+            names
+                .find(|it| KeyHash::of(it).partition() == partition)
+                .unwrap()
+        });
+        self.replies += self.operations.len();
+        self.operations.clear();
+    }
+
+    pub fn partition(&self) -> PartitionId {
+        KeyHash::of(&self.race.key).partition()
+    }
+
+    /// The owners, and then the other nodes.
+    pub fn nodes(&self) -> [usize; NODES] {
+        let owners = self.race.nodes[0].view().owners(self.partition());
+        let mut nodes = std::array::from_fn(|node| node);
+        nodes.sort_by_key(|&node| {
+            owners
+                .iter()
+                .position(|&it| it == ix(node))
+                .unwrap_or(NODES)
+        });
+        nodes
+    }
+
+    /// What a node stores under a key.
+    pub fn stored(&self, node: usize, key: usize) -> List {
+        let (shard, key) = (self.race.nodes[node].local().shard(), &self.keys[key]);
+        let item = shard.peek(KeyHash::of(key), key, self.race.now);
+        item.map(|item| numbers(Found::from(item).present()))
+    }
+
+    fn begin(
+        &mut self,
+        operation: Operation,
+        command: Command<'_>,
+        job: Option<Arc<Job>>,
+        read: Option<usize>,
+    ) {
+        self.race.step += 1;
+        let (core, node, started) = (CoreId::new(0), operation.node, self.race.step);
+        let mut fanout = Fanout::new(CoreCount::ONE);
+        let (id, batch) = (fanout.add(core, command), fanout.take(0).unwrap());
+        let reply = self.replies + self.operations.len();
+        self.open.insert(
+            self.operations.len(),
+            Open {
+                fanout,
+                id,
+                job,
+                read,
+            },
+        );
+        self.operations.push(Operation {
+            started,
+            ..operation
+        });
+        let reply_to = ReplyTo {
+            core,
+            reply,
+            served_by: core,
+        };
+        let returned = self.race.nodes[node].run(batch, reply_to, self.race.now);
+        self.race
+            .returned
+            .extend(returned.map(|batch| (reply, batch)));
+        self.collect();
+    }
+
+    /// Begins a change of one key, or a transaction that tells of `declared` keys at first.
+    pub fn change(
+        &mut self,
+        node: usize,
+        keys: &[usize],
+        pushes: &[usize],
+        declared: Option<usize>,
+    ) {
+        let (number, pushes) = (self.operations.len() as u8, pushes.to_vec());
+        let names = Vec::from_iter(keys.iter().map(|&key| (key, self.keys[key].clone())));
+        let job = Arc::new(Job::new(number, names, pushes.clone()));
+        let command = match declared {
+            Some(declared) => {
+                *job.declared.lock().unwrap() = declared;
+                transaction::command(self.partition(), Arc::clone(&job) as _)
+            }
+            None => {
+                let action = Action::Change(Condition::Any, Change::Decided(Arc::clone(&job) as _));
+                Command::new(&job.keys[0].1, action, Consistency::Linearizable)
+            }
+        };
+        self.begin(
+            Operation {
+                node,
+                number,
+                pushes,
+                ..Operation::default()
+            },
+            command,
+            Some(Arc::clone(&job)),
+            None,
+        );
+    }
+
+    pub fn read(&mut self, node: usize, key: usize, level: Consistency) {
+        let name = self.keys[key].clone();
+        let command = Command::new(&name, Action::Query(ValueIn::Bytes(b"all")), level);
+        self.begin(
+            Operation {
+                node,
+                ..Operation::default()
+            },
+            command,
+            None,
+            Some(key),
+        );
+    }
+
+    /// Begins a plain write of a list with `len` elements.
+    pub fn put(&mut self, node: usize, key: usize, len: usize) {
+        let (name, list) = (
+            self.keys[key].clone(),
+            vec![self.operations.len() as u8; len],
+        );
+        let made = pushed(None, &list);
+        let action = made
+            .value
+            .as_ref()
+            .map_or(Action::Delete, |value| Action::Put {
+                value: ValueIn::Bytes(value),
+                attributes: Some(ValueIn::Bytes(&made.attributes)),
+                expires_at: None,
+            });
+        let put = Some((key, (len > 0).then_some(list)));
+        self.begin(
+            Operation {
+                node,
+                put,
+                ..Operation::default()
+            },
+            Command::new(&name, action, Consistency::Quorum),
+            None,
+            None,
+        );
+    }
+
+    pub fn collect(&mut self) {
+        self.race.collect();
+        for (reply, batch) in std::mem::take(&mut self.race.returned) {
+            let number = reply - self.replies;
+            let Open {
+                mut fanout,
+                id,
+                job,
+                read,
+            } = self.open.remove(&number).unwrap();
+            fanout.put_back(batch);
+            let (operation, outcome) =
+                (&mut self.operations[number], fanout.outcome(id).unwrap().1);
+            let is_known = !matches!(outcome, Outcome::Unknown | Outcome::TooFewOwners { .. });
+            self.outcomes[usize::from(!is_known)] += 1;
+            operation.ended = is_known.then_some(self.race.step);
+            operation.saw = match (outcome, job, read) {
+                // A conditional write that is refused has not been made.
+                (Outcome::TooFewOwners { .. }, ..) => {
+                    operation.pushes.clear();
+                    continue;
+                }
+                (Outcome::Unknown, ..) | (_, None, None) => continue,
+                (_, Some(job), _) => job
+                    .keys
+                    .iter()
+                    .map(|it| it.0)
+                    .zip(job.saw.lock().unwrap().clone())
+                    .collect(),
+                (Outcome::Computed(found), _, Some(key)) => {
+                    vec![(key, Some(found.value.bytes().to_vec()))]
+                }
+                (Outcome::Found(found), _, Some(key)) => {
+                    vec![(key, Some(numbers(found.present())))]
+                }
+                (Outcome::Missing, _, Some(key)) => vec![(key, None)],
+                (other, ..) => panic!("{other:?}"),
+            };
+        }
+    }
+
+    pub fn is_busy(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Delivers frames in any order until there are none, but for those that `is_held`.
+    pub fn deliver_all(&mut self, is_held: impl Fn(usize, usize) -> bool) {
+        // Nodes ask again and again while they wait for a turn to time out.
+        for _ in 0..DELIVERIES_MAX {
+            self.race.step += 1;
+            self.collect();
+            let open = Vec::from_iter(
+                self.race
+                    .flights
+                    .keys()
+                    .copied()
+                    .filter(|&(from, to)| !is_held(from, to)),
+            );
+            let Some(&(from, to)) = open.get(self.race.rng.below(open.len().max(1))) else {
+                return;
+            };
+            self.race.move_on(from, to, Delivery::Arrives);
+        }
+    }
+
+    /// Lets time pass without faults, until every operation has its outcome.
+    pub fn finish(&mut self) {
+        self.deliver_all(|_, _| false);
+        while self.is_busy() {
+            self.rest(20);
+        }
+    }
+
+    /// Lets time pass, and delivers everything.
+    pub fn rest(&mut self, ms: u64) {
+        for ((from, to), (sequence, answer)) in std::mem::take(&mut self.answers) {
+            self.race.nodes[from].answered(ix(to), Lane::Bulk, sequence, &answer, self.race.now);
+        }
+        self.race.pass(ms);
+        self.race.carry_bulk();
+        self.deliver_all(|_, _| false);
+    }
+
+    /// Moves a pull, a hint or a comparison on by half a round trip, or loses it.
+    fn move_bulk(&mut self) {
+        let race = &mut self.race;
+        for (from, to) in links() {
+            let (node, now, chance) = (&mut race.nodes[from], race.now, race.rng.below(40));
+            if chance >= 12 {
+                continue;
+            }
+            match self.answers.remove(&(from, to)) {
+                Some((sequence, _)) if chance == 0 => {
+                    node.failed(ix(to), Lane::Bulk, sequence, now)
+                }
+                Some((sequence, answer)) => {
+                    node.answered(ix(to), Lane::Bulk, sequence, &answer, now)
+                }
+                None => {
+                    if let Some((sequence, frame)) = node.poll(ix(to), Lane::Bulk) {
+                        let frame = frame.to_vec();
+                        self.answers
+                            .insert((from, to), (sequence, race.handle_frame(to, &frame)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn repair(&mut self) {
+        let (from, to) = (self.race.some_owner(), self.race.some_owner());
+        let key = self.race.rng.below(KEYS + 1);
+        self.copy(from, to, key);
+    }
+
+    /// Copies a key from one owner to another, as a repair may at any time. Number [`KEYS`] is the record.
+    pub fn copy(&mut self, from: usize, to: usize, key: usize) {
+        let key = self.keys.get(key);
+        let key = key.map_or(record_key(self.partition()), |key| key);
+        let Some(item) = self.race.nodes[from]
+            .local()
+            .shard()
+            .entry(KeyHash::of(key), key)
+        else {
+            return;
+        };
+        let write = WriteOp {
+            value: item.value().map(ValueView::bytes),
+            attributes: item.attributes(),
+            expires_at: item.resident().expires_at,
+            ..WriteOp::tombstone(key, item.resident())
+        };
+        let mut frame = vec![FORMAT];
+        PeerOp::Apply(write).encode(&mut frame);
+        self.race.handle_frame(to, &frame);
+    }
+
+    /// Restarts a node empty. What it was coordinating has no outcome.
+    pub fn restart(&mut self, node: usize) {
+        self.open
+            .retain(|&number, _| self.operations[number].node != node);
+        for ((from, to), (sequence, _)) in std::mem::take(&mut self.answers) {
+            self.race.nodes[from].failed(ix(to), Lane::Bulk, sequence, self.race.now);
+        }
+        self.race.restart(node);
+    }
+
+    fn begin_any(&mut self, transacts: bool, writes_plainly: bool) {
+        let rng = &mut self.race.rng;
+        let (node, mut keys) = (rng.below(NODES), [0, 1, 2]);
+        if transacts {
+            rng.shuffle(&mut keys);
+        }
+        let (count, written) = (2 + rng.below(2), rng.below(3));
+        let (len, declared) = (
+            [0, 2, 7, 30][rng.below(4)],
+            count - usize::from(rng.below(4) == 0),
+        );
+        match rng.below(if transacts { 12 } else { 7 }) {
+            0..2 if writes_plainly => self.put(node, keys[0], len),
+            2 => self.read(node, keys[0], Consistency::Linearizable),
+            3 => self.change(node, &keys[..1], &[], None),
+            ..7 => self.change(node, &keys[..1], &keys[..1], None),
+            _ => self.change(node, &keys[..count], &keys[..written], Some(declared)),
+        }
+    }
+
+    /// Runs operations on new keys until all have an outcome, and checks them.
+    fn history(&mut self, number: usize, transacts: bool) -> Result<(), Broken> {
+        self.choose_keys(number);
+        for key in 0..KEYS {
+            let len = [0, 6, 20, 60][self.race.rng.below(4)];
+            self.put(0, key, len);
+            self.finish();
+        }
+        let mut restarts = number.is_multiple_of(10);
+        let (writes_plainly, evicts) = (self.race.rng.below(2) == 0, self.race.rng.below(5) == 0);
+        while self.operations.len() < KEYS + OPERATIONS || self.is_busy() {
+            self.race.step += 1;
+            match self.race.rng.below(400) {
+                0..40 if self.open.len() < CLIENTS && self.operations.len() < KEYS + OPERATIONS => {
+                    self.begin_any(transacts, writes_plainly)
+                }
+                40..56 => self.repair(),
+                56..58 => self.race.pass(110),
+                58..62 => self.race.pass(20),
+                62..64 => self.race.jump_clock(),
+                64..66 if restarts => {
+                    let node = self.race.rng.below(NODES);
+                    self.restart(node);
+                    self.race.bootstrap();
+                    restarts = false;
+                }
+                66..68 if evicts => {
+                    let owner = self.race.some_owner();
+                    self.race.nodes[owner]
+                        .local_mut()
+                        .shard_mut()
+                        .evict(usize::MAX);
+                }
+                70..74 => self.race.deliver(Delivery::Lost),
+                80..120 => self.move_bulk(),
+                _ => self.race.deliver(Delivery::Arrives),
+            }
+            self.collect();
+        }
+        self.check(evicts)
+    }
+
+    /// Reads all keys once more, and checks the history and that the owners come to agree.
+    pub fn check(&mut self, evicts: bool) -> Result<(), Broken> {
+        self.rest(2_000);
+        self.change(0, &[0, 1, 2], &[], Some(KEYS));
+        self.finish();
+        let listed = || String::from_iter(self.operations.iter().map(|it| format!("\n{it:?}")));
+        if self.operations.last().unwrap().ended.is_none() {
+            return Err(format!("the keys cannot be read:{}", listed()));
+        }
+        if !is_serial(Default::default(), &self.operations, evicts) {
+            return Err(format!("no order explains this:{}", listed()));
+        }
+        for _ in 0..100 {
+            let [first, second, third, ..] = self
+                .nodes()
+                .map(|node| [0, 1, 2].map(|key| self.stored(node, key)));
+            let has_record = self
+                .race
+                .nodes
+                .iter()
+                .any(|node| !node.local().records().is_empty());
+            if first == second && second == third && !has_record {
+                return Ok(());
+            }
+            self.rest(200);
+        }
+        Err("the owners do not come to agree".to_owned())
+    }
+}
+
+fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
+    // Without turns, nodes outbid each other far more often. Safety must not depend on them.
+    let mut lists = Lists::new(seed, [0, TURN_MS][seed as usize % 2]);
+    (0..HISTORIES).try_for_each(|number| lists.history(number, transacts))?;
+    match lists.outcomes {
+        [known, unknown] if unknown * 4 > known => {
+            Err(format!("{unknown} operations have failed, and {known} not"))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[test]
+fn every_order_of_messages_on_ropes_and_in_transactions_is_serial() {
+    for seed in seeds(20) {
+        if let Err(broken) = race(seed, false).and_then(|()| race(seed, true)) {
+            panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate is_serial");
+        }
+    }
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn faults_of_ropes_and_transactions_are_found() {
+    use hypercache_data::mutation::{Mutation, plant};
+
+    let mut missed = vec![
+        (Mutation::PatchAnyBase, false),
+        (Mutation::NoBaseIsStored, false),
+        (Mutation::RunOnAnyBase, false),
+        (Mutation::NoRecord, true),
+        (Mutation::IgnoreOpenPromise, true),
+        (Mutation::NoWidening, true),
+        (Mutation::RetireEarly, true),
+        (Mutation::ReadUnproven, true),
+        (Mutation::PatchUnproven, true),
+    ];
+    missed.retain(|&(mutation, transacts)| {
+        plant(Some(mutation));
+        let found = (0..40).find(|&seed| race(seed, transacts).is_err());
+        plant(None);
+        println!("{mutation:?}: seed {found:?}");
+        found.is_none()
+    });
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}

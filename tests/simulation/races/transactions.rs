@@ -1,0 +1,218 @@
+//! Transactions in orders that are chosen, and without faults.
+
+use hypercache_data::cluster::message::{FORMAT, PeerOp};
+use hypercache_data::cluster::promises::{BRIEF_TURN_MS, TURN_MS};
+use hypercache_data::mutation::Mutation;
+
+use super::lists::Lists;
+use super::serial::KEYS;
+use super::{Delivery, NODES};
+
+#[test]
+fn busy_keys_starve_neither_transactions_nor_changes() {
+    for seed in 0..20 {
+        let mut lists = Lists::new(seed, TURN_MS);
+        for node in 0..NODES {
+            lists.change(node, &[0, 1], &[0, 1], Some(2));
+            lists.change(node, &[node % 2], &[node % 2], None);
+            lists.change(node, &[1, 0], &[1, 0], Some(2));
+        }
+        // No time passes, so nobody waits for a turn or a place to time out.
+        lists.deliver_all(|_, _| false);
+        assert_eq!(lists.outcomes, [3 * NODES, 0], "seed {seed}");
+        lists.check(false).unwrap();
+    }
+}
+
+/// Moves the frames of those links on that have a `rule`, until they are all idle.
+fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>) {
+    lists.collect();
+    while let Some((from, to, delivery)) =
+        (lists.race.flights.keys()).find_map(|&(from, to)| Some((from, to, rule(from, to)?)))
+    {
+        lists.race.step += 1;
+        lists.race.move_on(from, to, delivery);
+        lists.collect();
+    }
+}
+
+#[test]
+fn a_node_that_is_behind_has_only_a_brief_turn() {
+    let mut lists = Lists::new(1, TURN_MS);
+    let [.., stalling, other] = lists.nodes();
+    let mut notice = vec![FORMAT];
+    PeerOp::Behind.encode(&mut notice);
+    lists.race.handle_frame(stalling, &notice);
+    lists.change(stalling, &[0, 1], &[0, 1], Some(2));
+    for owner in &lists.nodes()[..3] {
+        lists.race.move_on(stalling, *owner, Delivery::Arrives);
+    }
+    lists.race.pass(BRIEF_TURN_MS);
+    lists.change(other, &[0, 1], &[0, 1], Some(2));
+    lists.deliver_all(|from, _| from == stalling);
+    assert_eq!(lists.outcomes, [1, 0]);
+    lists.finish();
+    lists.check(false).unwrap();
+}
+
+/// Has a node that owns nothing begin a transaction on two new keys, until so many owners have its record.
+fn commit_record(turn_ms: u64, owners: usize) -> Lists {
+    let mut lists = Lists::new(1, turn_ms);
+    let nodes = lists.nodes();
+    lists.change(nodes[3], &[0, 1], &[0, 1], Some(2));
+    let has_record =
+        |lists: &Lists, node: usize| !lists.race.nodes[node].local().records().is_empty();
+    while !nodes[..owners]
+        .iter()
+        .all(|&owner| has_record(&lists, owner))
+    {
+        let mut flights = lists.race.flights.keys();
+        let &(from, to) = flights.find(|&&(_, to)| !has_record(&lists, to)).unwrap();
+        lists.race.move_on(from, to, Delivery::Arrives);
+        lists.collect();
+    }
+    lists
+}
+
+/// The node then dies, before it writes the keys.
+fn abandon() -> Lists {
+    let mut lists = commit_record(TURN_MS, 3);
+    lists.restart(lists.nodes()[3]);
+    lists
+}
+
+fn full_owners_finish_an_abandoned_transaction() -> bool {
+    let mut lists = abandon();
+    for node in &mut lists.race.nodes {
+        node.local_mut().shard_mut().evict(usize::MAX);
+    }
+    (0..20).for_each(|_| lists.rest(100));
+    lists.nodes()[..3].iter().all(|&owner| {
+        [0, 1].map(|key| lists.stored(owner, key)) == [Some(vec![0]), Some(vec![0])]
+            && lists.race.nodes[owner].local().records().is_empty()
+    })
+}
+
+/// The owners restart, and so have only the record to go by.
+fn changes_wait_for_a_live_record() -> bool {
+    let mut lists = abandon();
+    let nodes = lists.nodes();
+    for &owner in &nodes[..3] {
+        lists.restart(owner);
+        lists.race.bootstrap();
+    }
+    lists.change(nodes[4], &[0], &[0], None);
+    lists.finish();
+    lists.check(false).is_ok()
+}
+
+/// A transaction hears from one owner before two plain writes, and from another after them.
+fn a_quorum_is_asked_twice() -> bool {
+    let mut lists = Lists::new(1, TURN_MS);
+    let [first, second, third, reader, writer] = lists.nodes();
+    for key in [0, 1] {
+        lists.put(writer, key, 1);
+        lists.finish();
+    }
+    let local = lists.race.nodes[reader].local_mut();
+    let ahead = local.stamp(lists.race.now).later(100);
+    local.observe(ahead);
+    lists.change(reader, &[0, 1], &[], Some(2));
+    let between = |one, others: [usize; 2]| {
+        move |from, to| (from == one && others.contains(&to)).then_some(Delivery::Arrives)
+    };
+    carry(&mut lists, between(reader, [first; 2]));
+    lists.put(first, 0, 2);
+    carry(&mut lists, |from, to| {
+        (from == first).then_some(if to == third {
+            Delivery::Arrives
+        } else {
+            Delivery::Lost
+        })
+    });
+    lists.put(writer, 1, 0);
+    carry(&mut lists, |from, to| {
+        (from == writer).then_some(if to == first {
+            Delivery::Lost
+        } else {
+            Delivery::Arrives
+        })
+    });
+    lists.race.move_on(reader, third, Delivery::Lost);
+    carry(&mut lists, between(reader, [first, second]));
+    lists.finish();
+    lists.check(false).is_ok()
+}
+
+/// The next transaction reads the keys of one owner just before they are written there, and the record
+/// of another that lacks them.
+fn a_record_stays_until_its_keys_are_found() -> bool {
+    let mut lists = commit_record(0, 3);
+    let [first, second, third, earlier, later] = lists.nodes();
+    lists.race.pass(5);
+    lists.change(later, &[0], &[0], Some(1));
+    carry(&mut lists, |from, to| {
+        (from == later && to == second).then_some(Delivery::Arrives)
+    });
+    carry(&mut lists, |from, to| {
+        (from == earlier && to != first).then_some(Delivery::Arrives)
+    });
+    lists.copy(third, first, KEYS);
+    carry(&mut lists, |from, to| {
+        (from == later).then_some(if to == third {
+            Delivery::Lost
+        } else {
+            Delivery::Arrives
+        })
+    });
+    lists.finish();
+    lists.check(false).is_ok()
+}
+
+/// Whether the horizons stay below a record that nobody can finish, while anti-entropy goes on.
+fn horizons_wait_for_the_record() -> bool {
+    let mut lists = abandon();
+    let (owner, partition) = (lists.nodes()[0], lists.partition());
+    for _ in 0..100 {
+        lists.race.pass(100);
+        lists.race.carry_bulk();
+    }
+    let local = lists.race.nodes[owner].local();
+    local.shard().horizon(partition) < Some(local.records().version(partition).unwrap())
+}
+
+/// Each with the fault that it finds.
+const SCENARIOS: [(fn() -> bool, Mutation); 5] = [
+    (
+        full_owners_finish_an_abandoned_transaction,
+        Mutation::EvictRecord,
+    ),
+    (changes_wait_for_a_live_record, Mutation::IgnoreLiveRecord),
+    (a_quorum_is_asked_twice, Mutation::SkipValidation),
+    (
+        a_record_stays_until_its_keys_are_found,
+        Mutation::InstallIgnoresPromises,
+    ),
+    (horizons_wait_for_the_record, Mutation::HorizonPassesRecord),
+];
+
+#[test]
+fn transactions_survive_the_worst_orders() {
+    for (holds, against) in SCENARIOS {
+        assert!(holds(), "{against:?}");
+    }
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn faults_that_need_the_worst_orders_are_found() {
+    use hypercache_data::mutation::plant;
+
+    let mut missed = Vec::from(SCENARIOS);
+    missed.retain(|&(holds, mutation)| {
+        plant(Some(mutation));
+        holds()
+    });
+    plant(None);
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
