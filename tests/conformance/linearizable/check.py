@@ -3,14 +3,17 @@
     NODE=… PLANTED=… KEPT=… LASTS=… python3 -m unittest check
 
 PLANTED is a node like NODE, but built with the feature `mutations`. KEPT is the directory of the built clients,
-`linearizable`, `collections` and `locks`; wrong histories are written there. Clients work for LASTS seconds.
+`linearizable`, `collections` and `locks`; wrong histories are written there. Clients work for LASTS seconds,
+and on hash tags for a quarter of that.
 It needs a network namespace of its own, in which it sets packet filters.
 """
 
 import contextlib
 import itertools
+import math
 import os
 import re
+import select
 import signal
 import subprocess
 import tempfile
@@ -21,8 +24,14 @@ from pathlib import Path
 from nodes import API, GUARD_S, PEERS, REDIS, Cluster, dies_with_us, running, until
 
 NODE, KEPT, LASTS = os.environ["NODE"], Path(os.environ["KEPT"]), os.environ["LASTS"]
+TAGS_LAST = str(math.ceil(int(LASTS) / 4))
 # Each key has three owners, so there is always a node that is none.
 NODES = 4
+# Five nodes, as a large collection is handled otherwise by those that do not own it. One hash is above the value limit.
+LARGE = {"nodes": 5, "port": REDIS, "HYPERCACHE_COLLECTION_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
+SLOTS = {"nodes": 5, "port": REDIS, "HYPERCACHE_PLACEMENT": "slots"}
+# So small that one burst of writes evicts keys that are in use.
+FULL = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_CAPACITY": "100", "HYPERCACHE_EVICTION": "lru"}
 # How long nodes hang or are cut off: less than it takes the others to find them dead, and more.
 ABSENCES_S = itertools.cycle((1, 4))
 # Each node runs in a group of its own, by which the packet filter knows what it sends.
@@ -70,23 +79,27 @@ def isolate(cluster, node):
 
 
 def split(cluster, node):
-    partition(cluster, {node, 1 + node % NODES})
+    partition(cluster, {node, 1 + node % len(cluster.cores)})
 
 
 FAULTS = (crash, hang, isolate, restart, split)
 
 
 def run_clients(name, clients, faults):
-    """Runs clients, and the next fault of an iterator until they end. Returns their exit code and what they said."""
-    with subprocess.Popen(clients, stderr=subprocess.PIPE, text=True, preexec_fn=dies_with_us) as process:
-        count = sum(1 for _ in itertools.takewhile(lambda _: process.poll() is None, faults))
-        said = process.stderr.read()
+    """Runs clients, and the next fault of an iterator until they close their output. The end of their input then tells
+    them that the faults are over. Returns their exit code and what they said."""
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen(clients, **pipes, text=True, preexec_fn=dies_with_us) as process:
+        count = sum(1 for _ in itertools.takewhile(lambda _: not select.select([process.stdout], [], [], 0)[0], faults))
+        _, said = process.communicate()
     print(f"{name}: {count} faults; {said}", flush=True)
     return process.returncode, said
 
 
 def one_by_one(cluster, faults):
-    for fault, number in zip(itertools.cycle(faults), itertools.cycle(range(1, NODES + 1))):
+    for turn, fault in enumerate(itertools.cycle(faults)):
+        # Each pass begins one node further, so that every fault reaches every node.
+        number = 1 + sum(divmod(turn, len(faults))) % len(cluster.cores)
         fault(cluster, number)
         # One at a time: a majority of the owners keeps its data.
         cluster.await_ready(number)
@@ -94,25 +107,33 @@ def one_by_one(cluster, faults):
 
 
 class LinearizableTest(unittest.TestCase):
-    def use(self, node, clients, faults=(), port=API, **settings):
+    def use(self, node, clients, faults=(), port=API, nodes=NODES, **settings):
         settings |= {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
         with (
             tempfile.TemporaryDirectory() as directory,
-            Cluster(node, directory, [1] * NODES, groups=GROUPS, **settings) as cluster,
+            Cluster(node, directory, [1] * nodes, groups=GROUPS, **settings) as cluster,
         ):
-            nodes = [cluster.address(number, port) for number in cluster.processes]
-            return run_clients(self.id(), [*clients, *nodes], one_by_one(cluster, faults))
+            addresses = [cluster.address(number, port) for number in cluster.processes]
+            return run_clients(self.id(), [*clients, *addresses], one_by_one(cluster, faults))
 
     def test_there_is_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
         self.assertEqual(status, 0, said)
 
     def test_collections_have_an_order_while_nodes_fail(self):
-        status, said = self.use(NODE, [KEPT / "collections", LASTS, KEPT], FAULTS, REDIS)
+        status, said = self.use(NODE, [KEPT / "collections", "small,large", LASTS, KEPT], FAULTS, **LARGE)
+        self.assertEqual(status, 0, said)
+
+    def test_transactions_on_a_hash_tag_have_an_order_while_nodes_fail(self):
+        status, said = self.use(NODE, [KEPT / "collections", "tags", TAGS_LAST, KEPT], FAULTS, **SLOTS)
+        self.assertEqual(status, 0, said)
+
+    def test_full_nodes_never_mix_old_and_new_keys_of_a_hash_tag(self):
+        status, said = self.use(NODE, [KEPT / "collections", "-evicts", "tags", TAGS_LAST, KEPT], FAULTS, **SLOTS, **FULL)
         self.assertEqual(status, 0, said)
 
     def test_a_planted_fault_is_found_in_collections(self):
-        clients = [KEPT / "collections", str(GUARD_S), KEPT]
+        clients = [KEPT / "collections", "small", str(GUARD_S), KEPT]
         status, said = self.use(os.environ["PLANTED"], clients, port=REDIS, PLANTED_FAULT="ForgetPromises")
         self.assertEqual(status, 1, said)
         self.assertIn("ended as Illegal", said)
