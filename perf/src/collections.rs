@@ -4,14 +4,16 @@
 //! The servers share CPU 0, and the load has CPU 1.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use hypercache_perf::chance::Random;
 use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
+use hypercache_perf::http::ask;
 use hypercache_perf::servers::{
-    ALL_THREADS, Cluster, READY_MAX, pin, resident_bytes, this_build, usage,
+    ALL_THREADS, Cluster, READY_MAX, Settings, id, pin, resident_bytes, this_build, usage,
 };
 
 use crate::cases::Timing;
@@ -21,9 +23,10 @@ use crate::peer::Peer;
 use crate::report::{Table, Targets};
 use crate::resp::{self, Value};
 
-const ONE_NODE: &str = "one node";
-const THREE_NODES: &str = "three nodes";
-const VALKEY: &str = "Valkey";
+pub const ONE_NODE: &str = "one node";
+pub const THREE_NODES: &str = "three nodes";
+pub const FIVE_NODES: &str = "five nodes";
+pub const VALKEY: &str = "Valkey";
 
 /// How many keys the load uses. A pipeline has one request for each.
 const KEYS: usize = 8;
@@ -35,7 +38,7 @@ const MEMBERS_AT_ONCE: usize = 10_000;
 const SMALL: usize = 100;
 
 /// The allocators take a moment to return what a burst of requests needed.
-const SETTLED: Duration = Duration::from_secs(2);
+pub const SETTLED: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -67,16 +70,16 @@ pub struct Options {
 
 /// Commands on one type. In their words `M` is a member, `N` its number, and `X` a member that the
 /// collection does not have.
-struct Family {
-    name: &'static str,
+pub struct Family {
+    pub name: &'static str,
     /// The command that fills a key, and its words for each member.
-    fill: (&'static str, &'static str),
+    pub fill: (&'static str, &'static str),
     /// Writes that together leave the size as it is. `R` is a random number.
-    writes: &'static [&'static str],
-    read: &'static str,
+    pub writes: &'static [&'static str],
+    pub read: &'static str,
 }
 
-const FAMILIES: [Family; 4] = [
+pub const FAMILIES: [Family; 4] = [
     Family {
         name: "hash",
         fill: ("HSET", "M value:N"),
@@ -121,25 +124,31 @@ fn push_request(out: &mut Vec<u8>, command: &str, key: &str, arguments: Vec<Stri
     out.extend(resp::request([command, key].into_iter().chain(arguments)));
 }
 
+/// The request that adds the members with these numbers.
+pub fn fill_request((command, words): (&str, &str), key: &str, numbers: Range<usize>) -> Vec<u8> {
+    let member = |number| words.split(' ').map(move |one| word(one, number, 0));
+    let head = [command, key].map(str::to_owned);
+    resp::request(head.into_iter().chain(numbers.flat_map(member)))
+}
+
 /// Appends the requests that give a key `size` members, and returns their number.
-fn push_fill(out: &mut Vec<u8>, (command, words): (&str, &str), key: &str, size: usize) -> usize {
+fn push_fill(out: &mut Vec<u8>, fill: (&str, &str), key: &str, size: usize) -> usize {
     for first in (0..size).step_by(MEMBERS_AT_ONCE) {
         let numbers = first..size.min(first + MEMBERS_AT_ONCE);
-        let member = |number| words.split(' ').map(move |one| word(one, number, 0));
-        push_request(out, command, key, numbers.flat_map(member).collect());
+        out.extend(fill_request(fill, key, numbers));
     }
     size.div_ceil(MEMBERS_AT_ONCE)
 }
 
-struct Server {
-    name: &'static str,
-    processes: Cluster,
-    connection: Connection,
+pub struct Server {
+    pub name: &'static str,
+    pub processes: Cluster,
+    pub connection: Connection,
 }
 
 impl Server {
     /// `None` if Valkey is not installed.
-    fn start(name: &'static str) -> io::Result<Option<Self>> {
+    pub fn start(name: &'static str, settings: Settings) -> io::Result<Option<Self>> {
         let (processes, address) = if name == VALKEY {
             let Some((valkey, _)) = Peer::Valkey.start(&Load::default(), &[], &Folder::new())?
             else {
@@ -148,8 +157,13 @@ impl Server {
             let address = valkey.addresses[0].api.clone();
             (valkey, address)
         } else {
-            let count = if name == ONE_NODE { 1 } else { 3 };
-            let mut nodes = Cluster::new(count, &[0], &[("MEMORY_LIMIT", "1GiB")])?;
+            let count = match name {
+                ONE_NODE => 1,
+                THREE_NODES => 3,
+                _ => 5,
+            };
+            let settings = [&[("MEMORY_LIMIT", "1GiB")], settings].concat();
+            let mut nodes = Cluster::new(count, &[0], &settings)?;
             nodes.all_protocols = true;
             let address = nodes.addresses[0].redis.clone();
             (nodes.launch_all(&this_build()?)?, address)
@@ -161,13 +175,38 @@ impl Server {
         }))
     }
 
-    fn start_all() -> io::Result<Vec<Self>> {
-        let servers = [ONE_NODE, THREE_NODES, VALKEY].map(Self::start);
+    /// Starts nodes.
+    pub fn nodes(name: &'static str, settings: Settings) -> io::Result<Self> {
+        Self::start(name, settings)?.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// One node, three nodes, and Valkey if it is installed.
+    pub fn start_all() -> io::Result<Vec<Self>> {
+        let servers = [ONE_NODE, THREE_NODES, VALKEY].map(|name| Self::start(name, &[]));
         servers.into_iter().filter_map(Result::transpose).collect()
     }
 
+    /// The first node that owns a key, or the first that does not.
+    pub fn node_for(&self, key: &str, owns: bool) -> io::Result<usize> {
+        let key = key.replace('{', "%7B").replace('}', "%7D");
+        let management = &self.processes.addresses[0].management;
+        let answer = ask(management, "GET", &format!("/dist/owners?key={key}"))?;
+        let answer: serde_json::Value = serde_json::from_str(&answer)?;
+        let owners: Vec<String> = serde_json::from_value(answer["owners"].clone())?;
+        let mut nodes = 0..self.processes.nodes.len();
+        let node = nodes.find(|&node| owners.contains(&id(node)) == owns);
+        node.ok_or_else(|| io::Error::other(format!("the owners are {owners:?}")))
+    }
+
+    /// Sends the next requests through a node that owns a key, or through one that does not.
+    pub fn connect_for(&mut self, key: &str, owns: bool) -> io::Result<()> {
+        let address = &self.processes.addresses[self.node_for(key, owns)?].redis;
+        self.connection = Connection::connect(address, READY_MAX)?;
+        Ok(())
+    }
+
     /// Sends requests whose replies are numbers or strings. An error or a miss fails.
-    fn ask(&mut self, requests: &[u8], count: usize) -> io::Result<()> {
+    pub fn ask(&mut self, requests: &[u8], count: usize) -> io::Result<()> {
         self.connection.stream.write_all(requests)?;
         for _ in 0..count {
             match self.connection.reply()? {
@@ -190,29 +229,48 @@ impl Server {
         self.ask(&requests, count)
     }
 
-    fn cpu_s(&self) -> io::Result<f64> {
+    pub fn cpu_s(&self) -> io::Result<f64> {
         Ok(usage(&self.processes.pids())?[ALL_THREADS].ran_s)
     }
 
-    /// The CPU time in microseconds that each of these requests takes, on keys of `size` members.
-    fn cpu_us(&mut self, templates: &[&str], size: usize, lasts: Duration) -> io::Result<f64> {
+    /// Repeats a step, which returns how many requests it has sent. Returns the CPU time of one
+    /// request in microseconds, and their number.
+    pub fn repeat(
+        &mut self,
+        lasts: Duration,
+        mut step: impl FnMut(&mut Self) -> io::Result<usize>,
+    ) -> io::Result<(f64, f64)> {
+        let (before, began, mut count) = (self.cpu_s()?, Instant::now(), 0.0);
+        while began.elapsed() < lasts {
+            count += step(self)? as f64;
+        }
+        Ok(((self.cpu_s()? - before) * 1e6 / count, count))
+    }
+
+    /// Repeats these requests on keys of `size` members, in pipelines of one for each of `keys`.
+    pub fn repeat_on_members(
+        &mut self,
+        templates: &[&str],
+        keys: &[String],
+        size: usize,
+        lasts: Duration,
+    ) -> io::Result<(f64, f64)> {
         // Another seed each time, or ZADD would find its scores unchanged.
         let mut random = Random::new(self.cpu_s()?.to_bits());
-        let (before, began, mut count) = (self.cpu_s()?, Instant::now(), 0);
-        while began.elapsed() < lasts {
-            let (number, other) = (random.below(size), random.below(size));
+        self.repeat(lasts, |server| {
+            let draw = |key| (key, random.below(size), random.below(size));
+            let drawn = Vec::from_iter(keys.iter().map(draw));
             for template in templates {
-                let mut words = template.split(' ');
-                let command = words.next().unwrap_or_default();
-                let arguments = Vec::from_iter(words.map(|one| word(one, number, other)));
-                self.for_each_key(|out, key| {
-                    push_request(out, command, key, arguments.clone());
-                    1
-                })?;
-                count += KEYS;
+                let (command, words) = template.split_once(' ').unwrap_or((template, ""));
+                let mut requests = Vec::new();
+                for &(key, number, other) in &drawn {
+                    let arguments = words.split_whitespace().map(|one| word(one, number, other));
+                    push_request(&mut requests, command, key, arguments.collect());
+                }
+                server.ask(&requests, keys.len())?;
             }
-        }
-        Ok((self.cpu_s()? - before) * 1e6 / count as f64)
+            Ok(templates.len() * keys.len())
+        })
     }
 }
 
@@ -235,6 +293,7 @@ fn at_most_valkeys(targets: &mut Targets, table: &Table, row: &str, unit: &str) 
 
 fn cpu(sizes: &[usize], timing: Timing, targets: &mut Targets) -> io::Result<()> {
     let (mut servers, mut table) = (Server::start_all()?, Table::default());
+    let keys = Vec::from_iter((0..KEYS).map(|key| key.to_string()));
     for (family, &size) in FAMILIES
         .iter()
         .flat_map(|one| std::iter::repeat(one).zip(sizes))
@@ -249,7 +308,8 @@ fn cpu(sizes: &[usize], timing: Timing, targets: &mut Targets) -> io::Result<()>
             let row = format!("{} of {size}, {what}", family.name);
             for _ in 0..timing.rounds {
                 for server in &mut servers {
-                    let cpu_us = server.cpu_us(templates, size, timing.seconds)?;
+                    let (cpu_us, _) =
+                        server.repeat_on_members(templates, &keys, size, timing.seconds)?;
                     table.push(&row, server.name, cpu_us);
                 }
             }
@@ -287,7 +347,7 @@ fn memory(members: usize, targets: &mut Targets) -> io::Result<()> {
         for size in [5, SMALL] {
             let row = format!("{name}, {size} members");
             for server in [ONE_NODE, VALKEY] {
-                if let Some(mut server) = Server::start(server)? {
+                if let Some(mut server) = Server::start(server, &[])? {
                     let bytes = bytes_per_key(&mut server, fill, size, members / size / KEYS)?;
                     table.push(&row, server.name, bytes);
                 }

@@ -18,6 +18,7 @@ mod fullness;
 mod hop;
 mod instructions;
 mod large_answers;
+mod large_collections;
 mod load;
 mod members;
 mod memory;
@@ -31,6 +32,7 @@ mod redis_commands;
 mod report;
 mod rolling_restart;
 mod round_trip;
+mod scripts;
 mod shapes;
 mod slots;
 mod snapshot;
@@ -46,10 +48,11 @@ mod tracking;
 mod valkey_cluster;
 
 use std::io;
+use std::path::PathBuf;
 use std::process::{self, ExitCode, Stdio};
 
 use clap::Parser;
-use hypercache_perf::servers::output;
+use hypercache_perf::servers::{CHOSEN_BUILD, output};
 use hypercache_perf::{certificates, files, resp, wall_clocks};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
@@ -64,6 +67,9 @@ struct Program {
     /// Measure the node beside this program as it is, instead of building it first
     #[arg(long, global = true)]
     no_build: bool,
+    /// Measure this binary of the node, and build none
+    #[arg(long, global = true)]
+    node: Option<PathBuf>,
 }
 
 #[derive(clap::Subcommand)]
@@ -85,6 +91,8 @@ enum Command {
     /// Measures conditional writes, linearizable reads and a contended counter
     Conditional(Timing),
     Collections(collections::Options),
+    LargeCollections(large_collections::Options),
+    Scripts(scripts::Options),
     /// Measures the CPU time to deliver a published message, beside Valkey
     Pubsub(Timing),
     /// Measures how soon a write reaches a client that caches its key
@@ -124,7 +132,10 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Profile(profile) => return profile.run(),
         command => command,
     };
-    if !program.no_build && !matches!(command, Command::Compare(_)) {
+    if let Some(node) = program.node {
+        let node = node.canonicalize()?;
+        CHOSEN_BUILD.get_or_init(|| node);
+    } else if !program.no_build && !matches!(command, Command::Compare(_)) {
         let mut cargo = process::Command::new("cargo");
         cargo.args(["build", "--quiet", "--release", "--bin", "hypercache"]);
         cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
@@ -150,6 +161,8 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Quorum(timing) => quorum::run(timing, targets),
         Command::Conditional(timing) => conditional::run(timing, targets),
         Command::Collections(options) => collections::run(&options, targets),
+        Command::LargeCollections(options) => large_collections::run(&options, targets),
+        Command::Scripts(options) => scripts::run(&options, targets),
         Command::Pubsub(timing) => pubsub::run(timing, targets),
         Command::Tracking => tracking::run(targets),
         Command::Members(options) => members::run(&options, targets),

@@ -120,6 +120,12 @@ impl Table {
         let pairs = std::iter::zip(self.get(row, column).0, self.get(other, column).0);
         Rounds(pairs.map(|(value, other)| value / other).collect())
     }
+
+    /// The same for two columns of one row.
+    pub fn column_ratio(&self, row: &str, column: &str, other: &str) -> Rounds {
+        let pairs = std::iter::zip(self.get(row, column).0, self.get(row, other).0);
+        Rounds(pairs.map(|(value, other)| value / other).collect())
+    }
 }
 
 /// Processor time of all servers' threads.

@@ -10,6 +10,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -92,9 +93,15 @@ fn cpu_set(cpus: &[usize]) -> CpuSet {
     set
 }
 
-/// The node that was built beside this program.
+/// The node that the command line names, if any.
+pub static CHOSEN_BUILD: OnceLock<PathBuf> = OnceLock::new();
+
+/// The node that was chosen, or else built beside this program.
 pub fn this_build() -> io::Result<PathBuf> {
-    Ok(std::env::current_exe()?.with_file_name("hypercache"))
+    match CHOSEN_BUILD.get() {
+        Some(chosen) => Ok(chosen.clone()),
+        None => Ok(std::env::current_exe()?.with_file_name("hypercache")),
+    }
 }
 
 /// Where one server listens.

@@ -20,7 +20,7 @@ use crate::report::{Table, Targets};
 use crate::{large_answers, tls};
 
 /// The longest piece of work that is allowed, as metrics name it.
-const LONGEST: &str = "over=\"2ms\"";
+const LONGEST: &str = "2ms";
 
 /// Keys that the light load asks for. Others are numbered from here on.
 const KEYS_ASKED: usize = 10_000;
@@ -30,7 +30,7 @@ const RATE: u32 = 2_000;
 const FILL_RATE: u32 = 100_000;
 
 /// For how long a node remembers its longest pieces of work at most.
-const FORGOTTEN: Duration = Duration::from_secs(61);
+pub const FORGOTTEN: Duration = Duration::from_secs(61);
 
 /// Life of items that expire: longer than it takes to store a million, to forget that, and to
 /// measure the light load alone.
@@ -116,7 +116,7 @@ fn measure(circumstance: Circumstance, options: &Options, targets: &mut Targets)
     sleep(FORGOTTEN);
     let quiet = light.measure(seconds)?;
     // The second node starts again.
-    let before = [too_long(&cluster, 0)?, 0.0];
+    let before = [longer_than(LONGEST, &cluster, 0)?, 0.0];
 
     let duration = seconds.max(match circumstance {
         Growth => Duration::from_secs_f64(items as f64 / f64::from(FILL_RATE)),
@@ -150,7 +150,8 @@ fn measure(circumstance: Circumstance, options: &Options, targets: &mut Targets)
         let (name, (kind, ms)) = (format!("{circumstance:?}{role}"), longest(&cluster, node)?);
         table.push(&format!("{name} ({kind})"), "longest piece, CPU ms", ms);
         let what = format!("{name}: pieces of more than 2 ms of CPU");
-        targets.at_most(&what, too_long(&cluster, node)? - before[node], 0.0);
+        let too_long = longer_than(LONGEST, &cluster, node)? - before[node];
+        targets.at_most(&what, too_long, 0.0);
     }
     for (column, outcome) in [("p99.9 quiet, us", quiet), ("p99.9 meanwhile, us", busy)] {
         let us = outcome.latency_ns.value_at_quantile(0.999) as f64 / 1e3;
@@ -161,7 +162,7 @@ fn measure(circumstance: Circumstance, options: &Options, targets: &mut Targets)
 }
 
 /// The kind of the longest piece of work, and its milliseconds of CPU.
-fn longest(cluster: &Cluster, node: usize) -> io::Result<(String, f64)> {
+pub fn longest(cluster: &Cluster, node: usize) -> io::Result<(String, f64)> {
     let pieces = cluster.samples(node, "work_longest_cpu_seconds")?;
     let longest = pieces.iter().max_by(|one, other| one.1.total_cmp(&other.1));
     let (labels, seconds) = longest.ok_or_else(|| io::Error::other("no work is measured"))?;
@@ -170,9 +171,10 @@ fn longest(cluster: &Cluster, node: usize) -> io::Result<(String, f64)> {
     Ok((kind.unwrap_or_default().to_owned(), 1e3 * seconds))
 }
 
-/// How many pieces had the CPU for too long so far.
-fn too_long(cluster: &Cluster, node: usize) -> io::Result<f64> {
+/// How many pieces had the CPU for longer than one of the metric's thresholds so far.
+pub fn longer_than(threshold: &str, cluster: &Cluster, node: usize) -> io::Result<f64> {
+    let label = format!("over=\"{threshold}\"");
     let pieces = cluster.samples(node, "work_long_total")?;
-    let too_long = pieces.iter().filter(|(labels, _)| labels.contains(LONGEST));
+    let too_long = pieces.iter().filter(|(labels, _)| labels.contains(&label));
     Ok(too_long.map(|(_, count)| count).sum())
 }
