@@ -8,26 +8,37 @@ from collections import Counter
 
 from nodes import REDIS, Cluster, claim_network, redis_server
 from protocols import Redis
-from sequences import ALL_KEYS, LEX_KEY, NONSENSE, request
+from sequences import ALL_KEYS, LARGE_WORDS, LEX_KEY, NONSENSE, WORDS, growth, request, shrinkage
+from sequences import KEYS as KEYS_BY_KIND
 
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "4")))
 
 SCRIPTS = {"HYPERCACHE_SCRIPTS": "multi-key"}
+# Each request may go to another node, and only QUORUM promises that it then sees the last write.
+QUORUM = {"HYPERCACHE_REDIS_CONSISTENCY": "QUORUM"}
+TAG = "{tag}"
+FIVE_NODES = [1, 2, 1, 1, 1]
 UNORDERED = {"SMEMBERS", "SUNION", "SINTER", "SDIFF"}
 RANDOM = {"SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
+PROPER_KEYS = [*ALL_KEYS, LEX_KEY, "printed"]
 # A spoilt request may take any word for a key.
-KEYS = [*ALL_KEYS, LEX_KEY, "printed", *NONSENSE]
+KEYS = [*PROPER_KEYS, *NONSENSE]
+MEMBERS = {"hash": ["HKEYS"], "list": ["LRANGE", "0", "-1"], "set": ["SMEMBERS"], "zset": ["ZRANGE", "0", "-1"]}
 
 
 class Client(Redis):
-    """Returns each reply as its type byte and its contents."""
+    """Returns each reply as its type byte and its contents. It puts `tag` before each proper key."""
 
     encoding = "latin-1"
 
-    def __init__(self, address, resp):
+    def __init__(self, address, resp, tag=""):
         super().__init__(address)
+        self.tagged = {key: tag + key for key in PROPER_KEYS}
         self("HELLO", resp)
+
+    def pipeline(self, requests):
+        return super().pipeline([[self.tagged.get(word, word) for word in request] for request in requests])
 
     def shown(self, reply):
         kind, contents, _ = reply
@@ -88,27 +99,73 @@ class Comparison(unittest.TestCase):
         self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], **SCRIPTS), 4000)
 
     def test_five_nodes_reply_as_valkey_does(self):
-        # Each request may go to another node, and only QUORUM promises that it then sees the last write.
-        settings = SCRIPTS | {"HYPERCACHE_REDIS_CONSISTENCY": "QUORUM"}
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [1, 2, 1, 1, 1], **settings), 800)
+        self.compare_seeds(Cluster(os.environ["NODE"], self.work, FIVE_NODES, **SCRIPTS, **QUORUM), 800)
 
-    def compare_seeds(self, cluster, steps):
+    def test_one_node_replies_as_valkey_does_while_collections_grow_and_shrink(self):
+        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], **SCRIPTS), 600, large=True)
+
+    def test_five_nodes_reply_as_valkey_does_while_collections_grow_and_shrink(self):
+        self.compare_seeds(Cluster(os.environ["NODE"], self.work, FIVE_NODES, **SCRIPTS, **QUORUM), 300, large=True)
+
+    def test_one_node_replies_as_valkey_does_on_one_hash_tag(self):
+        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], HYPERCACHE_PLACEMENT="slots"), 1000, tag=TAG)
+
+    def test_five_nodes_reply_as_valkey_does_on_one_hash_tag(self):
+        cluster = Cluster(os.environ["NODE"], self.work, FIVE_NODES, HYPERCACHE_PLACEMENT="slots", **QUORUM)
+        self.compare_seeds(cluster, 300, large=True, tag=TAG)
+
+    def compare_seeds(self, cluster, steps, large=False, tag=""):
+        self.words, self.usable_keys = LARGE_WORDS if large else WORDS, PROPER_KEYS if tag else KEYS
         with cluster:
             for seed in SEEDS:
                 resp = 2 + seed % 2
-                self.valkey = self.enterContext(Client(self.address, resp))
-                nodes = [self.enterContext(Client(cluster.address(n, REDIS), resp)) for n in cluster.processes]
+                self.valkey = self.enterContext(Client(self.address, resp, tag))
+                nodes = [self.enterContext(Client(cluster.address(n, REDIS), resp, tag)) for n in cluster.processes]
                 for server in (self.valkey, nodes[0]):
                     server("DEL", *KEYS)
                 chance = random.Random(seed)
                 with self.subTest(f"SEED={seed} SEEDS=1"):
                     for step in range(steps):
+                        if large and step % 8 == 0:
+                            self.resize(chance, nodes, list(MEMBERS)[step // 8 % len(MEMBERS)])
+                        if tag and step % 5 == 0:
+                            self.step_on_tag(chance, chance.choice(nodes), chance.choice(nodes))
                         self.step(chance, chance.choice(nodes))
                         if step % 100 == 99:
                             self.compare_contents(chance.choice(nodes))
 
+    def resize(self, chance, nodes, kind):
+        """Makes a small collection large. A large one shrinks, and may grow again at once."""
+        key = chance.choice(KEYS_BY_KIND[kind] + [LEX_KEY] * (kind == "zset"))
+        name, *rest = MEMBERS[kind]
+        reply = self.valkey(name, key, *rest)
+        # The order of a set is open, and a seed must repeat its requests.
+        members, requests = sorted(leaves(reply)), [["DEL", key]] * (reply[0] == "-")
+        if len(members) > 300:
+            requests += shrinkage(chance, kind, key, members)
+        if len(members) <= 300 or chance.random() < 0.7:
+            requests += growth(chance, kind, key)
+        for arguments in requests:
+            self.compare(chance.choice(nodes), [arguments], [arguments[0]])
+
+    def step_on_tag(self, chance, node, other):
+        """What needs one slot: MSETNX, and WATCH on other keys than those of its transaction."""
+        pairs = [word for key in chance.choices(ALL_KEYS, k=2) for word in (key, "5")]
+        batch = [request(chance, self.words) for _ in range(5)]
+        batch = [one for one in batch if one[0] not in RANDOM and self.has_usable_keys(one)]
+        if chance.random() < 0.2:
+            strings = [chance.choice(["MSET", "MSETNX", "MSETNX"]), *pairs]
+            self.compare(node, [["DEL", pairs[0]], strings, ["MGET", *pairs[::2]]], ["DEL", strings[0], "MGET"])
+            batch += [["DEL", pairs[2]], strings, ["DEL", pairs[0]], ["MSETNX", *pairs], ["DEL", *pairs[::2]]]
+        watched = chance.sample(ALL_KEYS, chance.choice([1, 2, 4]))
+        self.compare(node, [["WATCH", *watched]], ["WATCH"])
+        if chance.random() < 0.5:
+            change = ["EXPIRE", chance.choice(watched + ALL_KEYS[::4]), str(chance.randrange(100_000, 10**9))]
+            self.compare(other, [change], ["EXPIRE"])
+        self.compare_transaction(node, batch)
+
     def step(self, chance, node):
-        first, way = request(chance), chance.random()
+        first, way = request(chance, self.words), chance.random()
         if first[0] in RANDOM:
             self.compare_random(node, first)
         elif way < 0.1 and self.suits_script(first):
@@ -116,7 +173,7 @@ class Comparison(unittest.TestCase):
         elif way < 0.8:
             self.compare(node, [first], [first[0]])
         else:
-            batch = [first, *(one for one in (request(chance) for _ in range(6)) if one[0] not in RANDOM)]
+            batch = [first, *(one for one in (request(chance, self.words) for _ in range(6)) if one[0] not in RANDOM)]
             if way < 0.9:
                 self.compare(node, batch, [one[0] for one in batch])
             else:
@@ -126,8 +183,11 @@ class Comparison(unittest.TestCase):
         """Only well-formed requests do, since a script has to declare their keys. Lua cannot hold the largest integers."""
         if arguments[0] == "HINCRBY" and self.is_huge(arguments):
             return False
+        return self.has_usable_keys(arguments)
+
+    def has_usable_keys(self, arguments):
         kind, keys = self.valkey("COMMAND", "GETKEYS", *arguments)
-        return kind == "*" and all(key and key in KEYS for _, key in keys)
+        return kind == "*" and all(key and key.removeprefix(TAG) in self.usable_keys for _, key in keys)
 
     def is_huge(self, arguments):
         stored = self.valkey("HGET", *arguments[1:3])[1] or ""

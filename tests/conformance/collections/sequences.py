@@ -37,6 +37,17 @@ WORDS = {
     "pattern": ["*", "a*", "?", "m1*", "[a-c]", "*:1"],
     "end": ["LEFT", "RIGHT", "left"],
 }
+# What makes a collection large. A few are longer than a page.
+BALLAST = [f"{'abcdefgh'[number % 8]}{number:04}".ljust(5000 if number % 400 == 399 else 50, ".") for number in range(1200)]
+# These also reach the middle of such a collection.
+DEEP = [str(index) for index in (63, 64, 65, 127, 128, 200, 333, -64, -65, -200, -333)]
+LARGE_WORDS = WORDS | {
+    "name": WORDS["name"] + BALLAST[::3],
+    "index": WORDS["index"] + DEEP,
+    "near": WORDS["near"] + DEEP,
+    "count": [*WORDS["count"], "70", "150"],
+    "lex": [*WORDS["lex"], *(mark + name for mark in "[(" for name in BALLAST[100:110])],
+}
 NONSENSE = ["x", "", "1.5", "-1", "01", "LIMIT", "COUNT", "WITHSCORES", "NX", "REV", "NOSCORES", "NOVALUES"]
 
 LIMIT = "[LIMIT <index> <index>]"
@@ -89,7 +100,7 @@ def key(chance, kind):
     return chance.choice(KEYS[kind] if chance.random() < 0.93 else ALL_KEYS)
 
 
-def expand(chance, kind, word):
+def expand(chance, kind, word, words):
     match word:
         case "<key>":
             return [key(chance, kind)]
@@ -98,17 +109,47 @@ def expand(chance, kind, word):
         case "<keys>":
             count = chance.choice([1, 2, 2, 2, 3])
             return [str(count), *(key(chance, kind) for _ in range(count))]
-    return [chance.choice(WORDS[word[1:-1]] if word.startswith("<") else word.split("|"))]
+    return [chance.choice(words[word[1:-1]] if word.startswith("<") else word.split("|"))]
 
 
-def request(chance):
+def request(chance, words):
     """The arguments of a request. One in twelve about a collection is spoilt."""
     kind = chance.choices(list(TEMPLATES), [4, 4, 4, 8, 2])[0]
     text = re.sub(r"\[(.*?)\]", lambda found: found[1] * (chance.random() < 0.4), chance.choice(TEMPLATES[kind]))
     text = re.sub(r"\{(.*?)\}", lambda found: f"{found[1]} " * chance.choice([1, 1, 1, 2, 3, 5, 40]), text)
-    arguments = [argument for word in text.split() for argument in expand(chance, kind, word)]
+    arguments = [argument for word in text.split() for argument in expand(chance, kind, word, words)]
     # Without its COUNT, Valkey may scan a set in several pages.
     if kind != "string" and arguments[0] != "SSCAN" and LEX_KEY not in arguments[:2] and chance.random() < 1 / 12:
         place = chance.randrange(2, len(arguments) + 1)
         arguments[place : place + chance.randrange(2)] = [chance.choice(NONSENSE)] * chance.randrange(2)
     return arguments
+
+
+def growth(chance, kind, key):
+    """Requests that take a collection beyond 16 KiB, where a node begins to hold it in pages."""
+    names = chance.sample(BALLAST, chance.choice([400, 400, 400, 1200]))
+    requests = []
+    while names:
+        count = chance.choice([1, 30, 100, 400])
+        some, names = names[:count], names[count:]
+        if kind == "hash":
+            requests.append(["HSET", key, *(word for name in some for word in (name, chance.choice(["5", "x"])))])
+        elif kind == "zset":
+            scores = ["0"] if key == LEX_KEY else SCORES
+            requests.append(["ZADD", key, *(word for name in some for word in (chance.choice(scores), name))])
+        else:
+            requests.append(["SADD" if kind == "set" else chance.choice(["LPUSH", "RPUSH"]), key, *some])
+    return requests
+
+
+def shrinkage(chance, kind, key, members):
+    """Requests that leave a few short members: less than 8 KiB, where a node holds them in one piece again."""
+    doomed = [name for name in dict.fromkeys(members) if len(name) > 50 or chance.random() > 20 / len(members)]
+    chance.shuffle(doomed)
+    if kind == "list":
+        start = chance.randrange(len(members))
+        longest = [name for name in doomed if len(name) > 50]
+        pops = [[chance.choice(["LPOP", "RPOP"]), key, str(len(members) // 5)] for _ in range(3)]
+        return [*pops, ["LTRIM", key, str(start // 3), str(start // 3 + 20)], *(["LREM", key, "0", name] for name in longest)]
+    remove = {"hash": "HDEL", "set": "SREM", "zset": "ZREM"}[kind]
+    return [[remove, key, *doomed[start : start + 90]] for start in range(0, len(doomed), 90)]

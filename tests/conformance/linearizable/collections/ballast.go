@@ -81,8 +81,13 @@ func compareNodes(nodes []string, k key) {
 		slices.Sort(found)
 		slices.Sort(wanted)
 	}
-	if !slices.Equal(found, wanted) {
-		log.Fatalf("FAILED: the ballast of %s has changed: it has %d members, and had %d", k.name, len(found), len(wanted))
+	if len(found) != len(wanted) {
+		log.Fatalf("FAILED: the ballast of %s has %d of its %d members", k.name, len(found), len(wanted))
+	}
+	for i := range wanted {
+		if found[i] != wanted[i] {
+			log.Fatalf("FAILED: the ballast of %s has %s in place of %s", k.name, found[i], wanted[i])
+		}
 	}
 }
 
