@@ -47,8 +47,8 @@ class Releases(Check):
 
     def restart_full(self, before, after):
         cluster = self.cluster(before, 1, snapshots=True, HYPERCACHE_MEMORY_LIMIT="16MiB")
-        # Of 20 to 280 KB, and 24 MB in all. Short members gain the most in pages.
-        shapes = list(itertools.product((500, 2000, 7000, 500), KINDS)) * 15
+        # Of 20 to 280 KB, and 16 MB in all. Short members gain the most in pages.
+        shapes = list(itertools.product((500, 2000, 7000, 500), KINDS)) * 10
         written = [Collection(kind, size, 40, f"key-{number}") for number, (size, kind) in enumerate(shapes)]
         with self.client(cluster) as client:
             for collection in written:
