@@ -92,10 +92,11 @@ class Crash(http.server.BaseHTTPRequestHandler):
 
 
 node, *command = sys.argv[1:]
-settings = {name: value for name, value in os.environ.items() if name.startswith("HYPERCACHE_")}
+settings = {"HYPERCACHE_MEMORY_LIMIT": MEMORY_LIMIT}
+settings |= {name: value for name, value in os.environ.items() if name.startswith("HYPERCACHE_")}
 with (
     tempfile.TemporaryDirectory() as work,
-    behind_proxy(node, work, NODES, HYPERCACHE_MEMORY_LIMIT=MEMORY_LIMIT, **settings) as cluster,
+    behind_proxy(node, work, NODES, **settings) as cluster,
     http.server.HTTPServer(("127.0.0.1", 0), Crash) as crashes,
 ):
     until("every node evicts", is_full)

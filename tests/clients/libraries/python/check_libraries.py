@@ -113,6 +113,29 @@ class ScriptsOnSeveralKeys(unittest.TestCase):
         self.assertGreater(time.monotonic() - began, 1.9)
 
 
+class ScriptsOnOneSlot(unittest.TestCase):
+    def test_the_sliding_window_counter_is_exact_under_contention(self):
+        limiters = [limiter_of(limits.strategies.SlidingWindowCounterRateLimiter) for _ in range(20)]
+        limit, user = limits.parse("300/hour"), unique()
+        with ThreadPoolExecutor(len(limiters)) as pool:
+            self.assertEqual(sum(pool.map(lambda it: it.hit(limit, user), limiters * 25)), 300)
+
+    def test_contended_windows_move_on_without_admitting_too_much(self):
+        """The first hit of a window renames its counter to the previous window's key."""
+        limit, user, began = limits.parse("20/second"), unique(), time.monotonic()
+
+        def client(_):
+            limiter, admitted = limiter_of(limits.strategies.SlidingWindowCounterRateLimiter), 0
+            while admitted < 12:
+                self.assertLess(time.monotonic() - began, 120)
+                admitted += limiter.hit(limit, user)
+
+        with ThreadPoolExecutor(5) as pool:
+            list(pool.map(client, range(5)))
+        # 60 hits need a third window.
+        self.assertGreater(time.monotonic() - began, 1.9)
+
+
 class Caches(unittest.TestCase):
     def test_dogpile_computes_once_under_its_lock(self):
         arguments = {"url": URL, "distributed_lock": True, "thread_local_lock": False, "redis_expiration_time": 600}

@@ -1,0 +1,65 @@
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.Consumer;
+import java.util.stream.IntStream;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.redisson.api.RBucket;
+import org.redisson.api.RLock;
+import org.redisson.api.RateType;
+import org.redisson.api.RedissonClient;
+
+/** Redisson under contention. The keys of one object share a slot, so slot placement makes its scripts atomic. */
+@Timeout(value = 5, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class OneSlotTest {
+    private static final int THREADS = 10;
+    private static final int TURNS = 30;
+    private static final List<RedissonClient> clients = Stream.generate(Service::redisson).limit(5).toList();
+    private final String name = Service.unique();
+
+    @AfterAll
+    static void disconnect() {
+        clients.forEach(RedissonClient::shutdown);
+    }
+
+    private static void contend(Consumer<RedissonClient> turn) {
+        IntStream.range(0, THREADS).mapToObj(thread -> CompletableFuture.runAsync(() -> {
+            for (int count = 0; count < TURNS; count++) {
+                turn.accept(clients.get(thread % clients.size()));
+            }
+        }, task -> new Thread(task).start())).toList().forEach(CompletableFuture::join);
+    }
+
+    @Test
+    void theRateLimiterIsExact() {
+        assertTrue(clients.get(0).getRateLimiter(name).trySetRate(RateType.OVERALL, 200, Duration.ofHours(1)));
+        AtomicInteger admitted = new AtomicInteger();
+        contend(client -> admitted.addAndGet(client.getRateLimiter(name).tryAcquire() ? 1 : 0));
+        assertEquals(200, admitted.get());
+        assertEquals(0, clients.get(1).getRateLimiter(name).availablePermits());
+    }
+
+    /** The lease outlasts the test, so only the message of an unlock can wake a waiter. */
+    @Test
+    void aLockGuardsAReadAndAWrite() {
+        clients.get(0).getBucket(name + ":count").set(0);
+        contend(client -> {
+            RLock lock = client.getLock(name);
+            RBucket<Integer> count = client.getBucket(name + ":count");
+            lock.lock(1, TimeUnit.HOURS);
+            count.set(count.get() + 1);
+            lock.unlock();
+        });
+        assertEquals(THREADS * TURNS, clients.get(1).<Integer>getBucket(name + ":count").get());
+        assertFalse(clients.get(2).getLock(name).isLocked());
+    }
+}

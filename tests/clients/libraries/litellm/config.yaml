@@ -1,0 +1,15 @@
+# A gateway whose one model answers by itself. It has no database, so callers.py says who may do how much.
+model_list:
+  - model_name: canned
+    litellm_params:
+      model: openai/gpt-4o-mini
+      api_key: unused
+      mock_response: hello
+general_settings:
+  master_key: sk-a-key-for-these-tests
+  custom_auth: callers.authenticate
+  coordination_redis:
+    url: os.environ/LIMITER_URL
+litellm_settings:
+  # Otherwise one script counts for a key, its user and its team, which have different hash tags.
+  force_redis_hash_tag_grouping: true
