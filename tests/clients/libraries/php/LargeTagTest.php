@@ -14,39 +14,40 @@ class LargeTagTest extends TestCase
     /** More than five nodes of 128 MiB hold in three copies. */
     private const OTHER_MEGABYTES = 250;
 
+    private function storeHalf(int $from): void
+    {
+        [$script, $share] = [escapeshellarg(__DIR__.'/tagged.php'), self::ENTRIES / 2 / self::WRITERS];
+        $start = fn ($first) => popen(sprintf('php %s %d %d 2>&1', $script, $first, $first + $share - 1), 'r');
+        foreach (array_map($start, range($from, $from + self::ENTRIES / 2 - 1, $share)) as $writer) {
+            $this->assertSame(['', 0], [stream_get_contents($writer), pclose($writer)]);
+        }
+    }
+
     public function testAFlushLeavesNoEntry()
     {
         $pages = pages();
         [$redis, $tag] = [$pages->getStore()->connection(), $pages->getTags()->getNamespace()];
-        $share = self::ENTRIES / self::WRITERS;
-        $script = escapeshellarg(__DIR__.'/tagged.php');
-        $start = fn ($first) => popen(sprintf('php %s %d %d 2>&1', $script, $first, $first + $share - 1), 'r');
-        foreach (array_map($start, range(0, self::ENTRIES - 1, $share)) as $writer) {
-            $this->assertSame(['', 0], [stream_get_contents($writer), pclose($writer)]);
-        }
-        $prefix = 'large:'.$pages->taggedItemKey('page ');
-        $keys = array_map(fn ($number) => $prefix.$number, range(0, self::ENTRIES - 1));
-        $stored = fn () => array_sum(array_map(fn ($some) => $redis->exists(...$some), array_chunk($keys, 1000)));
-
-        // The cache turns over. Clients read some pages meanwhile, but nobody reads the tag's set.
-        $popular = array_map(fn ($number) => "page $number", range(self::ENTRIES - 200, self::ENTRIES - 1));
+        $this->storeHalf(0);
+        // The cache turns over, and nobody uses the tag meanwhile.
         foreach (range(1, self::OTHER_MEGABYTES) as $megabyte) {
-            $pages->remember($popular[$megabyte % count($popular)], 86_400, fn () => 'old');
             $redis->pipeline(function ($pipeline) use ($megabyte) {
                 foreach (range(1, 50) as $number) {
                     $pipeline->setex("other:$megabyte:$number", 86_400, str_repeat('v', 20_000));
                 }
             });
         }
-        foreach ($popular as $key) {
-            $pages->remember($key, 86_400, fn () => 'old');
-        }
+        $this->storeHalf(self::ENTRIES / 2);
         $this->assertSame(self::ENTRIES, $redis->scard("large:$tag:".RedisTaggedCache::REFERENCE_KEY_STANDARD));
-        $this->assertContains('old', $pages->many($popular));
-        fwrite(STDERR, $stored()." entries are stored before the flush\n");
+
+        $prefix = 'large:'.$pages->taggedItemKey('page ');
+        $keys = array_map(fn ($number) => $prefix.$number, range(0, self::ENTRIES - 1));
+        $stored = fn () => array_sum(array_map(fn ($some) => $redis->exists(...$some), array_chunk($keys, 1000)));
+        $sample = array_map(fn ($number) => "page $number", range(0, self::ENTRIES - 1, 100));
+        $this->assertGreaterThan(self::ENTRIES / 10, $stored());
+        $this->assertContains('old', $pages->many($sample));
 
         $this->assertTrue(pages()->flush());
-        $this->assertSame(array_fill_keys($popular, null), $pages->many($popular));
+        $this->assertNotContains('old', $pages->many($sample));
         // Laravel also forgets the tag's ID, which would hide entries that the flush has missed.
         $this->assertSame(0, $stored());
     }

@@ -4,7 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutorCompletionService;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
@@ -31,16 +31,20 @@ class OneSlotTest {
         clients.forEach(RedissonClient::shutdown);
     }
 
-    private static void contend(Consumer<RedissonClient> turn) {
-        IntStream.range(0, THREADS).mapToObj(thread -> CompletableFuture.runAsync(() -> {
-            for (int count = 0; count < TURNS; count++) {
-                turn.accept(clients.get(thread % clients.size()));
-            }
-        }, task -> new Thread(task).start())).toList().forEach(CompletableFuture::join);
+    /** Fails with the first thread that does: the others may wait for its lock. */
+    private static void contend(Consumer<RedissonClient> turn) throws Exception {
+        var threads = new ExecutorCompletionService<Void>(task -> new Thread(task).start());
+        for (int thread = 0; thread < THREADS; thread++) {
+            RedissonClient client = clients.get(thread % clients.size());
+            threads.submit(() -> IntStream.range(0, TURNS).forEach(count -> turn.accept(client)), null);
+        }
+        for (int thread = 0; thread < THREADS; thread++) {
+            threads.take().get();
+        }
     }
 
     @Test
-    void theRateLimiterIsExact() {
+    void theRateLimiterIsExact() throws Exception {
         assertTrue(clients.get(0).getRateLimiter(name).trySetRate(RateType.OVERALL, 200, Duration.ofHours(1)));
         AtomicInteger admitted = new AtomicInteger();
         contend(client -> admitted.addAndGet(client.getRateLimiter(name).tryAcquire() ? 1 : 0));
@@ -50,7 +54,7 @@ class OneSlotTest {
 
     /** The lease outlasts the test, so only the message of an unlock can wake a waiter. */
     @Test
-    void aLockGuardsAReadAndAWrite() {
+    void aLockGuardsAReadAndAWrite() throws Exception {
         clients.get(0).getBucket(name + ":count").set(0);
         contend(client -> {
             RLock lock = client.getLock(name);
