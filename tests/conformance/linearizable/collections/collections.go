@@ -144,16 +144,17 @@ func (t *tally) add(g group, history []porcupine.Operation) {
 	t.evictions += max(starts-1, 0)
 }
 
-func (t *tally) report() {
-	log.Printf("%v in %v, with %d evictions; successful: %v", t.outcomes, time.Since(began), t.evictions, t.successful)
+// What has not happened yet, if anything.
+func (t *tally) lacking() string {
 	for label, count := range t.successful {
 		if count == 0 {
-			log.Fatalf("No %s was successful.", label)
+			return fmt.Sprintf("No %s was successful.", label)
 		}
 	}
 	if *evicts && t.evictions == 0 {
-		log.Fatal("No key was evicted while it was in use.")
+		return "No key was evicted while it was in use."
 	}
+	return ""
 }
 
 func main() {
@@ -185,7 +186,9 @@ func main() {
 	done := tally{successful: map[string]int{}, outcomes: map[outcome]int{}}
 	var checks sync.WaitGroup
 	healthy := make(chan struct{})
-	for number, ends := 1, time.Now().Add(time.Duration(seconds)*time.Second); time.Now().Before(ends); number++ {
+	ends := time.Now().Add(time.Duration(seconds) * time.Second)
+	// A short run goes on until its rare operations have succeeded too.
+	for number := 1; time.Now().Before(ends) || done.lacking() != "" && time.Since(ends) < guard; number++ {
 		for _, k := range large {
 			// A key that cannot be filled again now stays small for this round.
 			if *evicts && !filler.fill(k) {
@@ -214,5 +217,8 @@ func main() {
 	}
 	close(healthy)
 	checks.Wait()
-	done.report()
+	log.Printf("%v in %v, with %d evictions; successful: %v", done.outcomes, time.Since(began), done.evictions, done.successful)
+	if lacking := done.lacking(); lacking != "" {
+		log.Fatal(lacking)
+	}
 }
