@@ -1,6 +1,10 @@
 """Collections above the value limit."""
 
+import itertools
+
 from large import KINDS, NODE, RAISED, Check, Collection, Refusal
+from nodes import REDIS
+from protocols import Redis
 
 
 class Limit(Check):
@@ -28,3 +32,20 @@ class Limit(Check):
         self.copy(source, destination)
         self.write(destination, 6)
         self.assert_whole(destination)
+
+    def test_a_transaction_on_their_hash_tag_is_all_or_nothing_through_any_node(self):
+        cluster = self.cluster(NODE, 4, HYPERCACHE_PLACEMENT="slots", HYPERCACHE_REDIS_CONSISTENCY="QUORUM", **RAISED)
+        writes = [["HINCRBY", "{tag}hash", "count", 1], ["INCR", "{tag}count"]]
+        script = "redis.call('INCR', KEYS[2]) return redis.pcall('HINCRBY', KEYS[1], 'count', 1)"
+        ways = [["MULTI"], *writes, ["EXEC"]], [["EVAL", script, 2, "{tag}hash", "{tag}count"]]
+        with self.client(cluster) as client:
+            Collection("hash", 1300, 4000, "{tag}hash").fill(client)
+            committed = 0
+            for number, requests in itertools.product(cluster.processes, ways):
+                with Redis(cluster.address(number, REDIS)) as writer:
+                    reply = writer.pipeline(requests)[-1]
+                # The node that is no owner may refuse, but only all of it.
+                committed += b"-ERR" not in reply
+                counts = client("HGET", "{tag}hash", "count"), client("GET", "{tag}count")
+                self.assertEqual([int(count or 0) for count in counts], [committed] * 2, reply)
+        self.assertGreaterEqual(committed, 3 * len(ways))
