@@ -246,7 +246,7 @@ fn long_pieces(nodes: &Cluster, node: usize) -> io::Result<Vec<f64>> {
 }
 
 fn stalls(size: usize, forget: bool, targets: &mut Targets) -> io::Result<()> {
-    let (mut server, mut table) = (Server::nodes(THREE_NODES, SETTINGS)?, Table::default());
+    let mut server = Server::nodes(THREE_NODES, SETTINGS)?;
     let (files, bytes) = (Folder::new(), (size * FIELD_BYTES) as f64);
     let words = format!(
         "M {}N",
@@ -281,7 +281,7 @@ fn stalls(size: usize, forget: bool, targets: &mut Targets) -> io::Result<()> {
             })?,
         };
         sleep(SETTLED);
-        let mut too_long = 0.0;
+        let (mut table, mut too_long) = (Table::default(), 0.0);
         for (node, before) in before.iter().enumerate() {
             let (kind, ms) = longest(&server.processes, node)?;
             let row = format!("{phase}, node {} ({kind})", node + 1);
@@ -298,8 +298,8 @@ fn stalls(size: usize, forget: bool, targets: &mut Targets) -> io::Result<()> {
         }
         let what = format!("{phase}: pieces of more than 10 ms of CPU");
         targets.at_most(&what, too_long, 0.0);
+        print!("{table}");
     }
-    print!("{table}");
     Ok(())
 }
 
