@@ -1,5 +1,5 @@
 //! Requests on several keys of one slot. Under slot placement those keys share a partition, so their
-//! drafts commit as one [transaction](crate::commands::transaction).
+//! drafts commit as one [`transaction`].
 //!
 //! That is one [`Group`], whose parts are whole requests: those of a segment, or one that comes alone,
 //! such as MSET or a script. A script that turns to a further key of the slot guesses it, and the
