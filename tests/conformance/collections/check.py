@@ -205,7 +205,9 @@ class Comparison(unittest.TestCase):
         requests = [["MULTI"], *batch, ["EXEC"]]
         (*our_queue, ours), (*their_queue, theirs) = node.pipeline(requests), self.valkey.pipeline(requests)
         self.assertEqual((our_queue, ours[0]), (their_queue, theirs[0]))
-        if ours[0] == "*":
+        # A watched key has changed: RESP2 says so with an array that is null.
+        self.assertEqual(ours[1] is None, theirs[1] is None, batch)
+        if ours[0] == "*" and ours[1] is not None:
             for arguments, our, their in zip(batch, ours[1], theirs[1], strict=True):
                 self.assert_same(arguments, arguments[0], our, their)
 
