@@ -11,6 +11,8 @@ use crate::support::node::Node;
 
 /// Requests wait for every node, even on a busy machine.
 const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
+/// Comparing replicas would count as bytes between nodes, the more the longer a test takes.
+const NO_SYNC: (&str, &str) = ("HYPERCACHE_SYNC_INTERVAL", "1h");
 const SMALL_VALUES: (&str, &str) = ("HYPERCACHE_VALUE_LIMIT", "64KiB");
 const LARGE_COLLECTIONS: (&str, &str) = ("HYPERCACHE_COLLECTION_LIMIT", "8MiB");
 /// Half a megabyte of them.
@@ -30,9 +32,27 @@ fn fill(client: &mut Client, command: &str, key: &str) {
     }
 }
 
-fn peer_bytes(cluster: &Cluster) -> u64 {
+/// The bytes between nodes, once every core has published its counters again.
+fn next_peer_bytes(cluster: &Cluster) -> u64 {
+    let cpu_us = |node| {
+        let stats = cluster.connect_management(node).get("/stats/cores").json();
+        stats["cores"][0]["cpu_us"].as_u64().unwrap()
+    };
+    let before = Vec::from_iter(cluster.running().map(cpu_us));
+    until("the cores publish", || {
+        cluster.running().all(|node| cpu_us(node) > before[node])
+    });
     let received = |node| cluster.metric(node, "PeerBytesReceived");
     cluster.running().map(received).sum()
+}
+
+/// The same once they have stopped growing: an owner may get a write after its reply.
+fn peer_bytes(cluster: &Cluster) -> u64 {
+    let mut bytes = next_peer_bytes(cluster);
+    until("the owners have all writes", || {
+        std::mem::replace(&mut bytes, next_peer_bytes(cluster)) == bytes
+    });
+    bytes
 }
 
 #[test]
@@ -45,18 +65,15 @@ fn every_kind_of_write_through_any_node_leaves_the_value_where_it_is() {
             WAITS,
             SMALL_VALUES,
             LARGE_COLLECTIONS,
-            ("HYPERCACHE_SYNC_INTERVAL", "1h"),
+            NO_SYNC,
         ],
     );
     fill(&mut Client::of(cluster.node(0)), "SADD", "set");
     fill(&mut Client::of(cluster.node(1)), "RPUSH", "list");
     let mut subscriber = Client::of(cluster.node(0));
     assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
-    // The metrics are published a moment after the bytes have gone.
-    until("the filling is counted", || {
-        peer_bytes(&cluster) > 2_000_000
-    });
     let before = peer_bytes(&cluster);
+    assert!(before > 2_000_000, "{before}");
     for node in 0..5 {
         let mut client = Client::of(cluster.node(node));
         client.send("SADD set a\r\nEXPIRE set 900\r\nSADD set a\r\nSREM set a\r\nHSET set a b\r\nTTL set\r\n");
@@ -113,14 +130,8 @@ fn every_kind_of_write_through_any_node_leaves_the_value_where_it_is() {
         assert!(client.ask("GET set").starts_with("-WRONGTYPE"));
         assert!(client.ask("MEMORY USAGE set").parse::<usize>().unwrap() > 500_000);
     }
-    until("the writes are counted", || {
-        peer_bytes(&cluster) > before + 10_000
-    });
-    assert!(
-        peer_bytes(&cluster) - before < 400_000,
-        "{}",
-        peer_bytes(&cluster) - before
-    );
+    let bytes = peer_bytes(&cluster) - before;
+    assert!((10_000..400_000).contains(&bytes), "{bytes}");
 }
 
 #[test]
@@ -210,13 +221,12 @@ fn a_transaction_on_a_tag_leaves_its_collection_where_it_is() {
             slots,
             SMALL_VALUES,
             LARGE_COLLECTIONS,
+            NO_SYNC,
         ],
     );
     fill(&mut Client::of(cluster.node(0)), "RPUSH", "{t}list");
-    until("the filling is counted", || {
-        peer_bytes(&cluster) > 1_000_000
-    });
     let before = peer_bytes(&cluster);
+    assert!(before > 1_000_000, "{before}");
     let take = "local job = redis.call('lpop', KEYS[1]) redis.call('publish', 'taken', job) return redis.call('set', '{t}' .. job, 1)";
     let mut subscriber = Client::of(cluster.node(0));
     assert_eq!(subscriber.ask("SUBSCRIBE taken"), "[subscribe taken 1]");
@@ -238,11 +248,8 @@ fn a_transaction_on_a_tag_leaves_its_collection_where_it_is() {
         assert_eq!(client.ask(&format!("SET {{t}}{} 2", member(node))), "OK");
         assert_eq!(client.transaction(&["RPUSH {t}list y"]), "nil");
     }
-    until("the writes are counted", || {
-        peer_bytes(&cluster) > before + 10_000
-    });
     let bytes = peer_bytes(&cluster) - before;
-    assert!(bytes < 400_000, "{bytes}");
+    assert!((10_000..400_000).contains(&bytes), "{bytes}");
 }
 
 #[test]
