@@ -207,7 +207,7 @@ settings! {
             "which keys Lua scripts may use; single-key is their first; auto also lets them list keys, delete any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
         pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
             accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
-            "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 20ms, and 80ms for commands";
+            "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 40ms, and 160ms for commands";
     }
 
     "CPUs" {

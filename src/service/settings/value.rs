@@ -411,23 +411,16 @@ impl ScriptCpuLimit {
     /// For one run, without its commands.
     pub fn run(self) -> Duration {
         match self {
-            Self::Auto => Duration::from_millis(20),
+            Self::Auto => Duration::from_millis(40),
             Self::Given(limit) => limit,
         }
     }
 
-    /// What the commands of a run may take before they count against it.
+    /// What the commands of a run may take before they count against it, and all scripts in one write
+    /// of a transaction together.
     pub fn commands(self) -> Duration {
         match self {
-            Self::Auto => Duration::from_millis(80),
-            Self::Given(limit) => 10 * limit,
-        }
-    }
-
-    /// For all scripts in one write of a transaction.
-    pub fn transaction(self) -> Duration {
-        match self {
-            Self::Auto => Duration::from_millis(50),
+            Self::Auto => Duration::from_millis(160),
             Self::Given(limit) => 10 * limit,
         }
     }

@@ -66,8 +66,8 @@ fn a_stopped_script_runs_once() {
 }
 
 #[test]
-fn the_cpu_limit_is_20_ms_unless_given() {
-    for (given, limit) in [("", "20ms"), ("auto", "20ms"), ("5ms", "5ms")] {
+fn the_cpu_limit_is_40_ms_unless_given() {
+    for (given, limit) in [("", "40ms"), ("auto", "40ms"), ("5ms", "5ms")] {
         let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPT_CPU_LIMIT", given)]);
         let reply = Client::of(&node).ask("EVAL 'while true do end' 0");
         assert!(reply.contains(&format!("after {limit} of CPU")), "{reply}");

@@ -164,7 +164,7 @@ impl Request {
 fn charge_cpu_time(draft: &mut Draft<'_>) {
     if let Some(took) = lua::last_cpu_time() {
         let moment = draft.moment();
-        let share = took.div_duration_f64(moment.script_cpu_limit.transaction());
+        let share = took.div_duration_f64(moment.script_cpu_limit.commands());
         // If this uses up the budget, the next request fails to begin.
         let _ = draft.charge((share * moment.work_bytes_max() as f64) as usize);
     }

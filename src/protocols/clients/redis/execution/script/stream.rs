@@ -44,7 +44,7 @@ const LISTED_MAX: usize = 100_000;
 /// How many bytes of keys that it has read it remembers.
 const READ_BYTES_MAX: usize = 16 << 20;
 
-/// It may take so many times the CPU time of a run, by the wall clock: a minute by default.
+/// It may take so many times the CPU time of a run, by the wall clock: two minutes by default.
 const DURATION_FACTOR: u32 = 3000;
 
 struct Stream {
