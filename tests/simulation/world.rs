@@ -1605,8 +1605,16 @@ impl World {
                 |partition: &PartitionId| partition.core(core.config().cores) == core.config().core;
             !view.joined() || core.sync().missing() > 0 && PartitionId::all().filter(own).any(lacks)
         };
+        // The others may switch to a newcomer before they learn that it has restarted empty.
+        let is_empty_newcomer = |node: &Process| {
+            !node.membership.reading().contains(&node.id)
+                && node.cores.iter().any(|core| core.sync().missing() > 0)
+        };
         let is_strong = |node: &Process| {
-            node.up && !node.membership.draining() && !node.cores.iter().any(lacks)
+            node.up
+                && !node.membership.draining()
+                && !node.cores.iter().any(lacks)
+                && !is_empty_newcomer(node)
         };
         let is_read = |node: &Process| {
             self.up()
