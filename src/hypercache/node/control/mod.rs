@@ -31,6 +31,7 @@ use super::messages::{ControlMessage, CoreMessage, Event};
 use super::newest::Newest;
 use super::security::Security;
 use super::{LocalNode, limits};
+use crate::clients::redis::cluster::map::stays;
 use crate::cluster::View;
 use crate::cluster::invalidation::{self, CoresKnow, Ledger};
 use crate::cluster::membership::{Action, Counters, Membership, Message as Gossip};
@@ -330,7 +331,7 @@ impl Control {
         requests > 0
             && draining_ms < self.cluster_requests.get().1 + heartbeat_ms
             && draining_ms < REDIRECT_HEARTBEATS_MAX * heartbeat_ms
-            && self.view().nodes().any(|(_, node)| node.takes_clients)
+            && self.view().nodes().any(|(_, node)| stays(node))
     }
 
     /// Tells the main thread once no message is in flight, or after a heartbeat.

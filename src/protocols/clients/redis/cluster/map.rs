@@ -5,18 +5,25 @@
 //!
 //! **Redirects do not loop.** A node that takes clients redirects only to an owner that comes before
 //! it, and all nodes order the owners alike. One that takes none redirects to any node that does;
-//! [`super::route`] waits until that node knows.
+//! [`super::route`] waits until that node knows. On a busy cluster all others may be behind. Then a
+//! draining node redirects to one that [stays], which redirects only to a node that takes clients.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::clients::redis::lua::hash_of;
-use crate::cluster::membership::{ClusterPort, Stage};
+use crate::cluster::membership::{ClusterPort, Stage, State};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
 use crate::settings::Settings;
 use crate::slot::SLOT_COUNT;
+
+/// Whether a node can have the clients of one that drains, even if it is behind.
+pub fn stays(node: &Node) -> bool {
+    let has_port = node.cluster_port.is_some();
+    node.takes_clients || has_port && node.state == State::Alive && node.holding && !node.draining
+}
 
 /// What a client takes for one primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -202,16 +209,76 @@ impl<'a> Members<'a> {
         let me = self.position(view.me()).unwrap_or(0);
         let takes_clients = |&member: &usize| self.list[member].node.takes_clients;
         let is_reachable = |&member: &usize| view.reachable(self.list[member].ix);
+        let stays = |&member: &usize| stays(self.list[member].node);
         let named = self.candidates(run).find(takes_clients);
+        let named = named.or_else(|| self.candidates(run).find(stays));
         let named = named.or_else(|| self.candidates(run).find(is_reachable));
         let named = named.unwrap_or(me);
         let is_better = view.owners(run).contains(&self.list[named].ix) || !takes_clients(&me);
+        let is_willing = takes_clients(&named) || self.list[me].node.draining && stays(&named);
         let entry = Entry {
             shard: 0,
             is_stored: view.owns(run),
-            may_redirect: is_better && takes_clients(&named) && view.stage() == Stage::Settled,
+            may_redirect: is_better && is_willing && view.stage() == Stage::Settled,
             is_listed: named == me || self.candidates(run).next() == Some(me),
         };
         (named, entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::NodeHash;
+    use crate::hash::CoreCount;
+    use crate::settings::Invocation;
+
+    /// Whom `me` names for any slot and whether it redirects, if node 0 drains and 1 and 2 are behind.
+    fn named_by(me: u16, change: impl Fn(u16, &mut Node)) -> Vec<(usize, bool)> {
+        let Ok(Invocation::Run(mut settings)) = Settings::from([], [], "n") else {
+            panic!("the defaults are refused");
+        };
+        settings.placement = Placement::Slots;
+        let port = |index| ClusterPort {
+            host: format!("n{index}").into(),
+            seed: 7000,
+            cores: CoreCount::ONE,
+        };
+        let node = |index| {
+            let id = format!("n{index}");
+            let mut node = Node {
+                hash: NodeHash::of(&id),
+                cluster_port: Some(Arc::new(port(index))),
+                draining: index == 0,
+                ..View::alone(&id, 3, 8).members()[0].clone()
+            };
+            change(index, &mut node);
+            (NodeIx(index), node)
+        };
+        let view = View::settled(NodeIx(me), (0..3).map(node).collect(), 3, 8);
+        let map = SlotMap::of(&view, &port(me), &settings);
+        let entries = PartitionId::all().map(|partition| map.entry(partition));
+        let named = entries.map(|(entry, shard)| (shard.node.index(), entry.may_redirect));
+        Vec::from_iter(std::collections::BTreeSet::from_iter(named))
+    }
+
+    #[test]
+    fn a_draining_node_redirects_to_nodes_that_are_behind() {
+        assert_eq!(named_by(0, |_, _| {}), [(1, true), (2, true)]);
+        let one_is_prompt = |index, node: &mut Node| node.takes_clients = index == 2;
+        assert_eq!(named_by(0, one_is_prompt), [(2, true)]);
+        let one_copies = |index, node: &mut Node| node.holding = index != 2;
+        assert_eq!(named_by(0, one_copies), [(1, true)]);
+    }
+
+    #[test]
+    fn nodes_that_are_behind_neither_redirect_to_each_other_nor_name_one_that_drains() {
+        assert_eq!(named_by(1, |_, _| {}), [(1, false), (2, false)]);
+    }
+
+    #[test]
+    fn no_node_redirects_if_all_drain() {
+        let named = named_by(0, |_, node| node.draining = true);
+        assert_eq!(named, [(0, false), (1, false), (2, false)]);
     }
 }
