@@ -152,15 +152,13 @@ fn a_frozen_node_leaves_the_map_and_returns() {
     assert_eq!(Map::with_shards(cluster.node(0), 6), whole);
 }
 
-#[test]
-fn a_draining_node_redirects_before_it_leaves() {
-    let mut cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
-    let map = Map::with_shards(cluster.node(0), 6);
+/// Drains the first of three nodes. Its client must be redirected, and count on elsewhere.
+fn follow_drain(cluster: &mut Cluster, map: &Map) -> Node {
     let shard = cluster.address(0, 17001);
     let key = map.keys_at(&shard).next().unwrap();
     let mut client = Client::at(&shard);
     assert_eq!(client.ask(&format!("INCR {key}")), "1");
-    let mut node = cluster.take(0);
+    let node = cluster.take(0);
     node.signal(libc::SIGTERM);
     let (mut last, mut reply) = (1, String::new());
     until("the client is redirected", || {
@@ -171,7 +169,39 @@ fn a_draining_node_redirects_before_it_leaves() {
     assert!(map.shards().contains(next) && next != shard, "{reply}");
     let count = Client::at(next).ask(&format!("INCR {key}"));
     assert_eq!(count, (last + 1).to_string());
-    assert!(node.wait().success());
+    node
+}
+
+#[test]
+fn a_draining_node_redirects_before_it_leaves() {
+    let mut cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
+    let map = Map::with_shards(cluster.node(0), 6);
+    assert!(follow_drain(&mut cluster, &map).wait().success());
+}
+
+#[test]
+fn a_draining_node_redirects_during_a_rebalance() {
+    let env = [SLOTS, TWO_CORES, LISTENS, ("HYPERCACHE_HEARTBEAT", "1s")];
+    let mut cluster = Cluster::prepare(4, &env);
+    let seeds = cluster.seeds();
+    let founders = ("HYPERCACHE_SEEDS", seeds.rsplit_once(',').unwrap().0);
+    (0..3).for_each(|node| launch(&mut cluster, node, &[founders]));
+    cluster.settle();
+    let map = Map::with_shards(cluster.node(0), 6);
+    let value = "v".repeat(2_000);
+    map.expect(600, |key| format!("SET {{{key}}}large {value}"), "OK");
+    // At this rate the newcomer copies for a quarter of an hour.
+    let slowly = ("HYPERCACHE_TRANSFER_RATE", "1KiB");
+    launch(&mut cluster, 3, &[founders, slowly]);
+    let is_rebalancing = |cluster: &Cluster, node| {
+        let mut management = cluster.connect_management(node);
+        management.get("/cluster/rebalance").json()["stage"] == "joint"
+    };
+    until("the rebalance begins", || {
+        (0..3).all(|node| is_rebalancing(&cluster, node))
+    });
+    follow_drain(&mut cluster, &map);
+    assert!(is_rebalancing(&cluster, 1));
 }
 
 #[test]

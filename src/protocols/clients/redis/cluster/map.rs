@@ -5,8 +5,8 @@
 //!
 //! **Redirects do not loop.** A node that takes clients redirects only to an owner that comes before
 //! it, and all nodes order the owners alike. One that takes none redirects to any node that does;
-//! [`super::route`] waits until that node knows. On a busy cluster all others may be behind. Then a
-//! draining node redirects to one that [stays], which redirects only to a node that takes clients.
+//! [`super::route`] waits until that node knows. In a rebalance the orders differ, and on a busy cluster
+//! all others may be behind. Nobody redirects to a draining node, so it can always redirect to one that [stays].
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -84,12 +84,15 @@ pub struct SlotMap {
     pub me: NodeIx,
     /// Whether slots tell where keys are. If not, one shard has them all.
     pub routes: bool,
+    /// Whether this node drains.
+    pub is_draining: bool,
 }
 
 impl SlotMap {
     /// The map of a node that serves clients of Redis Cluster at `own`.
     pub fn of(view: &View, own: &ClusterPort, settings: &Settings) -> Self {
         let me = view.me();
+        let is_draining = view.nodes().any(|(ix, node)| ix == me && node.draining);
         if settings.placement == Placement::Hash {
             let entry = Entry {
                 shard: 0,
@@ -102,6 +105,7 @@ impl SlotMap {
                 entries: PartitionId::all().map(|_| entry).collect(),
                 me,
                 routes: false,
+                is_draining,
             };
         }
         let mut members = Members::of(view, own, settings.redis_cluster_local_zone);
@@ -133,6 +137,7 @@ impl SlotMap {
             shards,
             me,
             routes: true,
+            is_draining,
         }
     }
 
@@ -215,11 +220,14 @@ impl<'a> Members<'a> {
         let named = named.or_else(|| self.candidates(run).find(is_reachable));
         let named = named.unwrap_or(me);
         let is_better = view.owners(run).contains(&self.list[named].ix) || !takes_clients(&me);
-        let is_willing = takes_clients(&named) || self.list[me].node.draining && stays(&named);
+        let may_redirect = match self.list[me].node.draining {
+            true => stays(&named),
+            false => is_better && takes_clients(&named) && view.stage() == Stage::Settled,
+        };
         let entry = Entry {
             shard: 0,
             is_stored: view.owns(run),
-            may_redirect: is_better && is_willing && view.stage() == Stage::Settled,
+            may_redirect,
             is_listed: named == me || self.candidates(run).next() == Some(me),
         };
         (named, entry)
@@ -227,14 +235,14 @@ impl<'a> Members<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::clock::NodeHash;
     use crate::hash::CoreCount;
     use crate::settings::Invocation;
 
-    /// Whom `me` names for any slot and whether it redirects, if node 0 drains and 1 and 2 are behind.
-    fn named_by(me: u16, change: impl Fn(u16, &mut Node)) -> Vec<(usize, bool)> {
+    /// The map of `me` if, before the change, node 0 drains and 1 and 2 are behind.
+    pub fn map_of(me: u16, change: impl Fn(u16, &mut Node)) -> SlotMap {
         let Ok(Invocation::Run(mut settings)) = Settings::from([], [], "n") else {
             panic!("the defaults are refused");
         };
@@ -256,7 +264,12 @@ mod tests {
             (NodeIx(index), node)
         };
         let view = View::settled(NodeIx(me), (0..3).map(node).collect(), 3, 8);
-        let map = SlotMap::of(&view, &port(me), &settings);
+        SlotMap::of(&view, &port(me), &settings)
+    }
+
+    /// Whom that map names for any slot, and whether it redirects.
+    fn named_by(me: u16, change: impl Fn(u16, &mut Node)) -> Vec<(usize, bool)> {
+        let map = map_of(me, change);
         let entries = PartitionId::all().map(|partition| map.entry(partition));
         let named = entries.map(|(entry, shard)| (shard.node.index(), entry.may_redirect));
         Vec::from_iter(std::collections::BTreeSet::from_iter(named))

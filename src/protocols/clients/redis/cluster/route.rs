@@ -6,6 +6,8 @@
 //! - a node that has stopped has left the map, so a client that found that out first is not sent back;
 //! - every node knows that this one takes no clients, so none sends the client here again.
 //!
+//! A draining node cannot wait for a steady map, which a busy cluster may never have. Its later maps count as one.
+//!
 //! Then only a request that comes [alone](Company::Alone) is redirected, because several clients hand
 //! a redirect within a pipeline or transaction to the application, as an error. But later requests for the
 //! same partition follow it in any case: if they were served, they would overtake it.
@@ -98,8 +100,8 @@ pub struct Routing {
 /// What is known of a client whose requests come to the wrong shard.
 #[derive(Debug)]
 struct Stale {
-    /// The map that they disagree with, by its number of changes.
-    changes: u64,
+    /// The map that they disagree with, by its number of changes; `None` for any of a draining node.
+    changes: Option<u64>,
     since: Duration,
     /// The partitions that the client was redirected for.
     moved: PartitionSet,
@@ -187,8 +189,9 @@ impl Routing {
         let (entry, shard) = map.entry(partition);
         if !shard.has(map.me, core) && entry.may_redirect {
             let now = now();
-            self.stale.take_if(|stale| stale.changes != *changes);
-            let stale = self.stale.get_or_insert_with(|| Stale::new(*changes, now));
+            let changes = (!map.is_draining).then_some(*changes);
+            self.stale.take_if(|stale| stale.changes != changes);
+            let stale = self.stale.get_or_insert_with(|| Stale::new(changes, now));
             let is_due = match company {
                 Company::Alone => now.saturating_sub(stale.since) >= self.current.patience,
                 Company::Pipeline => stale.moved.contains(partition),
@@ -209,7 +212,7 @@ impl Routing {
 
 impl Stale {
     #[cold]
-    fn new(changes: u64, since: Duration) -> Box<Self> {
+    fn new(changes: Option<u64>, since: Duration) -> Box<Self> {
         Box::new(Self {
             changes,
             since,
@@ -221,4 +224,35 @@ impl Stale {
 #[cold]
 fn moved(slot: u16, shard: &Shard) -> Error {
     Error::coded("MOVED", format!("{slot} {}:{}", shard.host, shard.port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::map::tests::map_of;
+    use super::*;
+
+    /// The second of the first redirect by node 0, while nodes 1 and 2 are behind in turn.
+    fn redirected_at(drains_from: u16) -> Option<u16> {
+        let map_at = |second: u16| {
+            map_of(0, |index, node| {
+                node.draining = index == 0 && second >= drains_from;
+                node.takes_clients = index == 1 + second % 2;
+            })
+        };
+        let heartbeat = Duration::from_secs(1);
+        let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map_at(0));
+        let mut routing = Routing::new(Rc::clone(&current), true);
+        (0..10).find(|&second| {
+            current.set(map_at(second), UnixMs(0));
+            let now = || heartbeat * u32::from(second);
+            routing.route(b"key", Company::Alone, now).is_err()
+        })
+    }
+
+    #[test]
+    fn a_map_that_keeps_changing_puts_off_redirects_only_until_the_node_drains() {
+        assert_eq!(redirected_at(u16::MAX), None);
+        assert_eq!(redirected_at(0), Some(2));
+        assert_eq!(redirected_at(5), Some(7));
+    }
 }
