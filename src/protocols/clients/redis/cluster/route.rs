@@ -6,6 +6,7 @@
 //! - a node that has stopped has left the map, so a client that found that out first is not sent back;
 //! - every node knows that this one takes no clients, so none sends the client here again.
 //!
+//! A client that pauses as long has probably refreshed, so its next mistake begins a new wait.
 //! A draining node cannot wait for a steady map, which a busy cluster may never have. Its later maps count as one.
 //!
 //! Then only a request that comes [alone](Company::Alone) is redirected, because several clients hand
@@ -27,6 +28,9 @@ use crate::telemetry::protocols::Route;
 
 /// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
 const PATIENCE_HEARTBEATS: u32 = 2;
+
+/// A client that is wrong again after so many pauses has not refreshed, and only sends little.
+const PAUSES_MAX: u8 = 3;
 
 /// For how long SCAN allows for a client that has not refreshed its map.
 const STALE_MAP_MS: u64 = 300_000;
@@ -103,6 +107,9 @@ struct Stale {
     /// The map that they disagree with, by its number of changes; `None` for any of a draining node.
     changes: Option<u64>,
     since: Duration,
+    /// When the latest of them came.
+    last: Duration,
+    pauses: u8,
     /// The partitions that the client was redirected for.
     moved: PartitionSet,
 }
@@ -192,8 +199,9 @@ impl Routing {
             let changes = (!map.is_draining).then_some(*changes);
             self.stale.take_if(|stale| stale.changes != changes);
             let stale = self.stale.get_or_insert_with(|| Stale::new(changes, now));
+            let has_waited = stale.has_waited(now, self.current.patience);
             let is_due = match company {
-                Company::Alone => now.saturating_sub(stale.since) >= self.current.patience,
+                Company::Alone => has_waited,
                 Company::Pipeline => stale.moved.contains(partition),
                 Company::Transaction => false,
             };
@@ -216,8 +224,20 @@ impl Stale {
         Box::new(Self {
             changes,
             since,
+            last: since,
+            pauses: 0,
             moved: PartitionSet::EMPTY,
         })
+    }
+
+    /// Records one more request at the wrong shard, and tells whether the wait is over.
+    fn has_waited(&mut self, now: Duration, patience: Duration) -> bool {
+        if now.saturating_sub(self.last) >= patience && self.pauses < PAUSES_MAX {
+            (self.since, self.moved) = (now, PartitionSet::EMPTY);
+            self.pauses += 1;
+        }
+        self.last = now;
+        self.pauses == PAUSES_MAX || now.saturating_sub(self.since) >= patience
     }
 }
 
@@ -247,6 +267,31 @@ mod tests {
             let now = || heartbeat * u32::from(second);
             routing.route(b"key", Company::Alone, now).is_err()
         })
+    }
+
+    /// Which of the requests that come to the wrong shard at these seconds are redirected.
+    fn redirected(seconds: &[u64]) -> Vec<u64> {
+        let map = map_of(0, |index, node| {
+            (node.draining, node.takes_clients) = (false, index == 1);
+        });
+        let heartbeat = Duration::from_secs(1);
+        let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
+        let mut routing = Routing::new(current, true);
+        let is_redirected = |&second: &u64| {
+            let now = || Duration::from_secs(second);
+            routing.route(b"key", Company::Alone, now).is_err()
+        };
+        seconds.iter().copied().filter(is_redirected).collect()
+    }
+
+    #[test]
+    fn an_old_mistake_does_not_send_a_client_back_to_a_node_that_just_stopped() {
+        assert_eq!(redirected(&[0, 1, 2, 60, 61, 62]), [2, 62]);
+    }
+
+    #[test]
+    fn a_client_that_sends_little_is_redirected_too() {
+        assert_eq!(redirected(&[0, 60, 120, 180, 240]), [180, 240]);
     }
 
     #[test]
