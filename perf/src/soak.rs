@@ -17,7 +17,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hypercache_perf::chance::Random;
 use hypercache_perf::checked::{Clients, Workload};
-use hypercache_perf::servers::{Cluster, EVERY_CPU, id, resident_bytes, this_build};
+use hypercache_perf::connection::Connection;
+use hypercache_perf::http::request;
+use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, id, resident_bytes, this_build};
 use rustix::process::Signal;
 
 use crate::fullness::Fullness;
@@ -34,6 +36,9 @@ const GROWTH_MAX: f64 = 1.3;
 
 /// Clocks are wrong by up to 2^30 seconds: 34 years.
 const WRONG_BITS: usize = 31;
+
+/// Enough keys for every node to own one.
+const PROBE_KEYS: usize = 16;
 
 /// Plants random faults in five nodes under a load that checks every answer
 #[derive(clap::Args)]
@@ -131,6 +136,7 @@ fn disturb(
             clients.set_in_service(node, false);
             sleep(span);
             cluster.signal(node, Signal::CONT)?;
+            await_links(cluster)?;
             format!("{} hung for {span:.0?}", id(node))
         }
     };
@@ -142,6 +148,23 @@ fn disturb(
         began.elapsed() - at
     );
     sleep(calm);
+    Ok(())
+}
+
+/// Waits until every node reaches every other. After a timeout, a link stays down until its next
+/// probe, even if the peer was never suspected. For that long the peer's fault is not over.
+fn await_links(cluster: &Cluster) -> io::Result<()> {
+    for (node, address) in cluster.targets().iter().enumerate() {
+        let mut client = Connection::open(address)?;
+        for key in 0..PROBE_KEYS {
+            // Nobody writes these keys, so the reads repair nothing that the load checks.
+            let target = format!("/v1/cache/probe{key}");
+            let read = request("GET", &target, "X-Cache-Consistency: ALL\r\n", b"");
+            await_that(&format!("{} reaches all owners", id(node)), || {
+                Ok(client.exchange(&read)?.status == 404)
+            })?;
+        }
+    }
     Ok(())
 }
 
