@@ -10,6 +10,7 @@ mod memory;
 mod model;
 mod moves;
 mod namespaces;
+mod owners;
 mod resize;
 mod ropes;
 mod shard;

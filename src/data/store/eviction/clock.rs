@@ -4,11 +4,12 @@
 //! pass, and evicts the first unused one. New items enter just behind the hand. The ring is stored
 //! as a queue: the front is under the hand, and advancing the hand moves the front to the back.
 //!
-//! A hit sets one bit, and only if it was clear. The sweep is bounded as `mod.rs` says.
+//! A hit sets one bit, at most once in a sweep or epoch. The sweep is bounded as `mod.rs` says.
 
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
+use super::epoch::Epoch;
 use super::{Policy, SWEEP_MAX, YOUNG_MAX, young_and_unused};
 
 const REFERENCED: u8 = 1;
@@ -17,6 +18,7 @@ const REFERENCED: u8 = 1;
 #[derive(Default)]
 pub(in super::super) struct Clock {
     ring: List,
+    epoch: Epoch,
 }
 
 impl Clock {
@@ -35,17 +37,13 @@ impl Clock {
 impl Policy for Clock {
     #[inline]
     fn insert(&mut self, slab: &mut Slab, id: ItemId) {
+        self.epoch.count_insertion(self.ring.len());
         self.ring.push_back(slab, id);
     }
 
     #[inline]
     fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
-        let item = &mut slab[id];
-        let is_first = item.state() != REFERENCED;
-        if is_first {
-            item.set_state(REFERENCED);
-        }
-        is_first
+        self.epoch.stamp(&mut slab[id], REFERENCED)
     }
 
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {
@@ -59,7 +57,7 @@ impl Policy for Clock {
     fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
         for _ in 0..SWEEP_MAX {
             let hand = self.ring.front()?;
-            if slab[hand].state() != REFERENCED {
+            if slab[hand].state() & REFERENCED == 0 {
                 break;
             }
             slab[hand].set_state(0);
@@ -67,7 +65,7 @@ impl Policy for Clock {
             self.ring.push_back(slab, hand);
         }
         let mut victim = self.ring.front()?;
-        if slab[victim].state() == REFERENCED {
+        if slab[victim].state() & REFERENCED != 0 {
             self.keep_young_last(slab);
             victim = young_and_unused(slab, self.ring.iter_back(slab)).unwrap_or(victim);
         }

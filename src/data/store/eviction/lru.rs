@@ -10,6 +10,7 @@ use super::super::block::Block;
 use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
+use super::epoch::Epoch;
 use super::{Heat, Policy};
 
 /// A full list turns over in this many epochs.
@@ -19,19 +20,14 @@ const EPOCHS: usize = 8;
 #[derive(Default)]
 pub(in super::super) struct Lru {
     recent: List,
-    epoch: u8,
-    /// Items inserted in this epoch.
-    inserted: usize,
+    epoch: Epoch<EPOCHS>,
 }
 
 impl Policy for Lru {
     #[inline]
     fn insert(&mut self, slab: &mut Slab, id: ItemId) {
-        self.inserted += 1;
-        if self.inserted * EPOCHS > self.recent.len() {
-            (self.epoch, self.inserted) = (self.epoch.wrapping_add(1), 0);
-        }
-        slab[id].set_state(self.epoch);
+        self.epoch.count_insertion(self.recent.len());
+        slab[id].set_state(self.epoch.number());
         self.recent.push_front(slab, id);
     }
 
@@ -41,23 +37,23 @@ impl Policy for Lru {
             self.recent.remove(slab, id);
             self.recent.push_front(slab, id);
         }
-        let is_first = slab[id].state() != self.epoch;
-        slab[id].set_state(self.epoch);
+        let is_first = slab[id].state() != self.epoch.number();
+        slab[id].set_state(self.epoch.number());
         is_first
     }
 
     fn heat(&self, item: &Block) -> Heat {
-        let age = self.epoch.wrapping_sub(item.state());
+        let age = self.epoch.number().wrapping_sub(item.state());
         Heat::from_bits(Heat::MAX.bits().saturating_sub(age).max(1))
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
-        slab[id].set_state(self.epoch.wrapping_sub(Heat::MAX.bits() - heat.bits()));
+        let age = Heat::MAX.bits() - heat.bits();
+        slab[id].set_state(self.epoch.number().wrapping_sub(age));
         if !heat.is_hot() {
             self.recent.remove(slab, id);
             self.recent.push_back(slab, id);
-            // At the back, it has made no other item older.
-            self.inserted = self.inserted.saturating_sub(1);
+            self.epoch.uncount_insertion();
         }
     }
 

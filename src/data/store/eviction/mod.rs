@@ -13,6 +13,7 @@
 //! Dispatch is by enum: a predictable branch instead of a virtual call.
 
 mod clock;
+mod epoch;
 mod lfu;
 mod lru;
 mod s3fifo;
@@ -155,11 +156,11 @@ pub(super) trait Policy {
     /// Adds an unlisted item. Its state is 0 unless it returns after [`Policy::remove`].
     fn insert(&mut self, slab: &mut Slab, id: ItemId);
 
-    /// Records a read or overwrite of a tracked item. Returns whether that changed its standing
-    /// enough to tell its other owners.
+    /// Records a read or overwrite of a tracked item. Returns whether to tell its other owners:
+    /// its standing has changed, or this is its first use in an [`epoch`].
     fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool;
 
-    /// The heat of a tracked item. The default suits a state of one bit.
+    /// The heat of a tracked item. The default suits a standing of one bit.
     fn heat(&self, item: &Block) -> Heat {
         match item.state() {
             0 => Heat::UNKNOWN,

@@ -16,6 +16,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
+use super::epoch::Epoch;
 use super::{Heat, Policy, SWEEP_MAX, young_and_unused};
 use crate::hash::KeyHash;
 
@@ -35,6 +36,7 @@ pub(in super::super) struct S3Fifo {
     small: List,
     main: List,
     ghost: Ghost,
+    epoch: Epoch,
 }
 
 impl S3Fifo {
@@ -44,6 +46,7 @@ impl S3Fifo {
             small: List::default(),
             main: List::default(),
             ghost: Ghost::new(main_share(items)),
+            epoch: Epoch::default(),
         }
     }
 
@@ -102,6 +105,8 @@ impl S3Fifo {
 
 impl Policy for S3Fifo {
     fn insert(&mut self, slab: &mut Slab, id: ItemId) {
+        let len = self.small.len() + self.main.len();
+        self.epoch.count_insertion(len);
         let state = slab[id].state();
         if state & IN_MAIN != 0 || self.ghost.forget(slab[id].hash()) {
             self.push_main(slab, id, state & USES);
@@ -114,11 +119,8 @@ impl Policy for S3Fifo {
     fn access(&mut self, slab: &mut Slab, id: ItemId) -> bool {
         let item = &mut slab[id];
         let state = item.state();
-        let rises = state & USES < USES_MAX;
-        if rises {
-            item.set_state(state + 1);
-        }
-        rises
+        let uses = USES_MAX.min((state & USES) + 1);
+        self.epoch.stamp(item, state & IN_MAIN | uses)
     }
 
     fn heat(&self, item: &Block) -> Heat {

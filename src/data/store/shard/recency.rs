@@ -1,8 +1,8 @@
 //! What a shard tells its co-owners about reads, so that all of them evict the same items.
 //!
-//! A hit is noted if it changes the item's standing with the eviction policy. The hits of a hot item
-//! soon change nothing, so a sample of all reads is noted too. So are the reads that matter to
-//! the hit ratio curve.
+//! A hit is noted if it changes the item's standing with the eviction policy, or is its first in an
+//! epoch of that policy. Few hits of a hot item are either, and a co-owner may take more writes, so a
+//! sample of all reads is noted too. So are the reads that matter to the hit ratio curve.
 
 use super::super::eviction::{Heat, Policy};
 use super::super::item::ItemId;
