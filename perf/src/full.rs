@@ -13,7 +13,7 @@ use hypercache_perf::cache_client::{Protocol::Redis, Reply, Request};
 use hypercache_perf::chance::{Random, Zipf};
 use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, this_build};
+use hypercache_perf::servers::{Cluster, EVERY_CPU, Settings, this_build};
 
 use crate::faults::slow_down;
 use crate::report::{Table, Targets};
@@ -36,6 +36,10 @@ const ZONES: [&str; NODES] = ["a", "b", "a", "b", "c"];
 const QUIET: Duration = Duration::from_secs(90);
 /// When to stop waiting for that.
 const BUSY_MAX: Duration = Duration::from_secs(300);
+
+/// These small caches turn over hundreds of times between two syncs at the default interval. A
+/// cache of millions of items sees several syncs in each turnover, as they do with this one.
+const FREQUENT_SYNCS: Settings = &[("SYNC_INTERVAL", "20ms")];
 
 const HITS: &str = "hits, %";
 
@@ -81,12 +85,22 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         &start(&[""; NODES], ITEMS_PER_NODE)?,
         NODES,
     )?;
+    let synced = start_with(&[""; NODES], ITEMS_PER_NODE, FREQUENT_SYNCS)?;
+    let often_synced = measure("all load through one, frequent syncs", &synced, 1)?;
+    drop(synced);
     let mut cluster = start(&[""; NODES], ITEMS_PER_NODE)?;
     let skewed = measure("five nodes, all load through one", &cluster, 1)?;
     print!("{table}");
     targets.at_most("points lost under even load", alone - even, 1.0);
     targets.at_most("points lost through one node", alone - skewed, 1.0);
+    targets.at_most("the same with frequent syncs", alone - often_synced, 1.0);
 
+    // Owners that fill up at different times keep different keys, until a sync drops those and
+    // clients store them again. The table shows that state if the trace ends before the sync.
+    let began = Instant::now();
+    while began.elapsed() < QUIET {
+        hit_ratio(&cluster, 1, trace)?;
+    }
     let busy = last_comparison(&cluster)?.as_secs_f64();
     targets.at_most(
         "idle replicas last compare keys after, s",
@@ -130,13 +144,17 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 
 /// Starts one node in each of these zones.
 pub fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
+    start_with(zones, items, &[])
+}
+
+fn start_with(zones: &[&str], items: usize, more: Settings) -> io::Result<Cluster> {
     let items = items.to_string();
     let settings = [
         ("CAPACITY", &*items),
         ("PIN_CORES", "false"),
         ("DEAD_GRACE", "15s"),
     ];
-    let mut cluster = Cluster::new(zones.len(), EVERY_CPU, &settings)?;
+    let mut cluster = Cluster::new(zones.len(), EVERY_CPU, &[&settings, more].concat())?;
     cluster.all_protocols = true;
     for (node, zone) in zones.iter().enumerate() {
         cluster.spawn(
