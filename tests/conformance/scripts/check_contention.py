@@ -8,8 +8,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from check_scripts import start_valkey
-from nodes import REDIS, Cluster
+from nodes import REDIS, Cluster, redis_server
 from protocols import Redis
 
 CLIENTS, TURNS = 20, 40
@@ -128,7 +127,8 @@ class OnValkey(Contended, unittest.TestCase):
     def setUpClass(cls):
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
         network = cls.enterClassContext(Cluster(None, work, ()))
-        cls.addresses = [start_valkey(cls, network.address(200, REDIS), work)]
+        cls.addresses = [network.address(200, REDIS)]
+        cls.enterClassContext(redis_server(os.environ["CONTENTION_SERVER"], cls.addresses[0], work))
 
 
 class OnNodes(Contended):

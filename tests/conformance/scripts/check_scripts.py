@@ -32,12 +32,6 @@ RENAMED = [
 ]
 
 
-def start_valkey(tests, address, work):
-    """Runs it until the class `tests` is done. Returns its address."""
-    tests.enterClassContext(redis_server(os.environ["SERVER"], address, work))
-    return address
-
-
 def scripts(name):
     lines = (CORPUS / name).read_text().splitlines()
     return [line.replace("\\N", "\n") for line in lines if line and not line.startswith("-- ")]
@@ -61,7 +55,8 @@ class Compared:
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
         settings = dict(cls.settings, HYPERCACHE_REDIS_CONSISTENCY="QUORUM")
         cls.cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores, **settings))
-        cls.valkey = start_valkey(cls, cls.cluster.address(200, REDIS), work)
+        cls.valkey = cls.cluster.address(200, REDIS)
+        cls.enterClassContext(redis_server(os.environ["SERVER"], cls.valkey, work))
 
     def clients(self, resp=2):
         clients = [self.enterContext(Redis(address)) for address in (self.cluster.address(1, REDIS), self.valkey)]
