@@ -17,13 +17,11 @@ PAUSE_S = 0.15
 
 
 def stutter(processes, stop):
-    halves = [processes[::2], processes[1::2]]
-    for half in itertools.cycle(halves):
-        for process in half:
-            process.send_signal(signal.SIGSTOP)
+    """Pauses one at a time. A peer is slow only compared with the others, so if most round trips are late, none stays behind."""
+    for process in itertools.cycle(processes):
+        process.send_signal(signal.SIGSTOP)
         has_ended = stop.wait(PAUSE_S)
-        for process in half:
-            process.send_signal(signal.SIGCONT)
+        process.send_signal(signal.SIGCONT)
         if has_ended:
             return
 
