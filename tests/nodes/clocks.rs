@@ -3,6 +3,7 @@
 use std::time::{Instant, UNIX_EPOCH};
 
 use crate::support::cluster::{Cluster, until};
+use crate::support::eventually;
 use crate::support::node::{Client, GUARD, QUORUM};
 use crate::support::wall_clocks::WallClocks;
 
@@ -95,11 +96,11 @@ fn a_node_whose_clock_is_wrong_serves_on_and_says_so() {
         let shown = humantime::parse_rfc3339(shown).unwrap();
         shown.duration_since(UNIX_EPOCH).unwrap().as_secs() as i64
     };
-    let [ahead, right] = [0, 1].map(|node| shown(&mut clocks.cluster.connect(node)));
-    let difference_s = ahead - right;
-    assert!(
-        (difference_s - HOUR_S).abs() <= 2,
-        "by its own calendar: {difference_s} s"
+    // The metric is the control thread's. A core reads the wall clock at its own next tick.
+    let [mut ahead, mut right] = [0, 1].map(|node| clocks.cluster.connect(node));
+    eventually(
+        || shown(&mut ahead) - shown(&mut right),
+        |difference_s| (difference_s - HOUR_S).abs() <= 2,
     );
     clocks.set_one(0, 0);
     until("its clock is right again", || offset_s(0) <= 1);
