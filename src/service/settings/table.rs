@@ -357,7 +357,7 @@ settings! {
         pub clock_skew: Duration = "HYPERCACHE_CLOCK_SKEW", "10s", INTERVAL,
             "how far this machine's clock may differ from most members before the node logs a warning";
         pub sync_interval: Duration = "HYPERCACHE_SYNC_INTERVAL", "10s", INTERVAL,
-            "anti-entropy interval; backs off up to eightfold while replicas match";
+            "anti-entropy interval; backs off up to eightfold while nothing needs copying";
         pub rebalance_interval: Duration = "HYPERCACHE_REBALANCE_INTERVAL", "250ms", NEVER_OFF,
             "anti-entropy interval while this node is still copying its partitions";
     }
