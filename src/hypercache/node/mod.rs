@@ -25,7 +25,7 @@ pub mod usage;
 pub mod verifying;
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
@@ -54,8 +54,6 @@ pub struct LocalNode {
     pub cluster_port: Option<Arc<ClusterPort>>,
     /// Cluster time.
     pub clock: ClusterClock,
-    /// How far the wall clock is ahead of those of most members.
-    pub wall_offset_ms: AtomicI64,
     /// Whether it has its data and others reach it.
     pub readiness: Readiness,
     /// Set once it is about to leave: it refuses writes.
@@ -122,7 +120,6 @@ impl LocalNode {
         let node = Self {
             cluster_port,
             clock,
-            wall_offset_ms: AtomicI64::new(0),
             readiness: Readiness::new(cores.get()),
             draining: AtomicBool::new(false),
             checkpoint: OnceLock::new(),

@@ -10,17 +10,50 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
 
+/// A smaller skew between machines cannot be told from the delay of their messages.
+const SKEW_MS_MIN: u64 = 1_000;
+
+/// How far the median of the members' wall clocks is ahead of the boot clock, or 0 if that is unknown.
+/// Unlike the skew, it stays right when this machine's wall clock steps.
+static MEDIAN_AHEAD_MS: AtomicI64 = AtomicI64::new(0);
+
 /// May step at any time.
 pub fn wall_time() -> UnixMs {
     UnixMs(wall_micros() / 1000)
 }
 
 /// [`wall_time`] in microseconds.
-pub fn wall_micros() -> u64 {
+fn wall_micros() -> u64 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     since.as_micros() as u64
+}
+
+/// Records that the median of the members' wall clocks reads `median` when the boot clock reads `boot_ms`.
+pub fn set_median_wall(boot_ms: u64, median: UnixMs) {
+    let ahead_ms = (median.0 as i64).wrapping_sub(boot_ms as i64);
+    MEDIAN_AHEAD_MS.store(ahead_ms, Ordering::Relaxed);
+}
+
+/// How far `wall`, a fresh reading of the wall clock, is ahead of the members' median; 0 unless certain.
+pub fn wall_skew_ms(wall: UnixMs) -> i64 {
+    let ahead_ms = MEDIAN_AHEAD_MS.load(Ordering::Relaxed);
+    let skew_ms = (wall.0.wrapping_sub(boot_ms()) as i64).saturating_sub(ahead_ms);
+    let is_certain = ahead_ms != 0 && skew_ms.unsigned_abs() >= SKEW_MS_MIN;
+    if is_certain { skew_ms } else { 0 }
+}
+
+/// The wall clock in microseconds, or the members' median if this machine's wall clock is wrong.
+pub fn corrected_wall_micros() -> u64 {
+    let wall = wall_micros();
+    if wall_skew_ms(UnixMs(wall / 1000)) == 0 {
+        return wall;
+    }
+    let ahead_micros = MEDIAN_AHEAD_MS.load(Ordering::Relaxed).saturating_mul(1000);
+    let since = clock_gettime(ClockId::Boottime);
+    let boot_micros = since.tv_sec as u64 * 1_000_000 + since.tv_nsec as u64 / 1000;
+    boot_micros.saturating_add_signed(ahead_micros)
 }
 
 /// Milliseconds since the machine started, suspended ones included. Nobody can set this clock.

@@ -46,7 +46,10 @@ use self::monoio as backend;
 
 pub use self::alarm::Alarm;
 pub use self::backend::Poller;
-pub use self::clocks::{ClusterClock, boot_id, boot_ms, thread_cpu_time, wall_micros, wall_time};
+pub use self::clocks::{
+    ClusterClock, boot_id, boot_ms, corrected_wall_micros, set_median_wall, thread_cpu_time,
+    wall_skew_ms, wall_time,
+};
 pub use self::connection_timeouts::{CUT_MAX, Deadlines, Timeouts, Wait, Watch};
 pub use self::cores::{
     CORES_MAX, CoreFacts, CorePlan, CorePlanError, Ownership, PlanReason, plan, read_facts,

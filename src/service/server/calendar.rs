@@ -12,9 +12,6 @@ use crate::http::{CALENDAR_END_S, HttpDate};
 /// Their difference varies by this, because the two clocks are read one after the other.
 const JITTER_MS: i64 = 20;
 
-/// A smaller skew between machines cannot be told from the delay of their messages.
-const SKEW_MS_MIN: u64 = 1_000;
-
 /// The wall clock, for people.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
@@ -48,8 +45,6 @@ impl Calendar {
 
     #[must_use]
     pub fn with_skew(self, skew_ms: i64) -> Self {
-        let is_certain = skew_ms.unsigned_abs() >= SKEW_MS_MIN;
-        let skew_ms = if is_certain { skew_ms } else { 0 };
         Self { skew_ms, ..self }
     }
 
@@ -57,7 +52,7 @@ impl Calendar {
     #[must_use]
     pub fn corrected(self) -> Self {
         let ahead_ms = self.ahead_ms.wrapping_sub(self.skew_ms);
-        Self { ahead_ms, ..self }
+        Self { ahead_ms, ..self }.with_skew(0)
     }
 
     /// A point in cluster time, as this node's wall clock has it.
@@ -104,6 +99,12 @@ mod tests {
         let set = later.moved_on(UnixMs(NOW.0 + 3_600_000), NOW);
         assert_eq!(set.shown(NOW).to_string(), "2027-01-15T09:00:00.000Z");
         assert_eq!(set.in_cluster_time(UnixMs(NOW.0 + 3_600_000)), NOW);
+    }
+
+    #[test]
+    fn skew_is_corrected_only_once() {
+        let calendar = Calendar::new(UnixMs(NOW.0 + 5_000), NOW).with_skew(5_000);
+        assert_eq!(calendar.corrected().corrected().shown(NOW).0, NOW);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Scripts on one key: they stay loaded, and within their limits.
 
 use std::collections::HashSet;
+use std::time::UNIX_EPOCH;
 
 use super::client::{Client, LISTENS, cluster, request};
 use crate::support::cluster::{Cluster, until};
@@ -110,11 +111,6 @@ fn time_never_goes_back_for_a_key_on_skewed_clocks() {
         let step = |turn: usize| eval(&mut clients[turn % 3], &step, &[key]).parse();
         Result::<Vec<i64>, _>::from_iter((0..30).map(step).skip(1)).unwrap()
     };
-    // The others have not heard of this yet.
-    wall.set(&Cluster::id(0), 3);
-    let early = steps("early");
-    assert!(early.iter().all(|&micros| micros > 0), "{early:?}");
-
     wall.set(&Cluster::id(0), -3_600);
     let mut client = Client::of(cluster.node(0));
     until("its scripts follow the other members", || {
@@ -129,6 +125,74 @@ fn time_never_goes_back_for_a_key_on_skewed_clocks() {
     );
     let ttl: i64 = client.ask("TTL late").parse().unwrap();
     assert!((500..=600).contains(&ttl), "{ttl}");
+
+    // Scripts follow most clocks back, so only the key's note keeps its time from doing so.
+    (0..3).for_each(|node| wall.set(&Cluster::id(node), -8));
+    until("its scripts follow the step", || {
+        let true_s = UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let in_script = eval(&mut client, &format!("{now} return t[1]"), &[]);
+        in_script.parse::<u64>().unwrap() + 6 < true_s
+    });
+    let micros: i64 = eval(&mut client, &step, &["late"]).parse().unwrap();
+    assert!(micros > 0, "{micros}");
+}
+
+/// Asserts that a script sees the true time, and that an expiry computed from it holds.
+#[track_caller]
+fn assert_true_time(client: &mut Client, keys: &[&str]) {
+    let script = "local now = redis.call('time')[1]
+        for _, key in ipairs(KEYS) do
+            redis.call('zadd', key, now, 'last') redis.call('expireat', key, now + 600)
+        end
+        return now";
+    let seen = eval(client, script, keys);
+    let seen: i64 = seen.parse().expect(&seen);
+    let off_s = seen - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    assert!(off_s.abs() < 100, "{keys:?}: TIME is off by {off_s} s");
+    let ttl = eval(client, "return redis.call('ttl', KEYS[1])", &keys[..1]);
+    assert!((500..700).contains(&ttl.parse().unwrap_or(0)), "TTL {ttl}");
+}
+
+#[test]
+fn delegated_scripts_ignore_a_wrong_clock() {
+    let wall = WallClocks::new();
+    let [library, clocks] = wall.env();
+    let slots = ("HYPERCACHE_PLACEMENT", "slots");
+    let cluster = Cluster::start(5, &[LISTENS, slots, library, clocks]);
+    wall.set(&Cluster::id(0), 3_600);
+    assert!(cluster.node(0).has_logged_soon("clock skew"));
+    // A node that lacks a collection of this size has an owner run the script.
+    let fill = "for n = 1, 40 do redis.call('zadd', KEYS[1], n, n .. ('x'):rep(1000)) end return 1";
+    let mut clients = [0, 1, 2, 3, 4].map(|node| Client::of(cluster.node(node)));
+    for tag in 0..10 {
+        let [large, small] = ["large", "small"].map(|name| format!("{{{tag}}}{name}"));
+        assert_eq!(eval(&mut clients[1], fill, &[&large]), "1");
+        for client in &mut clients {
+            assert_true_time(client, &[&large]);
+            assert_true_time(client, &[&large, &small]);
+        }
+    }
+}
+
+#[test]
+fn scripts_ignore_a_step_of_one_clock() {
+    let wall = WallClocks::new();
+    let [library, clocks] = wall.env();
+    let multi_key = ("HYPERCACHE_SCRIPTS", "multi-key");
+    let cluster = Cluster::start(3, &[LISTENS, multi_key, library, clocks]);
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask("SET marker v EX 100000"), "OK");
+    let expiry = |client: &mut Client| client.ask("EXPIRETIME marker").parse::<i64>().unwrap();
+    let true_expiry = expiry(&mut client);
+    for ahead_s in [3_600, 0, -3_600, 0] {
+        wall.set(&Cluster::id(0), ahead_s);
+        until("the core has seen the step", || {
+            let has_seen = expiry(&mut client).abs_diff(true_expiry + ahead_s) <= 2;
+            assert_true_time(&mut client, &["key"]);
+            assert_true_time(&mut client, &["one", "other"]);
+            has_seen
+        });
+    }
 }
 
 #[test]

@@ -1,11 +1,10 @@
 //! Logs cluster events on the control thread.
 
-use std::sync::atomic::Ordering;
-
 use super::Control;
+use crate::clock::UnixMs;
 use crate::cluster::View;
 use crate::cluster::membership::{Stage, State};
-use crate::runtime::{boot_ms, wall_time};
+use crate::runtime::{boot_ms, set_median_wall, wall_time};
 
 impl Control {
     pub(super) fn log_what_is_missing(&self) {
@@ -39,9 +38,11 @@ impl Control {
     /// Compares the wall clock with those of most members.
     pub(super) fn check_wall_clock(&self) {
         let mut membership = self.membership.borrow_mut();
-        membership.set_wall(boot_ms(), wall_time());
+        let (boot_ms, wall) = (boot_ms(), wall_time());
+        membership.set_wall(boot_ms, wall);
         let offset_ms = membership.wall_offset_ms();
-        (self.node.wall_offset_ms).store(offset_ms, Ordering::Relaxed);
+        let median = wall.0.saturating_add_signed(offset_ms.saturating_neg());
+        set_median_wall(boot_ms, UnixMs(median));
         let is_wrong = offset_ms.unsigned_abs() > self.node.settings.clock_skew.as_millis() as u64;
         match (self.wall_is_wrong.replace(is_wrong), is_wrong) {
             (false, true) => tracing::warn!(

@@ -5,7 +5,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Core;
@@ -76,7 +75,7 @@ impl Core {
     pub(super) fn update_calendar(&self, now: UnixMs) {
         let wall = runtime::wall_time();
         let calendar = self.calendar.get().moved_on(wall, now);
-        let skew_ms = self.node.wall_offset_ms.load(Ordering::Relaxed);
+        let skew_ms = runtime::wall_skew_ms(wall);
         self.calendar.set(calendar.with_skew(skew_ms));
         self.access.set_now(wall);
     }

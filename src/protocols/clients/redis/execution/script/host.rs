@@ -16,10 +16,10 @@ use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
-use crate::clients::redis::time::{Moment, push_time};
+use crate::clients::redis::time::push_time;
 use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
-use crate::runtime::wall_micros;
+use crate::runtime::corrected_wall_micros;
 use crate::settings::Scripts;
 use crate::slot::slot_of;
 use crate::telemetry::refusals::Refusal;
@@ -144,9 +144,8 @@ fn only_deletes(command: &Command) -> bool {
 
 /// What TIME replies in a script, in Unix microseconds: the wall clock, but later than `stored`, the
 /// time that the key's last script saw. That one may have run on a machine whose clock is ahead.
-fn time_after(stored: Option<u64>, moment: &Moment) -> u64 {
-    let skew_micros = moment.calendar.skew_ms.saturating_mul(1000);
-    let wall = wall_micros().saturating_add_signed(skew_micros.saturating_neg());
+fn time_after(stored: Option<u64>) -> u64 {
+    let wall = corrected_wall_micros();
     let stored = stored.filter(|stored| stored.saturating_sub(wall) <= TIME_LEAD_MICROS_MAX);
     stored.map_or(wall, |stored| wall.max(stored + 1))
 }
@@ -268,10 +267,9 @@ impl<'a, 'd> Commands<'a, 'd> {
             match (command.name, args.len()) {
                 _ if command.writes() => self.publish(command, args, reply)?,
                 ("time", _) => {
-                    let moment = self.drafts[0].moment();
                     let earlier = Some(self.effects.earlier_time)
                         .filter(|&it| it > self.stored_time.unwrap_or(0));
-                    let first = || earlier.unwrap_or_else(|| time_after(self.stored_time, &moment));
+                    let first = || earlier.unwrap_or_else(|| time_after(self.stored_time));
                     push_time(*self.effects.time.get_or_insert_with(first), reply);
                 }
                 (_, 1) => push_word(reply, "PONG"),
