@@ -225,10 +225,7 @@ fn planted_faults_are_found() {
         Mutation::CountSilentPeers,
         Mutation::CountLateConfirmations,
     ] {
-        plant(Some(mutation));
-        let found = (0..SEEDS).find_map(|seed| Some((seed, answers_are_true(seed).err()?)));
-        plant(None);
-        let (seed, broken) = found.unwrap_or_else(|| panic!("{mutation:?} is not found"));
-        println!("{mutation:?}: seed {seed}: {broken}");
+        let is_found = crate::planted::is_found(mutation, SEEDS, answers_are_true);
+        assert!(is_found, "{mutation:?} is not found");
     }
 }

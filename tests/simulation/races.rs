@@ -412,7 +412,7 @@ fn every_order_of_messages_is_linearizable() {
 #[cfg(feature = "mutations")]
 #[test]
 fn faults_that_need_a_rare_order_are_found() {
-    use hypercache_data::mutation::{Mutation, plant};
+    use hypercache_data::mutation::Mutation;
     let mut missed = vec![
         Mutation::TrustRepairs,
         Mutation::CountOvertaken,
@@ -422,13 +422,7 @@ fn faults_that_need_a_rare_order_are_found() {
         Mutation::SkipBaseCheck,
         Mutation::AcceptOwnProposal,
     ];
-    missed.retain(|&mutation| {
-        plant(Some(mutation));
-        let found = (0..100).find(|&seed| race(seed).is_err());
-        plant(None);
-        println!("{mutation:?}: seed {found:?}");
-        found.is_none()
-    });
+    missed.retain(|&mutation| !crate::planted::is_found(mutation, 100, race));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 

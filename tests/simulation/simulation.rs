@@ -1,6 +1,7 @@
 //! The cluster under every fault we know of, by seeds.
 //!
 //! `HC_SIM_SEED=7 ./perf/simulate` replays one seed, `HC_SIM_SEEDS=50000` runs so many,
+//! `HC_SIM_PERCENT=10` a tenth of each test's seeds,
 //! `HC_SIM_FIRST=1000` begins there, `HC_SIM_FOREVER=1` runs until stopped, `HC_SIM_FAULT=SkipHints` plants
 //! that one only, `HC_SIM_CHANGES=1` has all clients change keys conditionally,
 //! `HC_SIM_PLACEMENT=slots` places keys by slot. What is asserted is what docs/consistency.md promises, no more and no less.
@@ -15,6 +16,8 @@ mod leases;
 mod marks;
 mod names;
 mod overtaken;
+#[cfg(feature = "mutations")]
+mod planted;
 mod pubsub;
 mod races;
 mod register;
@@ -59,6 +62,8 @@ static CHOOSE_PLACEMENT: extern "C" fn() = {
 };
 
 const SEEDS: u64 = 1_000;
+/// The share of its seeds that each test runs: in `perf/simulate`, and in `cargo test`.
+const DEFAULT_PERCENT: u64 = if cfg!(feature = "mutations") { 100 } else { 2 };
 /// How long the dead keep their places where they lose them at all.
 const GRACE_MS: u64 = 2_000;
 /// While fewer milliseconds have passed since a clear, what nodes stamp that have not heard of it is forgotten as well.
@@ -685,8 +690,7 @@ fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// The seeds to run of a test that has `all`, unless the environment names others. `cargo test` runs
-/// a fiftieth of them; `perf/simulate`, which also plants faults, runs them all.
+/// The seeds to run of a test that has `all`, unless the environment names others.
 fn seeds(all: u64) -> Range<u64> {
     if let Some(seed) = setting("HC_SIM_SEED") {
         return seed..seed + 1;
@@ -694,8 +698,7 @@ fn seeds(all: u64) -> Range<u64> {
     let count = match (setting("HC_SIM_FOREVER"), setting("HC_SIM_SEEDS")) {
         (Some(_), _) => u64::MAX,
         (_, Some(count)) => count,
-        _ if cfg!(feature = "mutations") => all,
-        _ => all.div_ceil(50),
+        _ => (all * setting("HC_SIM_PERCENT").unwrap_or(DEFAULT_PERCENT)).div_ceil(100),
     };
     let first = setting("HC_SIM_FIRST").unwrap_or(0);
     first..first.saturating_add(count)
@@ -744,7 +747,7 @@ fn every_promise_holds_under_every_fault() {
 #[cfg(feature = "mutations")]
 #[test]
 fn planted_faults_are_found() {
-    use hypercache_data::mutation::{Mutation, plant};
+    use hypercache_data::mutation::Mutation;
     let named = std::env::var("HC_SIM_FAULT").ok();
     let is_meant = |mutation: &Mutation| {
         let name = format!("{mutation:?}");
@@ -757,15 +760,9 @@ fn planted_faults_are_found() {
         .chain(of_changes)
         .filter(|(mutation, _)| is_meant(mutation))
         .filter(|&(mutation, of_changes)| {
-            plant(Some(mutation));
-            let broken = |seed| simulate_clients(seed, of_changes).err();
-            let found = (0..FAULT_SEEDS).find_map(|seed| Some((seed, broken(seed)?)));
-            plant(None);
-            match &found {
-                Some((seed, broken)) => println!("{mutation:?}: seed {seed}: {broken}"),
-                None => println!("{mutation:?}: not found"),
-            }
-            found.is_none()
+            !planted::is_found(mutation, FAULT_SEEDS, |seed| {
+                simulate_clients(seed, of_changes)
+            })
         })
         .collect();
     assert!(missed.is_empty(), "not found: {missed:?}");

@@ -633,7 +633,7 @@ fn every_order_of_messages_on_ropes_and_in_transactions_is_serial() {
 #[cfg(feature = "mutations")]
 #[test]
 fn faults_of_ropes_and_transactions_are_found() {
-    use hypercache_data::mutation::{Mutation, plant};
+    use hypercache_data::mutation::Mutation;
 
     let mut missed = vec![
         (Mutation::PatchAnyBase, false),
@@ -647,11 +647,7 @@ fn faults_of_ropes_and_transactions_are_found() {
         (Mutation::PatchUnproven, true),
     ];
     missed.retain(|&(mutation, transacts)| {
-        plant(Some(mutation));
-        let found = (0..40).find(|&seed| race(seed, transacts).is_err());
-        plant(None);
-        println!("{mutation:?}: seed {found:?}");
-        found.is_none()
+        !crate::planted::is_found(mutation, 40, |seed| race(seed, transacts))
     });
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
