@@ -241,7 +241,6 @@ fn namespace(name: &str) -> Result<Namespace, String> {
 
 fn tag(text: &str) -> Result<String, &'static str> {
     match text.trim_ascii() {
-        "" => Err("the tag is empty"),
         tag if tag.contains('\n') => Err("this is a list: repeat --tag for each of its lines"),
         tag => Ok(tag.to_owned()),
     }

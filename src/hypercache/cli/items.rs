@@ -106,6 +106,9 @@ pub fn set(options: &Set, json: bool) -> Result<Answer, Failure> {
     if let Some(ttl) = &options.ttl {
         target = format!("{target}?ttl={}", encoded(ttl.as_bytes()));
     }
+    if options.tags.iter().any(String::is_empty) {
+        output::note("warning: ignoring an empty --tag");
+    }
     let tags = Vec::from_iter(options.tags.iter().flat_map(|tag| spellings(tag))).join(",");
     let headers = [
         ("X-Cache-Tags", (!tags.is_empty()).then_some(tags.as_str())),

@@ -95,13 +95,25 @@ fn tags_count_as_they_are_typed() {
 }
 
 #[test]
-fn empty_tags_and_lists_of_tags_are_refused() {
+fn empty_tags_are_ignored_with_a_warning() {
     let node = Node::start(&[]);
-    for (tag, cause) in [("", "the tag is empty"), ("a\nb", "repeat --tag")] {
-        run(&["set", "k", "v", "--tag", tag, "-u", &node.api])
-            .exits(2)
-            .complains(cause);
+    let mut client = node.connect();
+    for empty in ["", " "] {
+        let set = ["set", "k", "v", "--tag", empty, "-u", &node.api];
+        run(&set).exits(0).complains("ignoring an empty --tag");
+        assert_eq!(client.get("/v1/cache/k").text(), "v");
+        run(&[&set[..], &["--tag", "a"]].concat()).exits(0);
+        client.post("/v1/invalidate", r#"{"tags":["a"]}"#);
+        assert_eq!(client.get("/v1/cache/k").status, 404);
     }
+}
+
+#[test]
+fn lists_of_tags_are_refused() {
+    let node = Node::start(&[]);
+    run(&["set", "k", "v", "--tag", "a\nb", "-u", &node.api])
+        .exits(2)
+        .complains("repeat --tag");
 }
 
 #[test]
