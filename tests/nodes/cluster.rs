@@ -3,7 +3,7 @@
 use hypercache_perf::servers::samples_of;
 use serde_json::{Value, json};
 
-use crate::support::cluster::{API, Cluster, PEERS, until};
+use crate::support::cluster::{API, Cluster, PEERS, SHORT_PEER_TIMEOUT, until};
 use crate::support::eventually;
 use crate::support::node::{self, ALL, Client, ONE, QUORUM};
 
@@ -271,7 +271,7 @@ fn a_batch_costs_one_request_per_peer() {
 #[test]
 #[ignore = "slow"]
 fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
-    let mut cluster = Cluster::start(4, &[]);
+    let mut cluster = Cluster::start(4, &[SHORT_PEER_TIMEOUT]);
     let mut keys: Vec<String> = (0..200).map(|number| format!("list-{number:03}")).collect();
     keys.sort();
     for key in &keys {
@@ -383,7 +383,10 @@ fn a_request_to_a_peer_ends_although_the_node_is_alone_by_then() {
 #[test]
 fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() {
     // Without comparison of replicas: hints alone must do it.
-    let cluster = Cluster::start(3, &[("HYPERCACHE_SYNC_INTERVAL", "24h")]);
+    let cluster = Cluster::start(
+        3,
+        &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_SYNC_INTERVAL", "24h")],
+    );
     let mut client = cluster.connect(0);
     for number in 0..50 {
         let key = format!("key-{number}");
@@ -416,7 +419,7 @@ fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() 
 #[test]
 fn reference_defect_04_replicas_are_compared_without_being_asked() {
     // No hint lives long enough to be replayed.
-    let cluster = Cluster::start(3, &[("HYPERCACHE_HINT_TTL", "1ms")]);
+    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HINT_TTL", "1ms")]);
     let keys: Vec<String> = (0..50).map(|number| format!("key-{number}")).collect();
     let mut client = cluster.connect(0);
     for key in &keys {
@@ -637,6 +640,7 @@ fn a_draining_node_refuses_writes_and_hands_over_what_only_it_has() {
 #[test]
 fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
     let env = [
+        SHORT_PEER_TIMEOUT,
         ("HYPERCACHE_REPLICATION", "1"),
         ("HYPERCACHE_SHUTDOWN_TIMEOUT", "2s"),
         ("HYPERCACHE_HEARTBEAT", "10s"),

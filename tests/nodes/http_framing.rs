@@ -152,7 +152,7 @@ fn head_never_has_a_body() {
 fn a_request_that_does_not_arrive_in_time_is_cut() {
     let node = Node::start(&[
         ("HYPERCACHE_READ_TIMEOUT", "300ms"),
-        ("HYPERCACHE_IDLE_TIMEOUT", "300ms"),
+        ("HYPERCACHE_IDLE_TIMEOUT", "2s"),
     ]);
     for start in [
         "GET /healthz HT",

@@ -117,7 +117,7 @@ fn a_working_cluster_logs_an_incompatible_peer_and_stays_ready() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "builds release 0.1.0: ./test upgrade-0.1.0"]
 fn a_rolling_upgrade_from_the_first_release_stops_and_keeps_the_data() {
     let build = concat!(env!("CARGO_MANIFEST_DIR"), "/perf/build");
     let built = std::process::Command::new(build)

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clients::{Load, go_on};
-use cluster::{API, Cluster, Place, until};
+use cluster::{API, Cluster, Place, SHORT_PEER_TIMEOUT, until};
 use history::{Done, Request};
 use names::NameServer;
 use network::{CLIENTS_ADDRESS, CUT, Link, Network};
@@ -48,7 +48,11 @@ fn main() -> ExitCode {
 fn start(nodes: usize, env: &[(&str, &str)]) -> (Arc<Network>, Cluster) {
     // Slower than other tests: a member is to be found dead because of a fault, and not
     // because it waited for the CPU that all nodes here share.
-    let env = [&[("HYPERCACHE_HEARTBEAT", "500ms")], env].concat();
+    let env = [
+        &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "500ms")],
+        env,
+    ]
+    .concat();
     let network = Arc::new(Network::between(nodes).unwrap());
     let cluster = Cluster::start_in(network.clone(), nodes, &env);
     (network, cluster)
@@ -374,7 +378,7 @@ fn a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was() {
         names.set(&named.peer_host(node), &network.peer_host(node));
     }
     let (id, address) = (Cluster::id(MOVED), named.peer_host(MOVED) + ":17946");
-    let env = [("HYPERCACHE_HEARTBEAT", "1s")];
+    let env = [SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "1s")];
     let mut cluster = Cluster::start_in_with_spares(Arc::new(named), 3, 1, &env);
     names.answer_late(Duration::from_secs(1));
     network.set_between(&[MOVED], &[0, NEXT, NEW_PLACE], CUT);
@@ -462,6 +466,7 @@ fn all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address() {
     network.set_between(&NODES, &NODES, CUT);
     let (named, names) = (Arc::new(Named(Arc::clone(&network))), NameServer::get());
     let env = [
+        SHORT_PEER_TIMEOUT,
         ("HYPERCACHE_HEARTBEAT", "500ms"),
         ("HYPERCACHE_REPLICATION", "1"),
     ];

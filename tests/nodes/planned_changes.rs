@@ -10,7 +10,7 @@
 use hypercache_perf::checked::{Clients, Kind, Report, Workload, quorum};
 
 use crate::support::clients::go_on;
-use crate::support::cluster::{API, Cluster, until};
+use crate::support::cluster::{API, Cluster, SHORT_PEER_TIMEOUT, until};
 use crate::support::node::{GUARD, Node};
 
 const NODES: usize = 5;
@@ -18,7 +18,7 @@ const NODES: usize = 5;
 const FEW: usize = 3;
 
 /// No node forgets or drops anything by choice.
-const ENV: &[(&str, &str)] = &[("HYPERCACHE_CAPACITY", "0")];
+const ENV: &[(&str, &str)] = &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_CAPACITY", "0")];
 
 /// Requests that clients are to have asked in each state of the cluster.
 const STEP: usize = 250;

@@ -137,6 +137,7 @@ fn idle_clusters_do_not_poll() {
 }
 
 #[test]
+#[ignore = "measures a share of a CPU: ./test polling"]
 fn polling_leaves_the_cpu_to_other_threads() {
     const WORK: Duration = Duration::from_millis(400);
     let node = Node::spawn(confined("1s", "auto"));

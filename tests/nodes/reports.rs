@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::cluster::{Cluster, until};
+use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
 use crate::support::files::Folder;
 use crate::support::node::{Client, Node, key_on};
 
@@ -55,7 +55,7 @@ fn any_node_has_the_reports_of_all_members() {
 #[ignore = "slow"]
 fn a_member_that_hangs_is_late_and_then_silent_while_the_others_report() {
     // It is not to be found dead, and requests to it are not to time out.
-    let cluster = Cluster::start(3, &[("HYPERCACHE_HEARTBEAT", "1m")]);
+    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "1m")]);
     until("all report", || reporting(&cluster) == ["current"; 3]);
     cluster.node(2).signal(libc::SIGSTOP);
     for state in ["late", "silent"] {

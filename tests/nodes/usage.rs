@@ -4,7 +4,7 @@ use hypercache_perf::chance::{Random, Zipf};
 use serde_json::{Value, json};
 
 use crate::redis::client::{Client as Redis, LISTENS, request};
-use crate::support::cluster::{Cluster, until};
+use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
 use crate::support::files::Folder;
 use crate::support::node::{MEMCACHED, Node, key_on};
 
@@ -259,7 +259,16 @@ fn a_value_that_cannot_fit_its_quota_is_refused() {
 fn cluster_with_quota(policy: &str) -> Cluster {
     let limit = ("HYPERCACHE_MEMORY_LIMIT", "16MiB");
     let policy = ("HYPERCACHE_EVICTION", policy);
-    Cluster::start(3, &[LISTENS, limit, policy, (QUOTA, "2=2MiB")])
+    Cluster::start(
+        3,
+        &[
+            SHORT_PEER_TIMEOUT,
+            LISTENS,
+            limit,
+            policy,
+            (QUOTA, "2=2MiB"),
+        ],
+    )
 }
 
 /// Waits until every node has compared its partitions with both others.

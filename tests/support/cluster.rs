@@ -22,10 +22,14 @@ const ENV: &[(&str, &str)] = &[
     ("HYPERCACHE_GOSSIP_INTERVAL", "200ms"),
     ("HYPERCACHE_SYNC_INTERVAL", "500ms"),
     ("HYPERCACHE_JOIN_TIMEOUT", "1m"),
-    ("HYPERCACHE_PEER_TIMEOUT", "1s"),
+    // On a busy machine an unoptimised node can take seconds for a large request.
+    ("HYPERCACHE_PEER_TIMEOUT", "30s"),
     ("HYPERCACHE_CORES", "1"),
     ("HYPERCACHE_MEMORY_LIMIT", "64MiB"),
 ];
+
+/// The node's default, for tests in which a peer hangs or is cut off, or no request may stall.
+pub const SHORT_PEER_TIMEOUT: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1s");
 
 /// Where the nodes of a cluster run and have their addresses.
 pub trait Place: Send + Sync {

@@ -3,12 +3,13 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::neighbours::{
     MIB, Neighbours, Peak, connect, read_to_end, send_what_goes, show, status_of, wait_for_metric,
 };
 use crate::support::node::{MEMCACHED, Node, request};
+use crate::support::skip::skip;
 
 /// Sends one byte again and again until the node has had enough.
 fn dribble(mut stream: TcpStream, byte: u8) -> thread::JoinHandle<()> {
@@ -142,6 +143,21 @@ fn floods_of_pipelined_requests_whose_answers_nobody_reads_stop_being_read() {
     neighbours.were_served();
 }
 
+const IDLE_CONNECTIONS: usize = 10_000;
+
+/// Every other connection has sent a request.
+fn idle_connections(node: &Node) -> Vec<TcpStream> {
+    let ask = request("GET", "/healthz", "", b"");
+    let open = |number| {
+        let mut stream = TcpStream::connect(&node.api).unwrap();
+        if number % 2 == 0 {
+            stream.write_all(&ask).unwrap();
+        }
+        stream
+    };
+    (0..IDLE_CONNECTIONS).map(open).collect()
+}
+
 #[test]
 #[ignore = "slow"]
 fn ten_thousand_idle_connections_cost_little_and_are_closed_when_their_time_is_over() {
@@ -149,36 +165,35 @@ fn ten_thousand_idle_connections_cost_little_and_are_closed_when_their_time_is_o
     let mut descriptors = getrlimit(Resource::Nofile);
     descriptors.current = descriptors.maximum;
     setrlimit(Resource::Nofile, descriptors).unwrap();
-    let room = descriptors.current.unwrap_or(u64::MAX).saturating_sub(2000);
-    let node = Node::start(&[("HYPERCACHE_IDLE_TIMEOUT", "20s")]);
+    if descriptors
+        .current
+        .is_some_and(|limit| limit < IDLE_CONNECTIONS as u64 + 2000)
+    {
+        return skip("10,000 idle connections", "too few file descriptors");
+    }
+
+    // This node closes none, however long it takes to open them.
+    let node = Node::start(&[("HYPERCACHE_IDLE_TIMEOUT", "1h")]);
     let neighbours = Neighbours::of(&node);
     let before = node.resident_bytes();
-    let ask = request("GET", "/healthz", "", b"");
-    let mut idle: Vec<TcpStream> = Vec::new();
-    let begun = Instant::now();
-    for number in 0..room.min(10_000) {
-        // The last must be there before the first is closed.
-        if begun.elapsed() > Duration::from_secs(8) {
-            break;
-        }
-        let mut stream = TcpStream::connect(&node.api).unwrap();
-        // Every other one has asked for something before.
-        if number % 2 == 0 {
-            stream.write_all(&ask).unwrap();
-        }
-        idle.push(stream);
-    }
-    let count = idle.len();
-    if count < 10_000 {
-        println!("only {count} connections: this machine has no more descriptors, or is slow");
-    }
-    let open = |open| open as usize >= count;
-    wait_for_metric(&node, "connections_open", open);
+    let idle = idle_connections(&node);
+    wait_for_metric(&node, "connections_open", |open| {
+        open as usize >= IDLE_CONNECTIONS
+    });
     let grown = node.resident_bytes().saturating_sub(before);
     show("resident, grown by", grown);
-    println!("that is {} bytes for each connection", grown / count);
+    println!(
+        "that is {} bytes for each connection",
+        grown / IDLE_CONNECTIONS
+    );
     assert!(grown < 100 * MIB, "{grown}");
-    let all = |expired| expired as usize == count;
+    neighbours.were_served();
+    drop((node, idle));
+
+    let node = Node::start(&[("HYPERCACHE_IDLE_TIMEOUT", "8s")]);
+    let neighbours = Neighbours::of(&node);
+    let _idle = idle_connections(&node);
+    let all = |expired| expired as usize == IDLE_CONNECTIONS;
     wait_for_metric(&node, "connections_expired_idle_total", all);
     wait_for_metric(&node, "connections_open", |open| open <= 2);
     neighbours.were_served();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hypercache::slot::{SLOT_COUNT, slot_of};
 
 use super::client::{Client, LISTENS};
-use crate::support::cluster::{Cluster, until};
+use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
 use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{Node, command};
@@ -138,7 +138,7 @@ fn a_stale_client_is_served_and_then_redirected() {
 
 #[test]
 fn a_frozen_node_leaves_the_map_and_returns() {
-    let cluster = start(3, &[]);
+    let cluster = start(3, &[SHORT_PEER_TIMEOUT]);
     let whole = Map::with_shards(cluster.node(0), 6);
     whole.expect(50, |key| format!("SET {key} v"), "OK");
     cluster.node(2).signal(libc::SIGSTOP);
@@ -241,7 +241,7 @@ fn a_scan_by_a_stale_map_misses_no_key() {
             }
         }
     };
-    let cluster = start(3, &[]);
+    let cluster = start(3, &[SHORT_PEER_TIMEOUT]);
     let whole = Map::with_shards(cluster.node(0), 6);
     whole.expect(100, |key| format!("SET {key} v"), "OK");
     cluster.node(2).signal(libc::SIGSTOP);

@@ -11,13 +11,16 @@ use super::client::{Client, LISTENS, request};
 use crate::support::cluster::{Cluster, until};
 use crate::support::node::{self, GUARD, MEMCACHED, Node};
 
-/// A slow link moves this much in each [`PACE`]: 1 MB per second.
+/// A slow link moves this much in each [`PACE`]: 250 KB per second.
 const PIECE: usize = 10_000;
-const PACE: Duration = Duration::from_millis(10);
+const PACE: Duration = Duration::from_millis(40);
+/// Well below the 4.8 s of a transfer, and far above any pause that a busy machine adds to it.
+const TIMEOUT: &str = "2s";
 
 #[test]
+#[ignore = "slow"]
 fn a_steady_upload_outlasts_the_read_timeout() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_READ_TIMEOUT", "500ms")]);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_READ_TIMEOUT", TIMEOUT)]);
     let value = "x".repeat(1_200_000);
     let (mut redis, mut http) = (Client::of(&node), node.connect());
     let set = request(["SET", "a", &value]);
@@ -33,8 +36,9 @@ fn a_steady_upload_outlasts_the_read_timeout() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_steady_download_outlasts_the_write_timeout() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_WRITE_TIMEOUT", "500ms")]);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_WRITE_TIMEOUT", TIMEOUT)]);
     assert_eq!(
         node.connect()
             .put("/v1/cache/k", &vec![b'x'; 4_000_000])

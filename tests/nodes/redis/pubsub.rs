@@ -7,7 +7,7 @@ use rustls::version::TLS13;
 
 use super::client::{Client, LISTENS, request};
 use crate::support::certificates::{Authority, client_config};
-use crate::support::cluster::{Cluster, until};
+use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
 use crate::support::files::Folder;
 use crate::support::node::{Node, connect, tls};
 
@@ -146,7 +146,7 @@ fn a_pipeline_of_messages_is_answered_in_order() {
 
 #[test]
 fn a_subscriber_outlasts_the_idle_timeout_but_not_the_node() {
-    let mut node = Node::start(&[LISTENS, ("HYPERCACHE_IDLE_TIMEOUT", "500ms")]);
+    let mut node = Node::start(&[LISTENS, ("HYPERCACHE_IDLE_TIMEOUT", "2s")]);
     let mut subscriber = subscribed(&node, "subscribe", "c");
     assert_eq!(Client::of(&node).try_reply(), None);
     assert_eq!(Client::of(&node).ask("PUBLISH c m"), "1");
@@ -480,7 +480,7 @@ fn a_script_that_runs_again_under_contention_publishes_once() {
 
 #[test]
 fn a_frozen_node_holds_up_no_publisher_and_catches_up() {
-    let cluster = Cluster::start(3, &[LISTENS]);
+    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, LISTENS]);
     let [mut live, mut frozen] = [1, 2].map(|it| subscribed(cluster.node(it), "subscribe", "c"));
     let mut publisher = Client::of(cluster.node(0));
     cluster.node(2).signal(libc::SIGSTOP);
@@ -494,7 +494,7 @@ fn a_frozen_node_holds_up_no_publisher_and_catches_up() {
 
 #[test]
 fn a_gap_disconnects_the_subscribers_that_it_concerns() {
-    let cluster = Cluster::start(3, &[LISTENS]);
+    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, LISTENS]);
     let frozen = subscribed(cluster.node(2), "subscribe", "c");
     let mut publisher = Client::of(cluster.node(0));
     cluster.node(2).signal(libc::SIGSTOP);

@@ -206,13 +206,18 @@ fn a_list_rebuilt_by_two_clients_is_one_writers() {
         clients
             .iter_mut()
             .for_each(|client| client.send("EXEC\r\n"));
-        assert!(matches!(&*reader.ask("LLEN rows"), "0" | "1000"));
+        let length = reader.ask("LLEN rows");
+        assert!(matches!(&*length, "0" | "1000"), "{length}");
         for client in &mut clients {
-            assert!(client.reply().ends_with(" 999 1000]"));
+            let reply = client.reply();
+            assert!(reply.ends_with(" 999 1000]"), "{reply:.200}");
         }
         // A write, so that it sees the last one.
         let removed = reader.ask(&format!("LREM rows 0 {}", rows[0]));
         let left = reader.ask(&format!("LREM rows 0 {}", rows[1]));
-        assert!(matches!([&*removed, &*left], ["1000", "0"] | ["0", "1000"]));
+        assert!(
+            matches!([&*removed, &*left], ["1000", "0"] | ["0", "1000"]),
+            "{removed}, {left}"
+        );
     }
 }
