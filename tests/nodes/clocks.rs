@@ -2,7 +2,7 @@
 
 use std::time::{Instant, UNIX_EPOCH};
 
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::eventually;
 use crate::support::node::{Client, GUARD, QUORUM};
 use crate::support::wall_clocks::WallClocks;
@@ -20,13 +20,8 @@ impl Clocks {
     fn start(count: usize) -> Self {
         let wall = WallClocks::new();
         let [library, clocks] = wall.env();
-        let env = [
-            SHORT_PEER_TIMEOUT,
-            ("HYPERCACHE_DEAD_GRACE", "10m"),
-            library,
-            clocks,
-        ];
-        let cluster = Cluster::start(count, &env);
+        let env = [("HYPERCACHE_DEAD_GRACE", "10m"), library, clocks];
+        let cluster = Cluster::start(count, &short_timers(&env));
         Self { cluster, wall }
     }
 

@@ -3,7 +3,7 @@
 use hypercache_perf::servers::samples_of;
 use serde_json::{Value, json};
 
-use crate::support::cluster::{API, Cluster, PEERS, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{API, Cluster, PEERS, short_timers, until};
 use crate::support::eventually;
 use crate::support::node::{self, ALL, Client, ONE, QUORUM};
 
@@ -53,7 +53,7 @@ fn any_node_serves_any_key() {
 #[cfg(not(feature = "glommio"))]
 #[test]
 fn a_cluster_on_epoll_outlives_a_node_as_well() {
-    let mut cluster = Cluster::start(3, &[("HYPERCACHE_IO_DRIVER", "epoll")]);
+    let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_IO_DRIVER", "epoll")]));
     let keys: Vec<String> = (0..100).map(|number| format!("key-{number}")).collect();
     for (number, key) in keys.iter().enumerate() {
         let mut client = cluster.connect(number % 3);
@@ -271,7 +271,7 @@ fn a_batch_costs_one_request_per_peer() {
 #[test]
 #[ignore = "slow"]
 fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
-    let mut cluster = Cluster::start(4, &[SHORT_PEER_TIMEOUT]);
+    let mut cluster = Cluster::start(4, &short_timers(&[]));
     let mut keys: Vec<String> = (0..200).map(|number| format!("list-{number:03}")).collect();
     keys.sort();
     for key in &keys {
@@ -299,7 +299,7 @@ fn the_listing_covers_all_nodes_and_names_those_that_are_silent() {
 
 #[test]
 fn reference_defect_11_consistency_is_chosen_per_request() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     cluster.connect(0).at(ALL, "PUT", "k", b"1").done();
     cluster
         .connect(0)
@@ -324,7 +324,7 @@ fn reference_defect_11_consistency_is_chosen_per_request() {
 
 #[test]
 fn reference_defect_08_a_write_without_its_quorum_is_told() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     cluster.kill(1);
     cluster.kill(2);
     cluster.await_state(0, 1, "dead");
@@ -348,7 +348,7 @@ fn reference_defect_08_a_write_without_its_quorum_is_told() {
 #[ignore = "slow"]
 fn reference_defect_07_a_hung_peer_slows_nothing_that_does_not_need_it() {
     // Whoever waits for the peer waits longer than the test does.
-    let cluster = Cluster::start(5, &[("HYPERCACHE_PEER_TIMEOUT", "10m")]);
+    let cluster = Cluster::start(5, &short_timers(&[("HYPERCACHE_PEER_TIMEOUT", "10m")]));
     let hung = 4;
     let keys: Vec<String> = (0..60).map(|number| format!("key-{number}")).collect();
     assert!(keys.iter().any(|key| cluster.owners(key).contains(&hung)));
@@ -369,7 +369,7 @@ fn a_request_to_a_peer_ends_although_the_node_is_alone_by_then() {
         ("HYPERCACHE_PEER_TIMEOUT", "4s"),
         ("HYPERCACHE_DEAD_GRACE", "1ms"),
     ];
-    let mut cluster = Cluster::start(3, &env);
+    let mut cluster = Cluster::start(3, &short_timers(&env));
     cluster.node(1).signal(libc::SIGSTOP);
     let mut waiting = cluster.connect(0);
     waiting.send(node::request("PUT", "/v1/cache/k", ALL, b"v"));
@@ -383,10 +383,7 @@ fn a_request_to_a_peer_ends_although_the_node_is_alone_by_then() {
 #[test]
 fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() {
     // Without comparison of replicas: hints alone must do it.
-    let cluster = Cluster::start(
-        3,
-        &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_SYNC_INTERVAL", "24h")],
-    );
+    let cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_SYNC_INTERVAL", "24h")]));
     let mut client = cluster.connect(0);
     for number in 0..50 {
         let key = format!("key-{number}");
@@ -419,7 +416,7 @@ fn reference_defect_05_hints_bring_writes_and_deletes_to_a_node_that_was_away() 
 #[test]
 fn reference_defect_04_replicas_are_compared_without_being_asked() {
     // No hint lives long enough to be replayed.
-    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HINT_TTL", "1ms")]);
+    let cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_HINT_TTL", "1ms")]));
     let keys: Vec<String> = (0..50).map(|number| format!("key-{number}")).collect();
     let mut client = cluster.connect(0);
     for key in &keys {
@@ -461,7 +458,7 @@ fn reference_defect_02_a_restarted_node_writes_newer_versions() {
 
 #[test]
 fn reference_defect_03_a_node_that_restarts_empty_gets_its_data_back_and_deletes_nothing() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     for number in 0..300 {
         let key = format!("key-{number}");
         cluster
@@ -485,7 +482,7 @@ fn reference_defect_03_a_node_that_restarts_empty_gets_its_data_back_and_deletes
 #[test]
 fn peers_must_show_the_token() {
     let token = [("HYPERCACHE_PEER_TOKEN", "open-sesame")];
-    let mut cluster = Cluster::start(3, &token);
+    let mut cluster = Cluster::start(3, &short_timers(&token));
     cluster.connect(0).at(ALL, "PUT", "k", b"v").done();
     let mut peer = Client::connect(&cluster.address(0, PEERS));
     peer.post("/peer/v1/operations/0", "x")
@@ -521,7 +518,7 @@ fn a_node_that_is_joining_answers_nothing_about_keys() {
 
 #[test]
 fn events_tell_of_members_at_once_and_of_each_change() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     let mut events = cluster.connect_management(0);
     events.send("GET /cluster/events HTTP/1.1\r\nHost: test\r\n\r\n");
     let mut head = Vec::new();
@@ -563,7 +560,7 @@ fn events_tell_of_members_at_once_and_of_each_change() {
 
 #[test]
 fn a_node_that_leaves_says_so() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     cluster.stop(2);
     for node in 0..2 {
         cluster.await_state(node, 2, "dead");
@@ -583,7 +580,7 @@ fn a_node_that_leaves_says_so() {
 #[test]
 #[ignore = "slow"]
 fn a_node_that_stays_away_loses_its_place_after_the_grace() {
-    let mut cluster = Cluster::start(4, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
+    let mut cluster = Cluster::start(4, &short_timers(&[("HYPERCACHE_DEAD_GRACE", "1s")]));
     let mut client = cluster.connect(0);
     for number in 0..200 {
         client.at(ALL, "PUT", &format!("key-{number}"), b"v").done();
@@ -640,12 +637,11 @@ fn a_draining_node_refuses_writes_and_hands_over_what_only_it_has() {
 #[test]
 fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
     let env = [
-        SHORT_PEER_TIMEOUT,
         ("HYPERCACHE_REPLICATION", "1"),
         ("HYPERCACHE_SHUTDOWN_TIMEOUT", "2s"),
         ("HYPERCACHE_HEARTBEAT", "10s"),
     ];
-    let mut cluster = Cluster::start(2, &env);
+    let mut cluster = Cluster::start(2, &short_timers(&env));
     cluster.connect(0).at(ONE, "PUT", "k", b"v").done();
     // It looks alive for a minute, and takes nothing over.
     cluster.node(1).signal(libc::SIGSTOP);
@@ -657,7 +653,7 @@ fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
 
 #[test]
 fn an_item_names_its_writer_when_that_has_left() {
-    let mut cluster = Cluster::start(3, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
+    let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_DEAD_GRACE", "1s")]));
     cluster.connect(2).at(ALL, "PUT", "k", b"v").done();
     let origin = |cluster: &Cluster| {
         let mut client = cluster.connect(0);

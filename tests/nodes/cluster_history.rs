@@ -2,7 +2,7 @@
 //! the promises of docs/consistency.md, checked on the history.
 
 use crate::support::clients::{Load, go_on};
-use crate::support::cluster::{API, Cluster, SHORT_PEER_TIMEOUT};
+use crate::support::cluster::{API, Cluster, short_timers};
 use crate::support::history::{Done, Request};
 
 const NODES: usize = 5;
@@ -16,7 +16,7 @@ const STEP: usize = 1_500;
 #[test]
 #[ignore = "slow"]
 fn no_promise_is_broken_while_nodes_crash_hang_and_come_back() {
-    let mut cluster = Cluster::start(NODES, &[SHORT_PEER_TIMEOUT]);
+    let mut cluster = Cluster::start(NODES, &short_timers(&[]));
     let addresses = cluster.addresses(API);
     let history = LOAD.record(&addresses, |clients| {
         go_on(clients, STEP);

@@ -3,7 +3,7 @@
 use hypercache_perf::cache_client::{Protocol, Reply, Request};
 
 use crate::redis::client::{Client, LISTENS};
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{MEMCACHED, Node};
 
@@ -19,14 +19,9 @@ struct Nodes {
 impl Nodes {
     fn start(count: usize, env: &[(&str, &str)]) -> Self {
         let capacity = CAPACITY.to_string();
-        let own = [
-            SHORT_PEER_TIMEOUT,
-            ("HYPERCACHE_CAPACITY", &*capacity),
-            LISTENS,
-            MEMCACHED,
-        ];
+        let own = [("HYPERCACHE_CAPACITY", &*capacity), LISTENS, MEMCACHED];
         Self {
-            cluster: Cluster::start(count, &[&own, env].concat()),
+            cluster: Cluster::start(count, &short_timers(&[&own, env].concat())),
             fillers: 0,
         }
     }

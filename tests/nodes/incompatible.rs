@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use hypercache::cluster::membership::{Action, Identity, Membership, ProcessId, Seed};
 use hypercache::cluster::rng::Rng;
 
-use crate::support::cluster::{Cluster, PEERS, until};
+use crate::support::cluster::{Cluster, PEERS, short_timers, until};
 use crate::support::configs::MEMBERSHIP;
 use crate::support::node::{Client, Node, command_of};
 
@@ -71,7 +71,7 @@ fn a_seed_below_protocol_7_is_incompatible() {
 }
 
 fn no_cluster_is_founded_beside(status: &'static str, body: Vec<u8>) {
-    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_JOIN_TIMEOUT", "1s")]);
+    let mut cluster = Cluster::prepare(3, &short_timers(&[("HYPERCACHE_JOIN_TIMEOUT", "1s")]));
     let old = TcpListener::bind(cluster.address(2, PEERS)).unwrap();
     std::thread::spawn(move || answer_all(&old, status, &body));
     (0..2).for_each(|node| cluster.launch(node));
@@ -107,7 +107,7 @@ fn a_node_without_seeds_is_unready_when_an_incompatible_peer_calls() {
 
 #[test]
 fn a_working_cluster_logs_an_incompatible_peer_and_stays_ready() {
-    let cluster = Cluster::start(2, &[]);
+    let cluster = Cluster::start(2, &short_timers(&[]));
     until("it takes writes", || {
         cluster.connect(0).put("/v1/cache/k", b"v").status == 200
     });
@@ -129,7 +129,7 @@ fn a_rolling_upgrade_from_the_first_release_stops_and_keeps_the_data() {
         "{}/hypercache",
         String::from_utf8(built.stdout).unwrap().trim()
     );
-    let mut cluster = Cluster::prepare(3, &[("HYPERCACHE_JOIN_TIMEOUT", "2s")]);
+    let mut cluster = Cluster::prepare(3, &short_timers(&[("HYPERCACHE_JOIN_TIMEOUT", "2s")]));
     (0..3).for_each(|node| cluster.launch_by(node, command_of(&first, &[]), &[]));
     cluster.settle();
     let keys = || (0..200).map(|key| format!("/v1/cache/{key}"));

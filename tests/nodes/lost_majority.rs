@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::cluster::{Cluster, PEERS, until};
+use crate::support::cluster::{Cluster, PEERS, short_timers, until};
 use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{ALL, Client, Node, QUORUM};
@@ -53,7 +53,8 @@ fn status_at_quorum(client: &mut Client, key: usize) -> u16 {
 #[test]
 #[ignore = "slow"]
 fn one_request_lets_replacements_with_new_ids_take_over() {
-    let mut cluster = Cluster::start_with_spares(3, 2, &[("HYPERCACHE_DEAD_GRACE", "4s")]);
+    let mut cluster =
+        Cluster::start_with_spares(3, 2, &short_timers(&[("HYPERCACHE_DEAD_GRACE", "4s")]));
     fill(&cluster);
     (1..3).for_each(|node| cluster.kill(node));
     await_lost_majority(&cluster, 0, &[1, 2]);
@@ -96,7 +97,7 @@ fn one_request_lets_replacements_with_new_ids_take_over() {
 #[test]
 #[ignore = "slow"]
 fn two_survivors_of_five_keep_every_key_that_one_of_them_had() {
-    let mut cluster = Cluster::start(5, &[]);
+    let mut cluster = Cluster::start(5, &short_timers(&[]));
     fill(&cluster);
     let survives = |key: usize| {
         cluster

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clients::{Load, go_on};
-use cluster::{API, Cluster, Place, SHORT_PEER_TIMEOUT, until};
+use cluster::{API, Cluster, Place, short_timers, until};
 use history::{Done, Request};
 use names::NameServer;
 use network::{CLIENTS_ADDRESS, CUT, Link, Network};
@@ -48,13 +48,9 @@ fn main() -> ExitCode {
 fn start(nodes: usize, env: &[(&str, &str)]) -> (Arc<Network>, Cluster) {
     // Slower than other tests: a member is to be found dead because of a fault, and not
     // because it waited for the CPU that all nodes here share.
-    let env = [
-        &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "500ms")],
-        env,
-    ]
-    .concat();
+    let env = [&[("HYPERCACHE_HEARTBEAT", "500ms")], env].concat();
     let network = Arc::new(Network::between(nodes).unwrap());
-    let cluster = Cluster::start_in(network.clone(), nodes, &env);
+    let cluster = Cluster::start_in(network.clone(), nodes, &short_timers(&env));
     (network, cluster)
 }
 
@@ -378,8 +374,8 @@ fn a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was() {
         names.set(&named.peer_host(node), &network.peer_host(node));
     }
     let (id, address) = (Cluster::id(MOVED), named.peer_host(MOVED) + ":17946");
-    let env = [SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "1s")];
-    let mut cluster = Cluster::start_in_with_spares(Arc::new(named), 3, 1, &env);
+    let env = [("HYPERCACHE_HEARTBEAT", "1s")];
+    let mut cluster = Cluster::start_in_with_spares(Arc::new(named), 3, 1, &short_timers(&env));
     names.answer_late(Duration::from_secs(1));
     network.set_between(&[MOVED], &[0, NEXT, NEW_PLACE], CUT);
     cluster.kill(MOVED);
@@ -466,11 +462,10 @@ fn all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address() {
     network.set_between(&NODES, &NODES, CUT);
     let (named, names) = (Arc::new(Named(Arc::clone(&network))), NameServer::get());
     let env = [
-        SHORT_PEER_TIMEOUT,
         ("HYPERCACHE_HEARTBEAT", "500ms"),
         ("HYPERCACHE_REPLICATION", "1"),
     ];
-    let mut cluster = Cluster::prepare_in(named.clone(), NODES.len(), &env);
+    let mut cluster = Cluster::prepare_in(named.clone(), NODES.len(), &short_timers(&env));
     for node in NODES {
         let front = NODES.len() + node;
         // A node listens on the address that its name has when it starts.

@@ -256,6 +256,7 @@ fn tokens_of_the_policy_count_beside_those_of_an_issuer() {
 
 #[test]
 fn made_up_keys_cost_the_issuer_a_few_fetches() {
+    let began = std::time::Instant::now();
     let signer = Signer::es256("a");
     let issuer = Issuer::start(&[&signer]);
     let trusting = Trusting::start(&issuer, &[]);
@@ -272,11 +273,9 @@ fn made_up_keys_cost_the_issuer_a_few_fetches() {
         assert_eq!(client.get_as("/v1/me", &token).status, 401);
     }
     // One at the start, three at once, and one more for each ten seconds.
-    assert!(
-        (2..10).contains(&issuer.asked().discovery),
-        "{:?}",
-        issuer.asked()
-    );
+    let asked = issuer.asked();
+    let allowed = 4 + (began.elapsed().as_secs() + 1).div_ceil(10);
+    assert!((2..=allowed).contains(&asked.discovery), "{asked:?}");
     assert_eq!(client.get_as("/v1/me", &good).status, 200);
 }
 

@@ -9,7 +9,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 
 use crate::support::certificates::Authority;
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::collector::{Collector, attribute};
 use crate::support::files;
 use crate::support::node::{self, Client, Node, check_config, command, metric_in};
@@ -589,8 +589,8 @@ fn no_byte_of_a_key_or_a_value_is_exported() {
 fn what_a_core_does_by_itself_is_told() {
     let collector = Collector::start();
     let endpoint = collector.endpoint();
-    let settings = [SHORT_PEER_TIMEOUT, NO_METRICS, (SAMPLER, "always_on")];
-    let mut cluster = Cluster::start_with_spares(2, 1, &env(&endpoint, &settings));
+    let settings = [NO_METRICS, (SAMPLER, "always_on")];
+    let mut cluster = Cluster::start_with_spares(2, 1, &short_timers(&env(&endpoint, &settings)));
     let mut client = cluster.connect(0);
     for number in 0..50 {
         client

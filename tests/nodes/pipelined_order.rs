@@ -4,7 +4,7 @@
 use std::net::Shutdown;
 
 use crate::redis::client::LISTENS;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, short_timers};
 use crate::support::node::{MEMCACHED, request};
 
 /// Two nodes of one core, each of which has all keys and answers reads alone.
@@ -96,11 +96,11 @@ fn a_forwarded_read_does_not_see_the_write_that_was_sent_after_it() {
 
 #[test]
 fn each_listener_has_its_own_consistency_level() {
-    let mut cluster = start_with(&[
+    let mut cluster = start_with(&short_timers(&[
         ("HYPERCACHE_READ_CONSISTENCY", "ONE"),
         ("HYPERCACHE_REDIS_CONSISTENCY", "QUORUM"),
         ("HYPERCACHE_MEMCACHED_CONSISTENCY", "ONE"),
-    ]);
+    ]));
     cluster.kill(1);
     assert_eq!(ask(&cluster, "memcached", b"ms k 1\r\nv\r\n"), "HD ");
     for read in ["GET k\r\n", "EXISTS k l\r\n"] {

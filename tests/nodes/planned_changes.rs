@@ -10,7 +10,7 @@
 use hypercache_perf::checked::{Clients, Kind, Report, Workload, quorum};
 
 use crate::support::clients::go_on;
-use crate::support::cluster::{API, Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{API, Cluster, short_timers, until};
 use crate::support::node::{GUARD, Node};
 
 const NODES: usize = 5;
@@ -18,7 +18,7 @@ const NODES: usize = 5;
 const FEW: usize = 3;
 
 /// No node forgets or drops anything by choice.
-const ENV: &[(&str, &str)] = &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_CAPACITY", "0")];
+const ENV: &[(&str, &str)] = &[("HYPERCACHE_CAPACITY", "0")];
 
 /// Requests that clients are to have asked in each state of the cluster.
 const STEP: usize = 250;
@@ -69,7 +69,7 @@ fn finish_unnoticed(clients: Clients) {
 #[test]
 #[ignore = "slow"]
 fn clients_do_not_notice_a_rolling_restart() {
-    let mut cluster = Cluster::start(NODES, ENV);
+    let mut cluster = Cluster::start(NODES, &short_timers(ENV));
     let clients = start(&cluster, 200_000);
     for node in 0..NODES {
         go_on(&clients, STEP);
@@ -89,7 +89,7 @@ fn clients_do_not_notice_a_rolling_restart() {
 #[ignore = "slow"]
 fn nothing_is_lost_when_a_node_is_told_to_stop_while_another_is_dead() {
     let (dead, told) = (0, 1);
-    let mut cluster = Cluster::start(NODES, ENV);
+    let mut cluster = Cluster::start(NODES, &short_timers(ENV));
     let clients = start(&cluster, 20_000);
     go_on(&clients, STEP);
     cluster.kill(dead);
@@ -154,7 +154,7 @@ fn clients_do_not_notice_that_a_cluster_grows_and_shrinks() {
             ("HYPERCACHE_DROP_GRACE", "1s"),
         ])
         .collect();
-    let mut cluster = Cluster::start_with_spares(FEW, NODES - FEW, &env);
+    let mut cluster = Cluster::start_with_spares(FEW, NODES - FEW, &short_timers(&env));
     let clients = start(&cluster, GROWN_KEYS);
     let founded = await_settled(&cluster);
     for node in FEW..NODES {

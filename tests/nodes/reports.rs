@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{Client, Node, key_on};
 
@@ -55,7 +55,7 @@ fn any_node_has_the_reports_of_all_members() {
 #[ignore = "slow"]
 fn a_member_that_hangs_is_late_and_then_silent_while_the_others_report() {
     // It is not to be found dead, and requests to it are not to time out.
-    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "1m")]);
+    let cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_HEARTBEAT", "1m")]));
     until("all report", || reporting(&cluster) == ["current"; 3]);
     cluster.node(2).signal(libc::SIGSTOP);
     for state in ["late", "silent"] {
@@ -72,7 +72,7 @@ fn a_member_that_hangs_is_late_and_then_silent_while_the_others_report() {
 #[test]
 #[ignore = "slow"]
 fn a_dead_member_has_no_report_until_it_is_back() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     until("all report", || reporting(&cluster) == ["current"; 3]);
     cluster.kill(1);
     cluster.await_state(0, 1, "dead");
@@ -172,7 +172,7 @@ fn the_removal_of_a_dead_member_is_at_no_moment_critical() {
         ("HYPERCACHE_HEARTBEAT", "1s"),
         ("HYPERCACHE_DEAD_GRACE", "2s"),
     ];
-    let mut cluster = Cluster::start(3, &settings);
+    let mut cluster = Cluster::start(3, &short_timers(&settings));
     cluster.kill(2);
     until("it is removed", || {
         let seen = cluster.connect_management(0).get("/cluster/stats").json();

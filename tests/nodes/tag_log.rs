@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{Answer, Client, Node};
 
@@ -135,12 +135,11 @@ fn tags_never_displace_a_long_content_type() {
 #[ignore = "slow"]
 fn a_node_that_missed_an_invalidation_restarts_itself_empty() {
     let brief = [
-        SHORT_PEER_TIMEOUT,
         ("HYPERCACHE_HINT_TTL", "1s"),
         ("HYPERCACHE_TOMBSTONE_TTL", "4s"),
         ("HYPERCACHE_DEAD_GRACE", "4s"),
     ];
-    let cluster = Cluster::start(3, &brief);
+    let cluster = Cluster::start(3, &short_timers(&brief));
     let mut client = cluster.connect(0);
     for key in ["gone", "other"] {
         assert_eq!(put(&mut client, key, "", key).status, 200);

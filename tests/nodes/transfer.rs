@@ -5,7 +5,7 @@ use hypercache::clock::UnixMs;
 use hypercache::namespace::Namespace;
 use serde_json::json;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, short_timers};
 use crate::support::files::Folder;
 use crate::support::node::Node;
 
@@ -101,7 +101,7 @@ fn a_scan_of_all_namespaces_leaves_out_scripts_and_what_was_invalidated() {
 #[test]
 #[ignore = "slow"]
 fn a_scan_fails_if_keys_may_be_only_on_a_node_that_does_not_answer() {
-    let mut cluster = Cluster::start(2, &[("HYPERCACHE_REPLICATION", "1")]);
+    let mut cluster = Cluster::start(2, &short_timers(&[("HYPERCACHE_REPLICATION", "1")]));
     cluster.kill(1);
     assert_eq!(cluster.connect(0).get("/v1/scan").status, 503);
 }

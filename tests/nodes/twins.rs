@@ -1,7 +1,7 @@
 //! Several processes under one id, as cloned machines and copied configurations make them: one
 //! stays, and whoever started another one is told. And a node that comes back is no twin.
 
-use crate::support::cluster::{Cluster, Loopback, PEERS, Place, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, Loopback, PEERS, Place, short_timers, until};
 use crate::support::node::{ALL, Node, command};
 
 /// A process that is there answers within two of these, however busy the machine is.
@@ -117,7 +117,7 @@ fn a_node_that_was_killed_is_taken_back_at_once_wherever_it_starts() {
 #[test]
 fn one_that_hung_while_another_process_took_its_place_ends() {
     let mut cluster =
-        Cluster::start_with_spares(3, 1, &[SHORT_PEER_TIMEOUT, ("HYPERCACHE_HEARTBEAT", "1s")]);
+        Cluster::start_with_spares(3, 1, &short_timers(&[("HYPERCACHE_HEARTBEAT", "1s")]));
     cluster.node(0).signal(libc::SIGSTOP);
     launch_under_id_of(&mut cluster, 0);
     let mut management = cluster.connect_management(FOURTH);

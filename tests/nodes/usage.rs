@@ -4,7 +4,7 @@ use hypercache_perf::chance::{Random, Zipf};
 use serde_json::{Value, json};
 
 use crate::redis::client::{Client as Redis, LISTENS, request};
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{MEMCACHED, Node, key_on};
 
@@ -261,13 +261,7 @@ fn cluster_with_quota(policy: &str) -> Cluster {
     let policy = ("HYPERCACHE_EVICTION", policy);
     Cluster::start(
         3,
-        &[
-            SHORT_PEER_TIMEOUT,
-            LISTENS,
-            limit,
-            policy,
-            (QUOTA, "2=2MiB"),
-        ],
+        &short_timers(&[LISTENS, limit, policy, (QUOTA, "2=2MiB")]),
     )
 }
 

@@ -15,10 +15,8 @@ pub const API: u16 = PORTS[0];
 pub const MANAGEMENT: u16 = PORTS[1];
 pub const PEERS: u16 = PORTS[2];
 
-/// How the tests pace a cluster: members are found dead in about a second, and what
-/// is awaited never comes by way of a timeout.
+/// How the tests pace a cluster: what is awaited never comes by way of a timeout.
 const ENV: &[(&str, &str)] = &[
-    ("HYPERCACHE_HEARTBEAT", "200ms"),
     ("HYPERCACHE_GOSSIP_INTERVAL", "200ms"),
     ("HYPERCACHE_SYNC_INTERVAL", "500ms"),
     ("HYPERCACHE_JOIN_TIMEOUT", "1m"),
@@ -28,8 +26,15 @@ const ENV: &[(&str, &str)] = &[
     ("HYPERCACHE_MEMORY_LIMIT", "64MiB"),
 ];
 
-/// The node's default, for tests in which a peer hangs or is cut off, or no request may stall.
-pub const SHORT_PEER_TIMEOUT: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1s");
+/// Adds the timers for tests of faults: a request to a peer fails after a second, and a member is
+/// found dead about as soon. On a busy machine both can happen to a healthy node.
+pub fn short_timers<'a>(env: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    let timers = [
+        ("HYPERCACHE_HEARTBEAT", "200ms"),
+        ("HYPERCACHE_PEER_TIMEOUT", "1s"),
+    ];
+    [&timers, env].concat()
+}
 
 /// Where the nodes of a cluster run and have their addresses.
 pub trait Place: Send + Sync {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{Ran, closed_port, command, run, run_with, url};
 use crate::redis::client::{Client as Redis, LISTENS};
 use crate::redis::collections::{assert_samples, write_samples};
-use crate::support::cluster::{API, Cluster, until};
+use crate::support::cluster::{API, Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{Client, MEMCACHED, Node};
 
@@ -491,7 +491,10 @@ fn a_wrong_end_fails_at_once() {
 #[ignore = "slow"]
 fn a_copy_between_clusters_survives_the_loss_of_a_node_at_each_end() {
     const KEYS: usize = 6000;
-    let (mut source, mut destination) = (Cluster::start(4, &[]), Cluster::start(3, &[]));
+    let (mut source, mut destination) = (
+        Cluster::start(4, &short_timers(&[])),
+        Cluster::start(3, &short_timers(&[])),
+    );
     fill(&mut source.connect(0), KEYS);
     for key in 0..50 {
         source
@@ -526,7 +529,10 @@ fn a_copy_between_clusters_survives_the_loss_of_a_node_at_each_end() {
 /// Copies at ONE from the only node that is left of a cluster with 200 keys. Also returns how many
 /// of them it owns.
 fn rescue(nodes: usize) -> (Ran, usize) {
-    let mut source = Cluster::start(nodes, &[("HYPERCACHE_WRITE_CONSISTENCY", "ALL")]);
+    let mut source = Cluster::start(
+        nodes,
+        &short_timers(&[("HYPERCACHE_WRITE_CONSISTENCY", "ALL")]),
+    );
     fill(&mut source.connect(0), 200);
     let owned = (0..200).filter(|key| source.owners(&format!("k{key}")).contains(&0));
     let owned = owned.count();

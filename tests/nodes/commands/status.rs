@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{closed_port, ready, run};
-use crate::support::cluster::{Cluster, MANAGEMENT, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, MANAGEMENT, short_timers, until};
 use crate::support::node::Client;
 
 #[test]
@@ -52,7 +52,7 @@ fn status_shows_the_figures_of_a_node() {
 #[test]
 #[ignore = "slow"]
 fn status_follows_a_cluster_as_it_loses_its_members() {
-    let mut cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT]);
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
     let all = "X-Cache-Consistency: ALL\r\n";
     assert_eq!(
         cluster

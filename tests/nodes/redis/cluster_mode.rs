@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hypercache::slot::{SLOT_COUNT, slot_of};
 
 use super::client::{Client, LISTENS};
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{Node, command};
@@ -138,7 +138,7 @@ fn a_stale_client_is_served_and_then_redirected() {
 
 #[test]
 fn a_frozen_node_leaves_the_map_and_returns() {
-    let cluster = start(3, &[SHORT_PEER_TIMEOUT]);
+    let cluster = start(3, &short_timers(&[]));
     let whole = Map::with_shards(cluster.node(0), 6);
     whole.expect(50, |key| format!("SET {key} v"), "OK");
     cluster.node(2).signal(libc::SIGSTOP);
@@ -241,7 +241,7 @@ fn a_scan_by_a_stale_map_misses_no_key() {
             }
         }
     };
-    let cluster = start(3, &[SHORT_PEER_TIMEOUT]);
+    let cluster = start(3, &short_timers(&[]));
     let whole = Map::with_shards(cluster.node(0), 6);
     whole.expect(100, |key| format!("SET {key} v"), "OK");
     cluster.node(2).signal(libc::SIGSTOP);
@@ -271,7 +271,7 @@ fn a_large_cluster_has_one_shard_per_node() {
 #[test]
 fn the_local_map_stays_in_its_zone() {
     let local = ("HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "true");
-    let mut cluster = Cluster::prepare(5, &[SLOTS, local]);
+    let mut cluster = Cluster::prepare(5, &short_timers(&[SLOTS, local]));
     for (node, zone) in ["a", "a", "b", "b", "c"].into_iter().enumerate() {
         launch(&mut cluster, node, &[("HYPERCACHE_ZONE", zone)]);
     }
@@ -389,7 +389,7 @@ fn sentinel_names_the_plain_port() {
 
 #[test]
 fn a_node_of_the_other_placement_stays_out() {
-    let mut cluster = Cluster::start(3, &[("HYPERCACHE_JOIN_TIMEOUT", "1s")]);
+    let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_JOIN_TIMEOUT", "1s")]));
     assert_eq!(cluster.connect(0).put("/v1/cache/k", b"v").status, 200);
     cluster.kill(2);
     cluster.launch_with(2, &[SLOTS]);

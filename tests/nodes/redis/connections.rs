@@ -93,7 +93,8 @@ fn a_memcached_pipeline_that_is_written_before_any_reply_is_read_is_answered() {
     let value = "x".repeat(100_000);
     let requests = format!("set k 0 0 100000\r\n{value}\r\nget k\r\n").repeat(PAIRS) + "quit\r\n";
     client.send(requests);
-    let replies = String::from_utf8(client.rest().unwrap()).unwrap();
+    // Not `rest`: unoptimised, it can pause for longer than the write timeout while its buffer grows.
+    let replies = std::io::read_to_string(&mut client.stream).unwrap();
     assert!(replies == format!("STORED\r\nVALUE k 0 100000\r\n{value}\r\nEND\r\n").repeat(PAIRS));
 }
 

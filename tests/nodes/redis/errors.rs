@@ -1,12 +1,12 @@
 //! Error codes that make clients send requests again.
 
-use super::client::{Client, LISTENS, cluster};
-use crate::support::cluster::{Cluster, until};
+use super::client::{Client, LISTENS};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::node::Node;
 
 /// A client of the one node of three that is left.
 fn without_quorum() -> (Cluster, Client) {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::start(3, &short_timers(&[LISTENS]));
     cluster.kill(1);
     cluster.kill(2);
     let mut client = Client::of(cluster.node(0));

@@ -7,7 +7,7 @@ use rustls::version::TLS13;
 
 use super::client::{Client, LISTENS, request};
 use crate::support::certificates::{Authority, client_config};
-use crate::support::cluster::{Cluster, SHORT_PEER_TIMEOUT, until};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{Node, connect, tls};
 
@@ -402,7 +402,7 @@ fn pubsub_counts_the_subscribers_of_all_nodes() {
 #[test]
 fn a_message_does_not_overtake_the_write_before_it() {
     let quorum = ("HYPERCACHE_REDIS_CONSISTENCY", "QUORUM");
-    let cluster = Cluster::start(3, &[LISTENS, PATIENT, quorum]);
+    let cluster = Cluster::start(3, &short_timers(&[LISTENS, PATIENT, quorum]));
     let mut subscriber = subscribed(cluster.node(0), "subscribe", "c");
     let mut writer = Client::of(cluster.node(0));
     // Without a quorum the write cannot finish, so its message has to wait.
@@ -480,7 +480,7 @@ fn a_script_that_runs_again_under_contention_publishes_once() {
 
 #[test]
 fn a_frozen_node_holds_up_no_publisher_and_catches_up() {
-    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, LISTENS]);
+    let cluster = Cluster::start(3, &short_timers(&[LISTENS]));
     let [mut live, mut frozen] = [1, 2].map(|it| subscribed(cluster.node(it), "subscribe", "c"));
     let mut publisher = Client::of(cluster.node(0));
     cluster.node(2).signal(libc::SIGSTOP);
@@ -494,7 +494,7 @@ fn a_frozen_node_holds_up_no_publisher_and_catches_up() {
 
 #[test]
 fn a_gap_disconnects_the_subscribers_that_it_concerns() {
-    let cluster = Cluster::start(3, &[SHORT_PEER_TIMEOUT, LISTENS]);
+    let cluster = Cluster::start(3, &short_timers(&[LISTENS]));
     let frozen = subscribed(cluster.node(2), "subscribe", "c");
     let mut publisher = Client::of(cluster.node(0));
     cluster.node(2).signal(libc::SIGSTOP);

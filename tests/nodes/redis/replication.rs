@@ -1,7 +1,7 @@
 //! ROLE and WAIT.
 
-use super::client::{Client, LISTENS, cluster};
-use crate::support::cluster::{Cluster, until};
+use super::client::{Client, LISTENS};
+use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::node::Node;
 
 /// What WAIT returns behind these requests, all in one pipeline.
@@ -63,7 +63,7 @@ fn wait_counts_the_weakest_write() {
 
 #[test]
 fn wait_does_not_count_an_owner_that_has_died() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster::start(3, &short_timers(&[LISTENS]));
     let mut client = settled_client(&cluster, "1");
     cluster.kill(2);
     until("the write may have lost an owner", || {
