@@ -226,7 +226,8 @@ fn a_draining_node_keeps_a_client_that_would_not_notice_a_close() {
 #[test]
 #[ignore = "slow"]
 fn clients_that_never_pause_do_not_hold_up_a_drain() {
-    let mut cluster = Cluster::start(3, &[LISTENS]);
+    // The node's default: a drain waits for two of these.
+    let mut cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_PEER_TIMEOUT", "1s")]);
     let mut node = cluster.take(0);
     drain(&node);
     let mut late = [(); 4].map(|()| Client::of(&node));
