@@ -1,7 +1,7 @@
 # Five nodes on this machine: docker compose up --build
 #
-# Clients are served on ports 8081 to 8085, management on 9081 to 9085, on the loopback address
-# alone: no credentials are asked for. Peers meet on the network that is made for them, by name.
+# docs/start.md lists the ports. They are on the loopback address alone: no credentials are asked
+# for. Peers meet on the network that is made for them, by name.
 
 x-node: &node
   # Built for the first node, once for all.
@@ -26,6 +26,14 @@ x-node: &node
 
 x-environment: &environment
   HYPERCACHE_REPLICATION: "3"
+  HYPERCACHE_PLACEMENT: slots
+  HYPERCACHE_REDIS_ADDR: ":6379"
+  HYPERCACHE_MEMCACHED_ADDR: ":11211"
+  # Cluster clients connect to the ports that nodes announce: a seed, and the next one for each core.
+  # So these are published under the same numbers.
+  HYPERCACHE_CORES: "1"
+  # For cluster clients on this machine. Remove it if yours run in containers of this network.
+  HYPERCACHE_REDIS_ADVERTISE_HOST: 127.0.0.1
   # Beside 70 % of the memory for items, so that all of it together stays within the limit.
   HYPERCACHE_BUFFER_LIMIT: 64MiB
   HYPERCACHE_HINT_BYTES: 32MiB
@@ -36,21 +44,26 @@ services:
     <<: *node
     build: .
     pull_policy: build
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n1}
-    ports: ["127.0.0.1:8081:8080", "127.0.0.1:9081:8081"]
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n1, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17100"}
+    ports: ["127.0.0.1:8081:8080", "127.0.0.1:9081:8081", "127.0.0.1:6381:6379",
+            "127.0.0.1:11221:11211", "127.0.0.1:17100-17101:17100-17101"]
   n2:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n2}
-    ports: ["127.0.0.1:8082:8080", "127.0.0.1:9082:8081"]
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n2, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17200"}
+    ports: ["127.0.0.1:8082:8080", "127.0.0.1:9082:8081", "127.0.0.1:6382:6379",
+            "127.0.0.1:11222:11211", "127.0.0.1:17200-17201:17200-17201"]
   n3:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n3}
-    ports: ["127.0.0.1:8083:8080", "127.0.0.1:9083:8081"]
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n3, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17300"}
+    ports: ["127.0.0.1:8083:8080", "127.0.0.1:9083:8081", "127.0.0.1:6383:6379",
+            "127.0.0.1:11223:11211", "127.0.0.1:17300-17301:17300-17301"]
   n4:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n4}
-    ports: ["127.0.0.1:8084:8080", "127.0.0.1:9084:8081"]
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n4, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17400"}
+    ports: ["127.0.0.1:8084:8080", "127.0.0.1:9084:8081", "127.0.0.1:6384:6379",
+            "127.0.0.1:11224:11211", "127.0.0.1:17400-17401:17400-17401"]
   n5:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n5}
-    ports: ["127.0.0.1:8085:8080", "127.0.0.1:9085:8081"]
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n5, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17500"}
+    ports: ["127.0.0.1:8085:8080", "127.0.0.1:9085:8081", "127.0.0.1:6385:6379",
+            "127.0.0.1:11225:11211", "127.0.0.1:17500-17501:17500-17501"]

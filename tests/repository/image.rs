@@ -280,9 +280,18 @@ fn compose_runs_five_nodes_where_the_readme_looks_for_them() {
             .iter()
             .map(text)
             .collect();
+        let setting = |name: &str| text(&service["environment"][format!("HYPERCACHE_{name}")]);
+        let seed = 17000 + 100 * number;
+        let announced = format!("{seed}-{}", seed + setting("CORES").parse::<u16>().unwrap());
+        assert_eq!(setting("PLACEMENT"), "slots");
+        assert_eq!(setting("REDIS_ADVERTISE_HOST"), "127.0.0.1");
+        assert_eq!(setting("REDIS_CLUSTER_ADDR"), format!(":{seed}"));
         let expected = [
             format!("127.0.0.1:{}:{api}", 8080 + number),
             format!("127.0.0.1:{}:{mgmt}", 9080 + number),
+            format!("127.0.0.1:{}{}", 6380 + number, setting("REDIS_ADDR")),
+            format!("127.0.0.1:{}{}", 11220 + number, setting("MEMCACHED_ADDR")),
+            format!("127.0.0.1:{announced}:{announced}"),
         ];
         assert_eq!(published, expected, "{name}");
     }

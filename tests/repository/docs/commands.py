@@ -134,6 +134,8 @@ def prepare(node, scratch):
 def main(node, scratch):
     # The commands of the pages must reach only our own nodes.
     assert b"commands.py" in Path("/proc/1/cmdline").read_bytes(), "only in a PID namespace: tests/repository/docs/run"
+    # A shell's background job ignores SIGINT, and so would the servers. They do not inherit a handler.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     environment = prepare(node, scratch)
     failures, run, left_out = [], 0, Counter()
     for number, page in enumerate(PAGES):
