@@ -8,6 +8,7 @@ import tomllib
 import unittest
 from pathlib import Path
 
+import commit_record
 import interface
 import snapshot
 
@@ -15,6 +16,18 @@ NODE = os.environ["NODE"]
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 RELEASES = sorted((HERE / "releases").iterdir(), key=lambda it: [int(part) for part in it.name.split(".")])
+
+
+def stored(name):
+    """The files or folders of this name in all records."""
+    found = [release / name for release in RELEASES if (release / name).exists()]
+    assert found, f"no release has {name}"
+    return found
+
+
+def expected(path):
+    """What the release itself answered from that file or folder."""
+    return json.loads(path.with_suffix(".json").read_text())
 
 
 class Interface(unittest.TestCase):
@@ -39,12 +52,12 @@ class Snapshots(unittest.TestCase):
     maxDiff = None
 
     def check(self, nodes, **settings):
-        stored = [release for release in RELEASES if (release / "snapshot").exists()]
-        self.assertTrue(stored)
-        for release in stored:
-            with self.subTest(release.name):
-                expected = json.loads((release / "snapshot.json").read_text())
-                self.assertEqual(expected, snapshot.read(NODE, release / "snapshot", nodes, **settings))
+        for name, placement in snapshot.PLACEMENTS.items():
+            for folder in stored(name):
+                with self.subTest(folder):
+                    # The default placement must stay that of the older releases.
+                    chosen = {} if placement == "hash" else {"HYPERCACHE_PLACEMENT": placement}
+                    self.assertEqual(expected(folder), snapshot.read(NODE, folder, nodes, **chosen, **settings))
 
     def test_a_cluster_answers_as_the_release_that_wrote_its_snapshots(self):
         self.check(snapshot.NODES)
@@ -52,17 +65,19 @@ class Snapshots(unittest.TestCase):
     def test_one_node_with_other_cores_answers_the_same(self):
         self.check(1, HYPERCACHE_CORES="3")
 
+    def test_a_live_commit_record_reaches_its_keys(self):
+        for folder in stored("commit-record"):
+            with self.subTest(folder):
+                self.assertEqual(expected(folder), commit_record.read(NODE, folder))
+
 
 class Backups(unittest.TestCase):
     maxDiff = None
 
     def test_a_backup_is_restored_as_by_the_release_that_wrote_it(self):
-        stored = [release for release in RELEASES if (release / "backup").exists()]
-        self.assertTrue(stored)
-        for release in stored:
-            with self.subTest(release.name):
-                expected = json.loads((release / "backup.json").read_text())
-                self.assertEqual(expected, snapshot.restore(NODE, release / "backup"))
+        for backup in stored("backup") + stored("backup.gz"):
+            with self.subTest(backup):
+                self.assertEqual(expected(backup), snapshot.restore(NODE, backup))
 
 
 class Versions(unittest.TestCase):

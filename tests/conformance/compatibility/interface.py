@@ -3,8 +3,10 @@
 import json
 import re
 import subprocess
+import tempfile
 
-from launch import cluster, help_text
+from launch import Node, Text, cluster, help_text
+from nodes import REDIS_CLUSTER, Cluster, until
 
 KEY = "/v1/cache/k"
 JSON = {"Accept": "application/json"}
@@ -15,16 +17,18 @@ BODIES = {
     "/invalidate": '{"tags":["t"]}',
 }
 QUERIES = {"/v1/me/can": "?capability=cache.read", "/dist/owners": "?key=k"}
+CLUSTER_REQUESTS = ["INFO", "MYID", "MYSHARDID", "NODES", "SHARDS", "SLOTS", "KEYSLOT k"]
 # How the body is framed is the server's choice.
 FRAMING = {"content-length", "transfer-encoding", "connection", "date"}
 
 
 def describe(binary, tree):
-    facts = {*command_line(binary), *chart(tree)}
+    facts = {*command_line(binary), *chart(tree), *cluster_mode(binary)}
     with cluster(binary, 3) as (node, *_):
         facts.update(client_api(node))
         if "redis" in node.listeners:
             facts.update(redis(node), memcached(node, tree))
+        until("a client is sampled", lambda: is_client_sampled(node))
         facts.update(management(node, tree))
         facts.update(metrics(node))
         facts.update(exchange(node, "peer", "GET", "/health"))
@@ -103,6 +107,17 @@ def client_api(node):
     yield from exchange(node, "api", "PUT", f"{KEY}?ttl=soon", "1", fails=True)
 
 
+def is_client_sampled(node):
+    """Sends a few requests. The top lists have all their fields only once such a request has been sampled."""
+    for _ in range(10):
+        node.http("api", "PUT", "/v1/ns/shop/cache/k", "1")
+        node.redis("GET", "k")
+    usage = json.loads(node.http("mgmt", "GET", "/debug/usage")[1])
+    hot_keys = json.loads(node.http("mgmt", "GET", "/debug/hotkeys")[1])["keys"]
+    has_namespace = any(key.get("namespace") for key in hot_keys)
+    return has_namespace and usage["hot_keys"] and any(client["identity"] for client in usage["clients"])
+
+
 def management(node, tree):
     """The management listener does not describe itself, so its paths come from the route table."""
     tables = "".join(file.read_text().partition("#[cfg(test)]")[0] for file in tree.glob("src/**/routes.rs"))
@@ -131,6 +146,22 @@ def redis(node):
         yield f"command redis {name.upper()}"
     for name in re.findall(r"^(\w+):", node.redis("INFO"), re.MULTILINE):
         yield f"field redis INFO {name}"
+
+
+def cluster_mode(binary):
+    with (
+        tempfile.TemporaryDirectory() as work,
+        Cluster(binary, work, [2], redis_cluster=True, HYPERCACHE_PLACEMENT="slots") as nodes,
+        Text(nodes.address(1, REDIS_CLUSTER)) as client,
+    ):
+        for request in CLUSTER_REQUESTS:
+            if not str(client("CLUSTER", *request.split())).startswith("-"):
+                yield f"command redis CLUSTER {request.split()[0]}"
+        for name in re.findall(r"^(\w+):", client("CLUSTER", "INFO"), re.MULTILINE):
+            yield f"field redis CLUSTER INFO {name}"
+        _, _, _, (primary,) = client("CLUSTER", "SHARDS")[0]
+        yield from (f"field redis CLUSTER SHARDS {name}" for name in primary[::2])
+        yield from metrics(Node(nodes, 1))
 
 
 def memcached(node, tree):

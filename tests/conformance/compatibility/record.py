@@ -7,9 +7,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+import commit_record
 import interface
 import snapshot
-from launch import help_text
 
 HERE = Path(__file__).resolve().parent
 # Some fields appear only in some states. Only what every run shows is recorded.
@@ -34,12 +34,17 @@ def record(version, revision, binary):
         facts = set.intersection(*(interface.describe(binary, Path(tree)) for _ in range(RUNS)))
     (folder / "interface.txt").write_text("".join(f"{fact}\n" for fact in sorted(facts)))
     write_json(folder / "defaults.json", interface.accepted_defaults(binary))
-    if "HYPERCACHE_SNAPSHOT_DIR" in help_text(binary):
-        (folder / "snapshot").mkdir()
-        snapshot.write(binary, folder / "snapshot", folder / "backup")
-        write_json(folder / "snapshot.json", snapshot.read(binary, folder / "snapshot", snapshot.NODES))
-    if (folder / "backup").exists():
-        write_json(folder / "backup.json", snapshot.restore(binary, folder / "backup"))
+    for name, placement in snapshot.PLACEMENTS.items():
+        (folder / name).mkdir()
+        # Backups do not depend on the placement.
+        backup = folder / "backup.gz" if placement == "slots" else None
+        snapshot.write(binary, folder / name, backup, HYPERCACHE_PLACEMENT=placement)
+        answers = snapshot.read(binary, folder / name, snapshot.NODES, HYPERCACHE_PLACEMENT=placement)
+        write_json(folder / f"{name}.json", answers)
+    write_json(folder / "backup.json", snapshot.restore(binary, folder / "backup.gz"))
+    committed = commit_record.write(binary, folder / "commit-record")
+    assert commit_record.read(binary, folder / "commit-record") == committed
+    write_json(folder / "commit-record.json", committed)
 
 
 if __name__ == "__main__":

@@ -13,6 +13,8 @@ from launch import cluster
 from nodes import until
 
 NODES = 3
+# By the folder of their snapshots.
+PLACEMENTS = {"snapshot": "hash", "snapshot-slots": "slots"}
 # Long enough that the committed files never expire: 45 years.
 TTL = "394200h"
 SCRIPT = "return redis.call('GET', KEYS[1])"
@@ -46,6 +48,8 @@ CHANGES = [
     ("POST", "/v1/invalidate", '{"prefix":"prefixed:"}'),
     ("POST", "/v1/invalidate", '{"namespace":"cleared"}'),
 ]
+# Together above the 16 KiB from which a collection is stored in pages.
+MEMBERS = [f"{number:080}" for number in range(300)]
 COLLECTIONS = [
     "HSET hash a 1 b two",
     "RPUSH list a b a",
@@ -54,6 +58,15 @@ COLLECTIONS = [
     "HSET large-hash " + " ".join(f"field-{number} {number}" for number in range(2000)),
     "SADD expiring-set a",
     "EXPIREAT expiring-set 3000000000",
+    "RPUSH large-list " + " ".join(MEMBERS),
+    "SADD large-set " + " ".join(MEMBERS),
+    "ZADD large-sorted " + " ".join(f"{number % 7} {member}" for number, member in enumerate(MEMBERS)),
+    # These reach the replicas as patches.
+    "HDEL large-hash field-1000",
+    "LSET large-list 150 changed",
+    f"SREM large-set {MEMBERS[150]}",
+    f"ZINCRBY large-sorted 0.5 {MEMBERS[150]}",
+    "MSET {tag}a 1 {tag}b 2",
 ]
 COLLECTION_READS = [
     "HGETALL hash",
@@ -67,12 +80,13 @@ COLLECTION_READS = [
     "SMEMBERS expiring-set",
     "EXISTS expired-0",
 ]
+LARGE_READS = ["HGETALL large-hash", "LRANGE large-list 0 -1", "SMEMBERS large-set", "ZRANGE large-sorted 0 -1 WITHSCORES"]
 HEADERS = ("Content-Type", "Content-Encoding", "X-Cache-Version", "X-Cache-Stale")
 
 
-def write(binary, folder, backup):
-    """Has a cluster of this binary leave its snapshot files in `folder`, and a backup in the file `backup` if it can."""
-    settings = {"HYPERCACHE_WRITE_CONSISTENCY": "ALL", "HYPERCACHE_SYNC_INTERVAL": "500ms"}
+def write(binary, folder, backup, **settings):
+    """Has a cluster of this binary leave its snapshot files in `folder`, and a backup in the file `backup`, if any."""
+    settings |= {"HYPERCACHE_WRITE_CONSISTENCY": "ALL", "HYPERCACHE_SYNC_INTERVAL": "500ms"}
     with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=str(folder), **settings) as nodes:
         node = nodes[0]
         for request in [("PUT", *put) for put in PUTS] + CHANGES:
@@ -82,21 +96,21 @@ def write(binary, folder, backup):
         assert node.redis("HMSET", "dotnet", "absexp", "-1", "sldexp", "-1", "data", "x") == "OK"
         assert node.redis("SCRIPT", "LOAD", SCRIPT) == hashlib.sha1(SCRIPT.encode()).hexdigest()
         assert node.memcached("set flagged 77 0 2\r\nhi") == ["STORED"]
-        if has_collections(node):
-            for command in COLLECTIONS:
-                assert not node.redis(*command.split()).startswith("-"), command
-            # The floors of the snapshot are what is left of these.
-            for number in range(50):
-                assert node.redis("SET", f"expired-{number}", "1", "PX", "1000") == "OK"
+        for command in COLLECTIONS:
+            assert not node.redis(*command.split()).startswith("-"), command
+        # The floors of the snapshot are what is left of these.
+        for number in range(50):
+            assert node.redis("SET", f"expired-{number}", "1", "PX", "1000") == "OK"
+        if backup:
             copy(binary, node.url, backup)
-            until("the floors have risen", lambda: all(is_swept(node) for node in nodes))
-        for node in nodes:
-            node.process.send_signal(signal.SIGTERM)
-        assert [node.process.wait() for node in nodes] == [0] * NODES
+        until("the floors have risen", lambda: all(is_swept(node) for node in nodes))
+        stop(nodes)
 
 
-def has_collections(node):
-    return not node.redis("SCARD", "set").startswith("-")
+def stop(nodes):
+    for node in nodes:
+        node.process.send_signal(signal.SIGTERM)
+    assert [node.process.wait() for node in nodes] == [0] * len(nodes)
 
 
 def is_swept(node):
@@ -145,6 +159,11 @@ def answers(node, header_names):
     found["EVALSHA"] = node.redis("EVALSHA", hashlib.sha1(SCRIPT.encode()).hexdigest(), "1", "small-7")
     if node.redis("EXISTS", "set") == "1":
         found |= {command: node.redis(*command.split()) for command in COLLECTION_READS}
+    if node.redis("EXISTS", "large-set") == "1":
+        for command in LARGE_READS:
+            words = node.redis(*command.split())
+            found[command] = f"{len(words)} words {hashlib.sha256(' '.join(words).encode()).hexdigest()[:16]}"
+        found["MGET of a hash tag"] = node.redis("MGET", "{tag}a", "{tag}b")
     found["memcached get"] = node.memcached("get flagged")
     found["INCR"] = node.redis("INCR", "counter")
     found["PUT of a held lock"] = node.http("api", "PUT", "/v1/cache/lock", "x", {"If-None-Match": "*"})[0].status

@@ -13,7 +13,7 @@ import readme
 import yaml
 from helm import CHART, template
 
-RELEASES = ("954beed", "510ad7c", "1954cdaa")
+RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6")
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
     "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
@@ -75,7 +75,7 @@ class ReusedValues(unittest.TestCase):
     def test_an_image_of_a_release_gets_no_variable_that_it_lacks(self):
         added = {"HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
         for tag, expected in (("0.3.0", set()), ("v0.3.1", set()), ("0.4.0", added), ("0.30.0", added)):
-            variables = reusing(RELEASES[-1], EVERYTHING, f"ports.redis=6379,image.tag={tag}").variables
+            variables = reusing("1954cdaa", EVERYTHING, f"ports.redis=6379,image.tag={tag}").variables
             self.assertEqual(expected, added & set(variables), tag)
 
 
