@@ -26,6 +26,9 @@ SETTINGS = {
     "HYPERCACHE_JOIN_TIMEOUT": "1m",
     "HYPERCACHE_MEMORY_LIMIT": "64MiB",
 }
+# For suites that run under both placements.
+if "HC_PLACEMENT" in os.environ:
+    SETTINGS["HYPERCACHE_PLACEMENT"] = os.environ["HC_PLACEMENT"]
 
 
 def dies_with_us():

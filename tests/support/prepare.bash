@@ -138,6 +138,10 @@ install_debian_now() {
 # Installs packages of conda-forge, such as valkey-server=9.1.0, once for each set of them, and prints
 # the folder that has their bin/.
 install_conda() {
+    # One lock for all suites: several want the same packages.
+    kept=$target alone install_conda_now "$@"
+}
+install_conda_now() {
     local prefix
     prefix=$target/conda/$(sha256sum <<<"$*" | cut -c1-16)
     if [[ ! -e $prefix/complete ]]; then

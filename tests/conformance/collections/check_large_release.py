@@ -1,12 +1,12 @@
-"""Large collections between this build and release 0.3.0, which holds each in one piece."""
+"""Large collections between this build and a release: the last one, or 0.3.0, which holds each in one piece."""
 
 import itertools
 import os
 
 from large import KINDS, NODE, RAISED, Check, Collection
 
-RELEASE = os.environ["THIRD_RELEASE"]
-# That release does not know the limit of collections.
+RELEASE = os.environ["RELEASE"]
+# 0.3.0 does not know the limit of collections.
 RAISED_FOR_RELEASE = {"HYPERCACHE_VALUE_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
 
 

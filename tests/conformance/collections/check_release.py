@@ -7,7 +7,7 @@ import unittest
 from check import Client, leaves
 from nodes import REDIS, Cluster, until
 
-NODE, RELEASE = os.environ["NODE"], os.environ["RELEASE"]
+NODE, RELEASE = os.environ["NODE"], os.environ["SECOND_RELEASE"]
 ENTRY = ["absexp", "-1", "sldexp", "600", "data", "x"]
 
 

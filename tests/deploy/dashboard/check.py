@@ -470,11 +470,14 @@ def shows_a_member_of_an_earlier_release(page, cluster):
     expect(region(page, "Value")).to_have_text("in both releases")
 
 
-def beside_odd_members(work, browser):
+def beside_a_slow_member(work, browser):
     # The stopped member is not to be found dead.
     with Cluster(BINARY, work, cores=[1] * 3, HYPERCACHE_HEARTBEAT="1m") as cluster:
         with visit(browser, cluster.page()) as (page, _):
             step(stays_live_beside_a_slow_member, page, cluster)
+
+
+def beside_an_earlier_release(work, browser):
     with Cluster(BINARY, work, cores=[1] * 3) as cluster, visit(browser, cluster.page()) as (page, _):
         step(shows_a_member_of_an_earlier_release, page, cluster)
 
@@ -610,7 +613,7 @@ def step(check, *args):
     print(f"  {check.__name__.replace('_', ' ')}: {time.monotonic() - began:.1f} s", flush=True)
 
 
-SCENARIOS = {each.__name__: each for each in (in_use, losing_nodes, beside_odd_members, with_tokens_and_tls)}
+SCENARIOS = {each.__name__: each for each in (in_use, losing_nodes, beside_a_slow_member, with_tokens_and_tls)}
 
 # A signal unwinds, so that nodes and browser end with us.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
@@ -620,6 +623,6 @@ with tempfile.TemporaryDirectory() as scratch, sync_playwright() as playwright:
     try:
         expect.set_options(timeout=GUARD_S * 1000)
         for scenario in sys.argv[5:] or SCENARIOS:
-            (SCENARIOS | {"picture": poses_for_the_docs})[scenario](scratch, chromium)
+            (SCENARIOS | {"picture": poses_for_the_docs, "earlier": beside_an_earlier_release})[scenario](scratch, chromium)
     finally:
         chromium.close()
