@@ -110,7 +110,7 @@ def client_api(node):
 def is_client_sampled(node):
     """Sends a few requests. The top lists have all their fields only once such a request has been sampled."""
     for _ in range(10):
-        node.http("api", "PUT", "/v1/ns/shop/cache/k", "1")
+        node.http("api", "PUT", "/v1/ns/shop/cache/k?ttl=1h", "1")
         node.redis("GET", "k")
     usage = json.loads(node.http("mgmt", "GET", "/debug/usage")[1])
     hot_keys = json.loads(node.http("mgmt", "GET", "/debug/hotkeys")[1])["keys"]
