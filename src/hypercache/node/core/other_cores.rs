@@ -33,6 +33,7 @@ use crate::node::access::Session;
 use crate::node::messages::{CoreMessage, Task};
 use crate::runtime;
 use crate::server::Pipeline;
+use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::Format;
 use crate::telemetry::work::Work;
 
@@ -49,9 +50,7 @@ const DELIVERIES_MAX: usize = 32;
 /// Credits are divided by at most this, so that each pair of cores has enough to keep busy.
 const SHARES_MAX: usize = 16;
 
-/// When memory is over budget: how many batches wait for their turn, how often each tries again, and
-/// after how long.
-const OVER_BUDGET_QUEUE_MAX: usize = 32;
+/// When memory is over budget: how often a job tries again in its turn, and after how long.
 const OVER_BUDGET_TRIES: usize = 5;
 const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
 
@@ -123,10 +122,6 @@ impl Credits {
             }
         })
         .await;
-    }
-
-    fn queue_len(&self) -> usize {
-        self.waiting.borrow().len()
     }
 
     pub(super) fn release(&self) {
@@ -249,23 +244,53 @@ impl Core {
         pipeline: &mut Pipeline<F>,
     ) {
         self.meter.resumed(pipeline);
-        if !pipeline.is_completing() {
+        let mut turn = None;
+        if pipeline.needs_memory() {
+            // Boxed, or each idle connection would reserve memory for it.
+            turn = Some(Box::pin(self.read_in_turn(state, pipeline)).await);
+        } else if !pipeline.is_completing() {
+            pipeline.fanout.allow_repeats();
             self.run_all(state, &mut pipeline.fanout).await;
             let mut cluster = self.cluster.borrow_mut();
             cluster.keep_copies(&mut pipeline.fanout);
         }
-        pipeline.responses.room = self.clients.budget.response_room();
+        pipeline.follow(&self.clients.budget);
         let (began, now) = self.meter.now();
         self.with_context(now, |context| pipeline.complete(self.id, context));
         self.meter.completed(pipeline, began);
         self.end_recorded(pipeline);
+        if turn.is_some() {
+            pipeline.fanout.drop_repeated();
+        }
+    }
+
+    /// Waits for the memory of a pipeline's next response, and reads its value again if need be.
+    async fn read_in_turn<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+    ) -> MemoryTurn<'_> {
+        let turn = wait_for_memory(&self.clients.budget).await;
+        let first = pipeline.fanout.batch_count();
+        if pipeline.repeat_read() {
+            self.run_from(state, &mut pipeline.fanout, first).await;
+        }
+        turn
     }
 
     /// Has each command carried out by the core that owns its key.
-    pub(super) async fn run_all(&self, state: &ConnectionState, fanout: &mut Fanout) {
+    pub(super) fn run_all(
+        &self,
+        state: &ConnectionState,
+        fanout: &mut Fanout,
+    ) -> impl Future<Output = ()> {
+        self.run_from(state, fanout, 0)
+    }
+
+    /// The same for the batches from slot `next` on.
+    async fn run_from(&self, state: &ConnectionState, fanout: &mut Fanout, mut next: usize) {
         // The core may have become idle while the client read earlier responses.
         self.note_activity();
-        let mut next = 0;
         while next < fanout.batch_count() {
             let round = fanout.round(next);
             next = round.end;
@@ -318,21 +343,21 @@ impl Core {
     /// Has the commands of one job carried out. If memory is over budget, it waits for its turn to try
     /// again: of many jobs at once none may get all the memory it needs, but one after the other does.
     pub(super) async fn run_job(&self, state: &ConnectionState, fanout: &mut Fanout) {
+        fanout.allow_repeats();
         self.run_all(state, fanout).await;
-        if !fanout.is_over_budget() || self.over_budget.queue_len() >= OVER_BUDGET_QUEUE_MAX {
+        if !fanout.is_over_budget() {
             return;
         }
         fanout.forget_outcomes();
-        self.over_budget.acquire().await;
+        let _turn = wait_for_memory(&self.clients.budget).await;
         for tries_left in (0..OVER_BUDGET_TRIES).rev() {
             self.run_all(state, fanout).await;
-            if tries_left == 0 || !fanout.is_over_budget() {
+            if tries_left == 0 || !fanout.is_over_budget() || self.clients.budget.queue().is_stuck {
                 break;
             }
             fanout.forget_outcomes();
             runtime::sleep(OVER_BUDGET_PAUSE).await;
         }
-        self.over_budget.release();
     }
 
     /// Has frames of a peer carried out by their cores. They come back in no order.
