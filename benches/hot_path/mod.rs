@@ -260,7 +260,7 @@ impl Turns for HttpPath {
     fn turn(&mut self) -> usize {
         self.next = (self.next + 1) % READS;
         let input = std::mem::take(&mut self.reads[self.next]);
-        self.pipeline.begin(usize::MAX);
+        self.pipeline.begin();
         let mut rest = &input[..];
         while !rest.is_empty() {
             rest = self.request(rest);

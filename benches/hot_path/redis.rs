@@ -52,7 +52,7 @@ impl RedisPath {
 impl Turns for RedisPath {
     fn turn(&mut self) -> usize {
         self.next = (self.next + 1) % READS;
-        self.pipeline.begin(usize::MAX);
+        self.pipeline.begin();
         let mut rest = &self.reads[self.next][..];
         for others in 0.. {
             let (core, pipeline) = (&self.core, &mut self.pipeline);

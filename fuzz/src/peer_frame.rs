@@ -66,6 +66,7 @@ fn operation(body: &[u8]) {
     assert_eq!(PeerOp::decode(&again), Ok(op));
     match op {
         PeerOp::Prepare(op) => assert!(!op.key.is_empty()),
+        PeerOp::Inquire(op) => assert!(!op.key.is_empty()),
         PeerOp::Withdraw { key, .. } | PeerOp::Get { key } => assert!(!key.is_empty()),
         PeerOp::Query(op) | PeerOp::Run(op) => assert!(!op.key.is_empty()),
         PeerOp::Pull(op) => assert!(!op.key.is_empty()),

@@ -31,10 +31,8 @@ const COMPARED: [(&str, usize, usize, usize, &str, f64); 5] = [
 /// Clients of one counter.
 const CLIENTS: usize = 64;
 const INCREMENTS_PER_S_MIN: f64 = 2000.0;
-const UNKNOWN_PERCENT_MAX: f64 = 0.1;
 
 const INCREMENTS: &str = "increments/s";
-const UNKNOWN: &str = "unknown, %";
 
 pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
     pin(&[1])?;
@@ -55,51 +53,37 @@ pub fn run(timing: Timing, targets: &mut Targets) -> io::Result<()> {
     print!("{table}");
     let per_s = table.get(three, INCREMENTS).median();
     targets.at_least(INCREMENTS, per_s, INCREMENTS_PER_S_MIN);
-    targets.figure_at_most(&table, three, UNKNOWN, UNKNOWN_PERCENT_MAX);
     Ok(())
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Increment {
-    Done,
-    Unknown,
-    Refused,
 }
 
 /// Has all clients increment one counter, and checks what it comes to.
 fn count(nodes: usize, timing: Timing, row: &str, table: &mut Table) -> io::Result<()> {
     let cluster = Cluster::start(nodes, &[0], &[])?;
-    let (nodes, mut all) = (cluster.targets(), Vec::new());
-    let among = |all: &[Increment], kind| all.iter().filter(|&&one| one == kind).count();
+    let (nodes, mut all) = (cluster.targets(), 0);
     for _ in 0..timing.rounds {
         let (clients, began) = (nodes.iter().cycle().take(CLIENTS), Instant::now());
-        let round = in_parallel(clients, |node| increment(node, began + timing.seconds))?.concat();
-        let done = among(&round, Increment::Done) as f64;
-        table.push(row, INCREMENTS, done / began.elapsed().as_secs_f64());
-        all.extend(round);
+        let round = in_parallel(clients, |node| increment(node, began + timing.seconds))?;
+        let done: usize = round.iter().sum();
+        table.push(row, INCREMENTS, done as f64 / began.elapsed().as_secs_f64());
+        all += done;
     }
-    let [done, unknown] = [Increment::Done, Increment::Unknown].map(|kind| among(&all, kind));
-    table.push(row, UNKNOWN, 100.0 * unknown as f64 / all.len() as f64);
     let last = ask(&nodes[0], "POST", "/v1/cache/counter/add?by=0")?;
     let value = &serde_json::from_str::<serde_json::Value>(&last)?["value"];
-    let possible = done..=done + unknown;
-    match possible.clone().any(|sum| *value == sum) {
+    match *value == all {
         true => Ok(()),
-        false => fail(format!("the counter is {value}, not in {possible:?}")),
+        false => fail(format!("the counter is {value}, not {all}")),
     }
 }
 
-fn increment(node: &str, until: Instant) -> io::Result<Vec<Increment>> {
-    let (mut client, mut all) = (Connection::connect(node, PATIENCE)?, Vec::new());
+fn increment(node: &str, until: Instant) -> io::Result<usize> {
+    let (mut client, mut done) = (Connection::connect(node, PATIENCE)?, 0);
     let add = request("POST", "/v1/cache/counter/add", "", b"");
     while Instant::now() < until {
         let answer = client.exchange(&add)?;
-        all.push(match answer.status {
-            200 => Increment::Done,
-            503 if answer.json()["outcome"] == "none" => Increment::Refused,
-            503 => Increment::Unknown,
-            _ => return fail(answer.text()),
-        });
+        if answer.status != 200 {
+            return fail(answer.text());
+        }
+        done += 1;
     }
-    Ok(all)
+    Ok(done)
 }

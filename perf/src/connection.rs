@@ -17,6 +17,8 @@ pub type Parsed<T> = io::Result<Option<(T, usize)>>;
 pub struct Connection<S = TcpStream> {
     pub stream: S,
     received: Vec<u8>,
+    /// How much of `received` has been read. The rest is room.
+    filled: usize,
     /// How much of `received` has been returned as messages.
     taken: usize,
 }
@@ -44,24 +46,32 @@ impl<S: Read + Write> Connection<S> {
         Self {
             stream,
             received: Vec::new(),
+            filled: 0,
             taken: 0,
         }
     }
 
     /// What has been received and not taken.
     pub fn unread(&self) -> &[u8] {
-        &self.received[self.taken..]
+        &self.received[self.taken..self.filled]
     }
 
     /// Reads from the stream once; false at its end.
     pub fn receive(&mut self) -> io::Result<bool> {
-        self.received.drain(..std::mem::take(&mut self.taken));
+        if self.taken > 0 {
+            self.received.copy_within(self.taken..self.filled, 0);
+            self.filled -= std::mem::take(&mut self.taken);
+        }
         // Each read is followed by a parse from the start, so reads grow with the message.
-        let had = self.received.len();
-        self.received.resize(had + had.max(READ_BYTES), 0);
-        let read = self.stream.read(&mut self.received[had..]);
-        self.received.truncate(had + read.as_ref().unwrap_or(&0));
-        Ok(read? > 0)
+        let end = self.filled + self.filled.max(READ_BYTES);
+        if end > self.received.len() {
+            // Unlike `resize`, this is quick in a debug build.
+            self.received
+                .extend_from_slice(&vec![0; end - self.received.len()]);
+        }
+        let read = self.stream.read(&mut self.received[self.filled..end])?;
+        self.filled += read;
+        Ok(read > 0)
     }
 
     /// The next message, if it has been received whole.
@@ -104,6 +114,7 @@ impl<S: Read + Write> Connection<S> {
     /// All that comes until the stream ends.
     pub fn rest(&mut self) -> io::Result<Vec<u8>> {
         while self.receive()? {}
+        self.received.truncate(std::mem::take(&mut self.filled));
         Ok(std::mem::take(&mut self.received))
     }
 }

@@ -8,6 +8,7 @@ pub mod checked;
 pub mod connection;
 pub mod files;
 pub mod http;
+pub mod mixed;
 pub mod resp;
 pub mod servers;
 pub mod wall_clocks;

@@ -16,12 +16,14 @@ mod floor;
 mod full;
 mod fullness;
 mod hop;
+mod hot_keys;
 mod instructions;
 mod large_answers;
 mod large_collections;
 mod load;
 mod members;
 mod memory;
+mod overload;
 mod peer;
 mod peers;
 mod profile;
@@ -81,6 +83,8 @@ enum Command {
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
+    HotKeys(hot_keys::Options),
+    Overload(overload::Options),
     Tags(tags::Options),
     Curve(curve::Options),
     /// Measures what it costs that a key belongs to another core
@@ -156,6 +160,8 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Curve(options) => curve::run(&options, targets),
         Command::Tags(options) => tags::run(&options, targets),
         Command::StaleReads(options) => stale_reads::run(&options, targets),
+        Command::HotKeys(options) => hot_keys::run(&options, targets),
+        Command::Overload(options) => overload::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),
         Command::Cores(options) => cores::run(&options, targets),
         Command::Quorum(timing) => quorum::run(timing, targets),

@@ -105,6 +105,7 @@ pub fn this_build() -> io::Result<PathBuf> {
 }
 
 /// Where one server listens.
+#[derive(Clone)]
 pub struct Addresses {
     pub api: String,
     pub management: String,

@@ -10,6 +10,8 @@
 //! not grow once the load has been everywhere: what is resident at the end is compared with
 //! the most that was in the first fifth of the time. A node that starts again gives back what it
 //! leaked, so the first one is never restarted, it only hangs: it is the one whose memory tells.
+//!
+//! That load gives each key one writer. After the last fault, all clients mix writes on a few keys.
 
 use std::io;
 use std::thread::sleep;
@@ -23,6 +25,7 @@ use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, id, resident_byte
 use rustix::process::Signal;
 
 use crate::fullness::Fullness;
+use crate::hot_keys;
 use crate::report::Targets;
 use crate::wall_clocks::WallClocks;
 
@@ -68,6 +71,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let mut cluster = Cluster::new(NODES, EVERY_CPU, &[("PIN_CORES", "false")])?;
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     cluster.env.extend(clocks.env().map(owned));
+    cluster.all_protocols = true;
     options.fullness.prepare(&mut cluster);
     let mut cluster = cluster.launch_all(&this_build()?)?;
     let workload = Workload {
@@ -97,6 +101,9 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("promises broken", report.findings.len() as f64, 0.0);
     let what = "memory of the first node at the end, to the most in the first fifth";
     targets.at_most(what, grown, GROWTH_MAX);
+    await_links(&cluster)?;
+    let failures = hot_keys::mix(&cluster.addresses, seed, whole / 10, &options.fullness);
+    targets.at_most(hot_keys::FAILED_MIXES, failures as f64, 0.0);
     Ok(())
 }
 

@@ -16,7 +16,11 @@
 //! counted. Values dropped by the store but still held by responses are counted
 //! ([`CoreBudget::set_lent`]).
 //!
-//! **Over budget.** Callers ask before they allocate, and refusal is immediate: nothing waits.
+//! **Crowded.** Above half of the limit, large requests and responses take turns in their core's
+//! [`MemoryQueue`], and each waits until at most 5/8 are in use. So those that wait cannot hold all the
+//! memory that they wait for, and room remains for work that cannot wait.
+//!
+//! **Over budget.** Callers ask before they allocate, and refusal is immediate.
 //! Below 7/8 of the limit everything is granted; above it, only up to [`SMALL_BYTES_MAX`]. At the
 //! limit, requests cannot outgrow an idle connection's buffer and responses are capped at
 //! [`RESPONSE_BYTES_ALWAYS`], so small requests are still served.
@@ -24,10 +28,12 @@
 //! **Invariant.** The bytes reserved from a budget cover the bytes held. They exceed the limit by
 //! at most one response and one chunk per core, plus [`RESPONSE_BYTES_ALWAYS`] per connection.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
 
 /// The largest allocation granted above 7/8 of the limit. It covers the largest request head and
 /// the largest copied value.
@@ -107,6 +113,11 @@ impl Budget {
 
     fn give_back(&self, bytes: usize) {
         self.taken.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn is_crowded(&self) -> bool {
+        self.taken() > self.limit / 2
     }
 
     /// Reserves `bytes`, unless that would use the share set aside for small allocations.
@@ -191,6 +202,17 @@ impl CopyGrant {
         Ok(())
     }
 
+    /// Whether a read that can wait for its turn should, instead of copying `bytes` more.
+    #[inline]
+    pub fn is_crowded_for(&self, bytes: usize) -> bool {
+        let node = &self.budget.budget;
+        let is_crowded = self.used + bytes > self.taken + SMALL_BYTES_MAX && node.is_crowded();
+        if is_crowded {
+            node.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        is_crowded
+    }
+
     #[cold]
     fn take(&mut self, needed: usize) -> Result<(), OverBudget> {
         let bytes = needed.max(GRANT_BYTES);
@@ -227,8 +249,47 @@ impl Drop for CopyGrant {
     }
 }
 
+/// The connections of one core that wait for memory, in the order of their tickets.
+#[derive(Debug, Default)]
+pub struct MemoryQueue {
+    waiting: VecDeque<Option<Waker>>,
+    /// The ticket of the first.
+    served: u64,
+    /// Whether the last one has waited in vain.
+    pub is_stuck: bool,
+}
+
+impl MemoryQueue {
+    /// How many have ever entered.
+    pub fn entered(&self) -> u64 {
+        self.served + self.waiting.len() as u64
+    }
+
+    /// Returns the ticket.
+    pub fn enter(&mut self) -> u64 {
+        self.waiting.push_back(None);
+        self.entered() - 1
+    }
+
+    /// If it is not, `waker` is woken when it is.
+    pub fn is_first(&mut self, ticket: u64, waker: &Waker) -> bool {
+        self.waiting[(ticket - self.served) as usize] = Some(waker.clone());
+        ticket == self.served
+    }
+
+    /// Removes the first.
+    pub fn leave(&mut self) {
+        self.waiting.pop_front();
+        self.served += 1;
+        if let Some(Some(next)) = self.waiting.front() {
+            next.wake_by_ref();
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct CoreBudget {
+    queue: RefCell<MemoryQueue>,
     budget: Arc<Budget>,
     granted: Cell<usize>,
     held: Cell<usize>,
@@ -240,6 +301,7 @@ impl CoreBudget {
     pub fn new(budget: Arc<Budget>) -> Self {
         Self {
             budget,
+            queue: RefCell::default(),
             granted: Cell::new(0),
             held: Cell::new(0),
             lent: Cell::new(0),
@@ -280,6 +342,22 @@ impl CoreBudget {
             .min(RESPONSES_BYTES_MAX)
             .max(self.room(true).min(SMALL_BYTES_MAX))
             .max(RESPONSE_BYTES_ALWAYS)
+    }
+
+    /// Whether large requests and responses have to take turns.
+    #[inline]
+    pub fn is_crowded(&self) -> bool {
+        self.budget.is_crowded()
+    }
+
+    /// Whether the first in the queue may go on, if it is known to need `bytes`.
+    pub fn has_room_for_turn(&self, bytes: usize) -> bool {
+        let eighth = self.budget.limit / 8;
+        self.budget.taken() + bytes.clamp(2 * eighth, 6 * eighth) <= 7 * eighth
+    }
+
+    pub fn queue(&self) -> RefMut<'_, MemoryQueue> {
+        self.queue.borrow_mut()
     }
 
     /// Whether connections may retain large buffers between requests.
@@ -334,7 +412,7 @@ impl ConnectionBudget {
         Self { core, held: 0 }
     }
 
-    pub fn core(&self) -> &CoreBudget {
+    pub fn core(&self) -> &Rc<CoreBudget> {
         &self.core
     }
 
@@ -348,6 +426,12 @@ impl ConnectionBudget {
         core.held.set(core.held.get() - self.held + bytes);
         self.held = bytes;
         core.adjust();
+    }
+
+    /// Whether this connection has to wait for its turn before it grows by `more` bytes.
+    #[inline]
+    pub fn needs_turn(&self, more: usize) -> bool {
+        self.held + more > SMALL_BYTES_MAX && self.core.is_crowded()
     }
 
     /// Whether this connection may grow by `more` bytes. If not, counts a refused request.

@@ -224,6 +224,28 @@ pub enum Mutation {
     RepairIsAccepted,
     /// A queued change is answered from a round that began before it did.
     AnswerLateFollowers,
+    /// A plain write is restamped without an inquiry.
+    RestampBlindly,
+    /// An inquiry finds a write void although an owner that it has not heard may have used it.
+    VoidIfAmbiguous,
+    /// An inquiry takes one owner's vote for a quorum's.
+    OneVoteChooses,
+    /// An inquiry overlooks the ballots that owners have promised.
+    CutBelowPromises,
+    /// An inquiry overlooks the writes that were computed from its own.
+    IgnoreBases,
+    /// An owner does not remember the items that it has shown to readers.
+    ForgetShown,
+    /// An owner stores plain writes of a reserved key.
+    IgnoreReservations,
+    /// A transaction builds on a plain write in progress without a reservation.
+    AdoptUnreserved,
+    /// A pipeline's command does not wait for the plain write of its key before it.
+    OvertakeWrite,
+    /// A plain write is restamped above the next one of its pipeline.
+    RestampOverwritten,
+    /// Writes do not wait for room in the outboxes.
+    NoBackpressure,
 }
 
 impl Mutation {
@@ -265,7 +287,8 @@ mod state {
     /// The fault that the environment names.
     fn named() -> Option<Mutation> {
         let name = std::env::var("PLANTED_FAULT").ok()?;
-        let mut known = Mutation::BY_CHANCE.into_iter().chain(Mutation::OF_CHANGES);
+        let known = Mutation::BY_CHANCE.into_iter().chain(Mutation::OF_CHANGES);
+        let mut known = known.chain([Mutation::RestampBlindly, Mutation::IgnoreBases]);
         let named = known.find(|mutation| format!("{mutation:?}") == name);
         assert!(named.is_some(), "PLANTED_FAULT names no fault: {name}");
         named

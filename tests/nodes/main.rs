@@ -17,6 +17,7 @@ mod cluster_history;
 mod commands;
 mod conditional;
 mod full;
+mod healthy;
 mod hop;
 mod hostile;
 mod http_api;

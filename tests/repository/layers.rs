@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The state machines in `src/data/cluster`, from the top to the bottom.
-const PARTS: &str = "coordinator paxos quorum repair replica env invalidation membership";
+const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
 
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();

@@ -6,7 +6,9 @@
 //! those that write.
 //! Coordinators and stores are real; there is no membership protocol. Each history must be linearizable.
 
+mod healthy;
 mod lists;
+mod overload;
 mod ropes;
 mod scripted;
 mod serial;
@@ -42,6 +44,9 @@ const OPERATIONS: usize = 16;
 const CLIENTS: usize = 4;
 /// One history in so many has a restart, which takes as long as all the others.
 const RESTART_ONCE_IN: usize = 20;
+
+/// The protocol of release 0.4.0.
+const WITHOUT_INQUIRIES: u8 = 9;
 
 /// The frame that is in flight from one node to another.
 struct Flight {
@@ -386,6 +391,16 @@ impl Race {
         self.open
             .retain(|&number, _| self.attempts[number].node != node);
         self.flights.retain(|&(from, _), _| from != node);
+        self.update_views();
+    }
+
+    /// Has the last node speak an older protocol.
+    fn set_protocol(&mut self, protocol: u8) {
+        self.protocol = protocol;
+        self.update_views();
+    }
+
+    fn update_views(&mut self) {
         for other in 0..NODES {
             let view = self.view(other);
             self.nodes[other].set_view(view, self.now);
@@ -397,6 +412,9 @@ fn race(seed: u64) -> Result<(), Broken> {
     // Without turns, nodes outbid each other far more often. Safety must not depend on them.
     let turn_ms = [0, TURN_MS][seed as usize / 2 % 2];
     let mut race = Race::new(seed, [0, PROMISES_KEPT][seed as usize % 2], turn_ms);
+    if seed % 5 == 4 {
+        race.set_protocol(WITHOUT_INQUIRIES);
+    }
     (0..HISTORIES).try_for_each(|number| race.history(number))
 }
 

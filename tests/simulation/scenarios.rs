@@ -567,9 +567,9 @@ fn add_to_one_key(client_count: usize, delay_ms_max: u64, seed: u64) -> [[usize;
 #[test]
 fn whoever_changes_one_key_gets_a_turn_and_learns_what_came_of_it() {
     for clients in [3, 60] {
-        let [done, unknown, _] = add_to_one_key(clients, 0, 1);
+        let [done, unknown, refused] = add_to_one_key(clients, 0, 1);
         let all: usize = done.iter().sum();
-        assert!(unknown.iter().sum::<usize>() * 1_000 <= all, "{unknown:?}");
+        assert_eq!([unknown, refused], [[0; 3]; 2]);
         assert!(done.iter().all(|node| node * 6 >= all), "{done:?}");
     }
 }

@@ -29,12 +29,13 @@
 //! | `env` | what all parts get as an argument: the view, the store, the outboxes, the waiting operations |
 //! | `replica` | this core as an owner: stores, reports and promises |
 //! | `repair` | anti-entropy, bootstrap and hinted handoff |
+//! | `inquiry` | learns the outcome of a write that only some owners have stored |
 //! | `quorum` | plain reads and writes, leases, and the replies of all that waited |
 //! | `paxos` | conditional writes and LINEARIZABLE reads |
 //!
 //! | module here | routes |
 //! |---|---|
-//! | `alone`, `commands` | clients' commands |
+//! | `alone`, `commands`, `order` | clients' commands |
 //! | `frames` | peers' operations |
 //! | `transport`, `answers` | frames to peers, and their answers |
 //! | `waiting` | retries, and news of slow owners |
@@ -56,6 +57,7 @@ mod alone;
 mod answers;
 mod commands;
 mod frames;
+mod order;
 mod transport;
 mod waiting;
 
@@ -81,7 +83,7 @@ use super::view::{NodeIx, View};
 use crate::clock::{SteadyClock, UnixMs, Version};
 use crate::commands::transaction::record_key;
 use crate::hash::PartitionId;
-use crate::namespace::NamespaceTtls;
+use crate::namespace::{NamespaceTtls, is_record};
 use crate::store::{Copies, ShardStats};
 
 pub use super::env::{ACK_WINDOW_MS, COLLECTED_BYTES_MAX, Config, Counters, Lane};
@@ -110,6 +112,7 @@ pub struct Coordinator {
     quorum: Quorum,
     paxos: Paxos,
     snapshots: Snapshots,
+    order: order::KeyOrder,
     /// Copies of other cores' hot items.
     copies: Copies,
 }
@@ -123,6 +126,7 @@ impl Coordinator {
             quorum: Quorum::default(),
             paxos: Paxos::default(),
             snapshots: Snapshots::default(),
+            order: order::KeyOrder::default(),
             copies: Copies::new(config.copies_bytes_max),
             env: Env {
                 view: Arc::clone(&view),
@@ -368,11 +372,24 @@ impl Coordinator {
         self.env.steady.advance(now);
     }
 
-    /// Advances the changes and the pull that an event has made ready. Every event ends with it.
+    /// Advances the operations and the pull that an event has made ready. Every event ends with it.
     #[inline]
     fn run_ready(&mut self, now: UnixMs) {
-        self.paxos
-            .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
+        loop {
+            self.paxos
+                .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
+            if self.replica.reservations_mut().take_released() {
+                self.resume_paused(now);
+            } else if let Some((key, newest)) = self.replica.next_rewrite() {
+                self.paxos.settle(&mut self.env, &key, newest);
+            } else if let Some(batch) = self.env.operations.resumable.pop() {
+                self.start_deferred(batch, now);
+            } else if let Some(call) = self.env.next_with_room() {
+                self.resume(call, now);
+            } else {
+                break;
+            }
+        }
         if !self.replica.outdated().is_empty() {
             self.repair.pull_next(&mut self.env, &mut self.replica);
         }
@@ -387,7 +404,8 @@ impl Coordinator {
         self.env.tick_touches();
         self.repair.sync_tick(&mut self.env, &mut self.replica, now);
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
-            self.paxos.settle(&mut self.env, &key, disputed);
+            let is_new = self.paxos.settle(&mut self.env, &key, disputed);
+            self.env.counters.disputes += u64::from(is_new && !is_record(&key));
         }
         for (partition, version) in self.env.local.take_abandoned_records(now) {
             if self.env.view.joined() && self.env.view.owns(partition) {
@@ -403,7 +421,8 @@ impl Coordinator {
         self.replica.expire_notice(&self.env);
         self.leave_laggards(now);
         self.retry_refused(now);
-        self.replica.lines_mut().tick(now);
+        self.replica.forget_contention(&self.env, now);
+        self.resume_paused(now);
         self.run_ready(now);
         self.check_slots();
     }

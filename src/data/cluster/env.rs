@@ -1,6 +1,7 @@
 //! What every part of a coordinator gets as an argument: the view, the store, the outboxes and the
 //! operations that wait. The rules of replication are in the parts.
 
+mod backpressure;
 mod best;
 mod config;
 mod counters;
@@ -31,9 +32,24 @@ pub use targets::Targets;
 
 /// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with patches.
 const ROPES: u8 = 9;
+/// The first with inquiries and reservations.
+const INQUIRIES: u8 = 10;
+
+/// How many times as long an operation may take while owners answer, but other writes get ahead of it.
+const CONTENDED_PATIENCE: u64 = 4;
 
 /// Uniquely identifies a write to a key.
 pub type Stamp = (Version, Origin);
+
+/// Whether a stamp is that of a conditional write, and not of a plain write or a denial.
+pub fn is_ballot((version, origin): Stamp) -> bool {
+    version.is_conditional() && origin < Origin::DENIAL
+}
+
+/// Whether a stamp is that of a plain write.
+pub fn is_plain((version, origin): Stamp) -> bool {
+    !version.is_conditional() && origin < Origin::DENIAL
+}
 
 /// The surroundings of one core's parts.
 #[derive(Debug)]
@@ -85,6 +101,11 @@ impl Env {
         self.view.protocol() >= ROPES
     }
 
+    /// Whether all nodes know inquiries and reservations.
+    pub fn has_inquiries(&self) -> bool {
+        self.view.protocol() >= INQUIRIES
+    }
+
     /// The size up to which a peer needs a rope flat, and not as its stub.
     #[inline]
     pub fn flat_bytes_max(&self) -> usize {
@@ -94,6 +115,11 @@ impl Env {
     /// The retry deadline for an operation that starts now.
     pub fn patience(&self) -> SteadyMs {
         self.steady.now().later(self.config.patience_ms)
+    }
+
+    /// A deadline from [`Env::patience`], extended because other writes of the key are in the way.
+    pub fn under_contention(&self, deadline: SteadyMs) -> SteadyMs {
+        deadline.later((CONTENDED_PATIENCE - 1) * self.config.patience_ms)
     }
 
     /// Whether a write is too old to acknowledge: a co-owner's horizon may have passed it.

@@ -6,7 +6,7 @@
 use crate::clock::SteadyMs;
 
 /// No frame counts as late before this.
-const LATE_MS_MIN: u64 = 10;
+pub(super) const LATE_MS_MIN: u64 = 10;
 /// A frame is late after this many usual round trips.
 const LATE_ROUND_TRIPS: u64 = 4;
 /// How long a peer stays slow after a late frame. A node under a CPU quota is prompt for part of
@@ -15,6 +15,9 @@ const SLOW_MS: u64 = 5_000;
 /// A new round trip makes up 1/N of the moving average.
 const SMOOTHING: u64 = 16;
 
+/// A round trip counts as recent for one or two such periods.
+const PEAK_PERIOD_MS: u64 = 1_000;
+
 /// The round trips to one peer.
 #[derive(Debug, Default)]
 pub(super) struct Latency {
@@ -22,6 +25,9 @@ pub(super) struct Latency {
     sent: Option<SteadyMs>,
     /// The moving average in milliseconds, times [`SMOOTHING`]; `None` before the first answer.
     average: Option<u64>,
+    /// The longest round trips of this period and the last, that of the frame in flight included.
+    peaks: [u64; 2],
+    period_end: SteadyMs,
     slow_until: SteadyMs,
     /// Whether the frame in flight is late.
     is_stalled: bool,
@@ -45,12 +51,22 @@ impl Latency {
 
     /// Marks the peer as slow if its frame in flight is late. Returns whether it is.
     pub(super) fn check(&mut self, now: SteadyMs, late_ms: u64) -> bool {
-        let is_late = self.sent.is_some_and(|sent| now.since(sent) > late_ms);
+        if now >= self.period_end {
+            self.peaks = [0, self.peaks[0]];
+            self.period_end = now.later(PEAK_PERIOD_MS);
+        }
+        self.peaks[0] = self.peaks[0].max(self.in_flight_ms(now));
+        let is_late = self.in_flight_ms(now) > late_ms;
         self.is_stalled = is_late;
         if is_late {
             self.note_late(now);
         }
         is_late
+    }
+
+    /// The age of the frame in flight; 0 if there is none.
+    pub(super) fn in_flight_ms(&self, now: SteadyMs) -> u64 {
+        self.sent.map_or(0, |sent| now.since(sent))
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -70,12 +86,24 @@ impl Latency {
 /// After how many milliseconds a frame is late, given the round trips to all peers. `scratch` spares
 /// an allocation.
 pub(super) fn late_ms<'a>(peers: impl Iterator<Item = &'a Latency>, scratch: &mut Vec<u64>) -> u64 {
+    let usual = lower_median(peers.filter_map(|peer| peer.average), scratch);
+    LATE_MS_MIN.max(LATE_ROUND_TRIPS * usual / SMOOTHING)
+}
+
+/// The longest recent round trip that more than half of the peers have had.
+pub(super) fn peak_ms<'a>(peers: impl Iterator<Item = &'a Latency>, scratch: &mut Vec<u64>) -> u64 {
+    let used = peers.filter(|peer| peer.average.is_some());
+    let peak_ms = lower_median(used.map(|peer| peer.peaks[0].max(peer.peaks[1])), scratch);
+    // A single peer would be its own measure.
+    if scratch.len() > 1 { peak_ms } else { 0 }
+}
+
+/// Of two peers, the faster one sets the standard.
+fn lower_median(values: impl Iterator<Item = u64>, scratch: &mut Vec<u64>) -> u64 {
     scratch.clear();
-    scratch.extend(peers.filter_map(|peer| peer.average));
-    // The lower median: of two peers, the faster one sets the standard.
-    let usual = match scratch.len() {
+    scratch.extend(values);
+    match scratch.len() {
         0 => 0,
         len => *scratch.select_nth_unstable((len - 1) / 2).1,
-    };
-    LATE_MS_MIN.max(LATE_ROUND_TRIPS * usual / SMOOTHING)
+    }
 }

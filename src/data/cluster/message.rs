@@ -24,6 +24,7 @@ mod codec;
 mod comparison;
 mod operation;
 mod split;
+mod testimony;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs};
@@ -35,6 +36,7 @@ pub use operation::{
     DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, PullOp, QueryOp, Takes, WriteOp,
 };
 pub use split::{Place, Split, join, split};
+pub use testimony::{InquireOp, Testimony, Vote, VoteKind};
 
 /// The first byte of every frame.
 pub const FORMAT: u8 = 2;

@@ -21,6 +21,7 @@ pub mod coordinator;
 pub mod delta;
 mod env;
 pub mod hints;
+mod inquiry;
 pub mod invalidation;
 mod lag;
 mod latency;

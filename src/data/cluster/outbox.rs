@@ -14,7 +14,8 @@
 //! Every pushed operation is returned exactly once, answered or failed. A dead or unresponsive peer
 //! costs one timeout: the frame in flight and all queued frames fail together. The outbox then
 //! accepts nothing until the peer answers a probe (an empty frame, sent after a jittered backoff).
-//! [`Outbox::push`] also refuses when full, which the caller treats as a failure.
+//! [`Outbox::push`] also refuses when full, which the caller treats as a failure. Writes wait long before
+//! that (`env::backpressure`), unless the peer is behind.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use super::rng::Rng;
 use crate::clock::SteadyMs;
 use crate::trace_context::Context;
 
-/// Maximum frame size. One operation may overshoot it.
-const FRAME_BYTES: usize = 1 << 20;
+/// Maximum frame size. One operation may overshoot it. Under load a request waits for two such frames.
+const FRAME_BYTES: usize = 256 << 10;
 /// Maximum operations per frame.
 const FRAME_OPS: usize = 4096;
 /// Maximum trace contexts per frame.
@@ -38,6 +39,17 @@ const BACKOFF_MS_MAX: u64 = 2_000;
 
 /// Larger buffers are freed instead of reused.
 const BYTES_KEPT: usize = 64 << 10;
+
+/// How much an outbox has yet to send.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Backlog {
+    /// A new operation goes with the first frame or the second.
+    #[default]
+    Short,
+    Long,
+    /// Over half of the outbox is used.
+    HalfFull,
+}
 
 /// Operations sent together, each with a caller-defined tag.
 #[derive(Debug)]
@@ -100,6 +112,10 @@ impl<C> Frame<C> {
         self.bytes.len() + self.whole_bytes
     }
 
+    fn is_open(&self) -> bool {
+        self.held_bytes() < FRAME_BYTES && self.len() < FRAME_OPS
+    }
+
     fn clear(&mut self) {
         self.bytes.truncate(1);
         self.calls.clear();
@@ -154,17 +170,28 @@ impl<C> Outbox<C> {
         self.in_flight.is_none() && self.queue.is_empty()
     }
 
+    #[inline]
+    pub fn backlog(&self) -> Backlog {
+        match self.queue.len() + usize::from(self.in_flight.is_some()) {
+            _ if self.queued_bytes > QUEUED_BYTES_MAX / 2 => Backlog::HalfFull,
+            0 | 1 => Backlog::Short,
+            2 if self.queue.back().is_some_and(Frame::is_open) => Backlog::Short,
+            _ => Backlog::Long,
+        }
+    }
+
+    /// The bytes that are queued or in flight.
+    pub fn bytes(&self) -> usize {
+        self.queued_bytes + self.in_flight.as_ref().map_or(0, Frame::held_bytes)
+    }
+
     /// Queues an operation. Returns false if the peer is down or the outbox is full.
     #[must_use]
     pub fn push(&mut self, call: C, op: &PeerOp<'_>) -> bool {
         if !self.is_up() || self.queued_bytes > QUEUED_BYTES_MAX {
             return false;
         }
-        let open = self
-            .queue
-            .back()
-            .is_some_and(|frame| frame.held_bytes() < FRAME_BYTES && frame.len() < FRAME_OPS);
-        if !open {
+        if !self.queue.back().is_some_and(Frame::is_open) {
             self.queue.push_back(self.spare.take().unwrap_or_default());
         }
         if let Some(frame) = self.queue.back_mut() {

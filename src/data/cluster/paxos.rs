@@ -11,7 +11,7 @@
 //!        ▼                                                        (write the newest back) │
 //!  Accept at all ──► a quorum has stored it ──► done                                      │
 //!        ├── all refused, so no owner has it ──► start over                               │
-//!        └── some have it ──► Look: is it the newest, and does it reach a quorum? ────────┘
+//!        └── some have it ──► Inquire: done, or start over. After a fault: ───────────────┘
 //! ```
 //!
 //! - A read returns, and a condition fails on, only a *proven* item: a quorum reports the same
@@ -23,6 +23,7 @@
 //! - If a change is abandoned between rounds and repairs arrive below its promise, nothing can be
 //!   proven. After a while, the newest item is rewritten with a version above that promise.
 //! - A change that an owner may have stored is repeated only if it has had no effect (`unconfirmed`).
+//! - A change that plain writes have outrun reserves its key for the next try (`replica::reservations`).
 //! - An owner whose own item meets the condition first tries a single round trip (`propose`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others, which retry (`replica::lines`).
@@ -111,6 +112,9 @@ impl Paxos {
             if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
                 return work.note_fetched(env, bit, op, None);
             }
+            if let Some(inquiry) = &mut work.inquiry {
+                return inquiry.note_answer(node, None);
+            }
             if work.transaction.is_some() && !op.key().is_some_and(is_record) {
                 return work.note_key_failure(env, node, op);
             }
@@ -165,6 +169,7 @@ impl Paxos {
         let slot = env.operations.wait(place, Runner::Paxos);
         let work = self.new_change(env, slot, command.hash, &targets);
         work.queued = !reads;
+        work.allowed = env.operations.allowed;
         if is_transaction {
             (work.transaction, work.values) = (Some(Box::default()), true);
         }
@@ -188,21 +193,28 @@ impl Paxos {
     }
 
     /// Starts a round that ends a dispute: it writes the verdict under a new version. On a record,
-    /// that is an empty transaction.
-    pub fn settle(&mut self, env: &mut Env, key: &[u8], disputed: Version) {
+    /// that is an empty transaction. Returns whether it has started one.
+    pub fn settle(&mut self, env: &mut Env, key: &[u8], disputed: Version) -> bool {
         let hash = KeyHash::of(key);
         let mut changes = self.changes.iter().flatten();
-        if env.view.fenced() || changes.any(|work| work.settles.is_some() && work.hash == hash) {
-            return;
+        let is_settling = |work: &ChangeWork| work.settles.is_some() && work.hash == hash;
+        let head = self
+            .queues
+            .head(hash)
+            .and_then(|it| self.changes[it].as_ref());
+        // The head of the queue may be waiting for this round.
+        let queues = is_record(key) && head.is_none_or(|work| work.inquiry.is_none());
+        if env.view.fenced() || changes.any(|work| is_settling(work) && (queues || !work.queued)) {
+            return false;
         }
         let command = match is_record(key) {
             true => transaction_command(hash.partition(), Arc::new(Empty(None))),
             false => Command::new(key, Action::Get, Consistency::Linearizable),
         };
-        env.counters.disputes += u64::from(!is_record(key));
-        if let Some(work) = self.start_own(env, command) {
+        if let Some(work) = self.start_own(env, command, queues) {
             work.settles = Some(disputed);
         }
+        true
     }
 
     /// Has a change wait for an empty transaction on its key, which ends the one that the key awaits.
@@ -214,31 +226,32 @@ impl Paxos {
         let Command { hash, key, .. } = held.batch.command(index);
         let command = transaction_command(hash.partition(), Arc::new(Empty(Some(key.into()))));
         let call = env.operations.renew_call(slot);
-        if let Some(work) = self.start_own(env, command) {
+        if let Some(work) = self.start_own(env, command, true) {
             work.resumes = Some(call);
         }
     }
 
     /// Starts an operation that no client waits for.
-    fn start_own(&mut self, env: &mut Env, command: Command<'_>) -> Option<&mut ChangeWork> {
+    fn start_own(
+        &mut self,
+        env: &mut Env,
+        command: Command<'_>,
+        queues: bool,
+    ) -> Option<&mut ChangeWork> {
         let (hash, reads) = (command.hash, command.action.reads());
         let mut fanout = Fanout::new(env.config.cores);
         fanout.add(env.config.core, command);
         let batch = fanout.take(0)?;
         let place = (env.operations.batch_slot(), 0);
-        env.operations.batches[place.0] = Some(HeldBatch {
-            batch,
-            reply_to: None,
-            open: 1,
-        });
+        env.operations.batches[place.0] = Some(HeldBatch::new(batch, None, 1));
         let slot = env.operations.wait(place, Runner::Paxos);
-        match reads {
-            true => self.queues.ready.push(slot),
-            false => self.queues.enter(hash, slot),
+        match queues {
+            true => self.queues.enter(hash, slot),
+            false => self.queues.ready.push(slot),
         }
         let work = self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
         if !reads {
-            (work.queued, work.transaction, work.values) = (true, Some(Box::default()), true);
+            (work.queued, work.transaction, work.values) = (queues, Some(Box::default()), true);
         }
         Some(work)
     }
@@ -306,6 +319,17 @@ impl Paxos {
         }
     }
 
+    /// Goes on with a change that has paused.
+    pub fn resume(&mut self, env: &Env, slot: usize) {
+        if let Some(work) = &mut self.changes[slot] {
+            if let Some(since) = work.awaits_room_since.take() {
+                work.patience = work.patience.later(env.steady.now().since(since));
+            }
+            work.inquiry.iter_mut().for_each(|it| it.resume());
+            self.queues.ready.push(slot);
+        }
+    }
+
     /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub fn restart_change(&mut self, slot: usize, waits: bool) {
         if let Some(work) = &mut self.changes[slot] {
@@ -346,10 +370,14 @@ impl Paxos {
         env.operations.context = None;
         env.operations.batches[batch] = held;
         let work = self.changes[slot].insert(work);
+        if work.queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_)) {
+            self.queues.note_progress(work.hash, env.patience());
+        }
         match step {
             Step::Wait | Step::Ask(_) => {}
             Step::Pause => {
                 work.round = Round::Start;
+                work.awaits_room_since = None;
                 // A late answer would end the pause.
                 env.operations.renew_call(slot);
                 if work.queued {
@@ -357,8 +385,13 @@ impl Paxos {
                 }
                 env.operations.wait_for_rosters(slot);
             }
+            Step::Queue => {
+                work.queued = true;
+                self.queues.enter(work.hash, slot);
+            }
             Step::Defer => {
                 (work.round, work.votes) = Default::default();
+                work.awaits_room_since = None;
                 self.defer(env, slot);
             }
             Step::Found => {

@@ -6,8 +6,11 @@ pub mod lines;
 pub mod outdated;
 pub mod promises;
 mod proposals;
+mod reservations;
 pub mod retired;
 pub mod runs;
+pub mod testimony;
+mod votes;
 
 use self::outdated::Outdated;
 use super::delta;
@@ -25,6 +28,7 @@ use disputes::Disputes;
 use lines::Lines;
 use promises::Promises;
 use proposals::Refusals;
+use reservations::Reservations;
 use retired::Retired;
 
 /// How long an owner is behind after a notice.
@@ -42,6 +46,9 @@ pub struct Replica {
     promises: Promises,
     refusals: Refusals,
     lines: Lines,
+    reservations: Reservations,
+    /// The keys that inquiries need rewritten, unless they get a newer version than this meanwhile.
+    rewrites: Vec<(Box<[u8]>, Version)>,
     disputes: Disputes,
     outdated: Outdated,
     /// Set while a peer has left this core behind.
@@ -56,6 +63,8 @@ impl Replica {
             promises: Promises::default(),
             refusals: Refusals::default(),
             lines: Lines::default(),
+            reservations: Reservations::default(),
+            rewrites: Vec::new(),
             disputes: Disputes::default(),
             outdated: Outdated::default(),
             behind_until: None,
@@ -97,6 +106,25 @@ impl Replica {
 
     pub fn lines_mut(&mut self) -> &mut Lines {
         &mut self.lines
+    }
+
+    #[inline]
+    pub fn reservations(&self) -> &Reservations {
+        &self.reservations
+    }
+
+    #[inline]
+    pub fn reservations_mut(&mut self) -> &mut Reservations {
+        &mut self.reservations
+    }
+
+    pub fn request_rewrite(&mut self, key: &[u8], newest: Version) {
+        self.rewrites.push((key.into(), newest));
+    }
+
+    #[inline]
+    pub fn next_rewrite(&mut self) -> Option<(Box<[u8]>, Version)> {
+        self.rewrites.pop()
     }
 
     #[inline]

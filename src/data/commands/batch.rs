@@ -30,6 +30,14 @@ const ARENA_BYTES_KEPT: usize = 64 << 10;
 /// The memory limit for all of a fanout's spare batches, regardless of the core count.
 const SPARE_BYTES_MAX: usize = 256 << 10;
 
+/// A batch of up to so many commands and bytes is small.
+const SMALL_COMMANDS_MAX: usize = 8;
+const SMALL_ARENA_BYTES_MAX: usize = 4 << 10;
+
+fn key_bit(hash: KeyHash) -> u64 {
+    1 << (hash.for_table() % 64)
+}
+
 /// Keys and values: small ones copied, large ones by reference.
 #[derive(Debug, Default)]
 struct Arena {
@@ -110,6 +118,12 @@ struct StoredCommand {
     outcome: Option<Outcome<Value>>,
 }
 
+impl StoredCommand {
+    fn is_plain_read(&self) -> bool {
+        matches!(self.action, KeyAction::Get | KeyAction::Query(_))
+    }
+}
+
 /// The connection that waits for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyTo {
@@ -131,6 +145,8 @@ pub struct Batch {
     /// The arena's lengths before any outcome was added.
     asked: (usize, usize),
     grant: CopyGrant,
+    /// The keys whose reads can be repeated after a wait for memory, as bits of [`key_bit`].
+    repeatable: u64,
     /// Which commands belong to traced requests.
     contexts: Vec<(Range<usize>, Context)>,
     /// The reads for which the sender requests a copy permit.
@@ -151,6 +167,13 @@ impl Batch {
 
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
+    }
+
+    /// Whether it adds little to a peer's outbox.
+    pub fn is_small(&self) -> bool {
+        let shared = self.arena.shared.iter().map(|value| value.len());
+        self.len() <= SMALL_COMMANDS_MAX
+            && self.asked.0 + shared.sum::<usize>() <= SMALL_ARENA_BYTES_MAX
     }
 
     /// The command at `index`, which must be below [`Batch::len`].
@@ -243,8 +266,13 @@ impl Batch {
     /// Sets the outcome of a command. A small value is copied, a large one shared.
     pub fn finish(&mut self, index: usize, outcome: Outcome<ValueView<'_>>) {
         let (arena, grant) = (&mut self.arena, &mut self.grant);
+        let command = &self.commands[index];
+        let can_wait = || command.is_plain_read() && self.repeatable & key_bit(command.hash) != 0;
         let outcome = outcome.try_map(|value| match value {
             ValueView::Shared(bytes) => Ok(arena.refer(Arc::clone(bytes))),
+            value if can_wait() && grant.is_crowded_for(value.bytes().len()) => {
+                Err(OverBudget::Node)
+            }
             value => {
                 grant.ask(value.bytes().len())?;
                 Ok(Value::Copied(arena.copy(value.bytes())))
@@ -254,6 +282,36 @@ impl Batch {
             OverBudget::Request => Outcome::OverRequestLimit,
             OverBudget::Node => Outcome::OverBudget,
         }));
+    }
+
+    /// The next plain write of a command's key that is not too large.
+    pub fn next_plain_write(&self, index: usize) -> Option<usize> {
+        let first = &self.commands[index];
+        (index + 1..self.len()).find(|&next| {
+            let next = &self.commands[next];
+            next.hash == first.hash
+                && matches!(next.action, KeyAction::Put { .. } | KeyAction::Delete)
+                && !matches!(next.outcome, Some(Outcome::TooLarge(_)))
+                && self.arena.bytes(next.key) == self.arena.bytes(first.key)
+        })
+    }
+
+    /// Gives a plain write the outcome of one that takes effect just before the plain write `next`.
+    pub fn finish_before(&mut self, index: usize, next: usize) {
+        self.commands[index].outcome = match self.commands[next].outcome {
+            Some(Outcome::Stored(version) | Outcome::Deleted(version)) => {
+                Some(match self.commands[index].action {
+                    KeyAction::Delete => Outcome::Deleted(version.previous()),
+                    _ => Outcome::Stored(version.previous()),
+                })
+            }
+            // An owner may have this write, even if none has the next.
+            Some(Outcome::TooFewOwners { reached, needed }) => {
+                let reached = reached.max(1);
+                Some(Outcome::TooFewOwners { reached, needed })
+            }
+            failure => failure,
+        };
     }
 
     /// The command's lease request, if any.
@@ -356,6 +414,10 @@ pub struct Fanout {
     expected: RoughCores,
     /// A superset of the cores that got commands since the last reset.
     asked: RoughCores,
+    /// See [`Batch::repeatable`].
+    repeatable: u64,
+    /// The slot of the last read that was repeated.
+    repeated: Option<usize>,
 }
 
 impl Fanout {
@@ -381,6 +443,8 @@ impl Fanout {
             rounds: Vec::new(),
             expected: RoughCores::default(),
             asked: RoughCores::default(),
+            repeatable: 0,
+            repeated: None,
         }
     }
 
@@ -430,12 +494,17 @@ impl Fanout {
     /// A conditional write consults other nodes first, so later commands in its batch could
     /// overtake it. The next command on its key therefore starts a new round, unless it is also
     /// conditional: those are already serialised. So does a write after [a read that may
-    /// wait](Fanout::note_waiting_read).
+    /// wait](Fanout::note_waiting_read). The coordinator keeps the order after a plain write, but only
+    /// within a batch, so a round has one batch for each core.
     pub fn add_next(&mut self, core: CoreId, command: &Command<'_>) -> CommandId {
         let hash = command.hash;
         let writes = !command.action.reads();
         let changes = matches!(command.action, Action::Change(..));
-        if !changes && self.changing.contains(&hash) || writes && self.reading.contains(&hash) {
+        let is_full = self.open[core.index()].is_none() && self.has_full_batch();
+        if !changes && self.changing.contains(&hash)
+            || writes && self.reading.contains(&hash)
+            || is_full && !self.written.is_empty()
+        {
             self.close_batches();
             self.changing.clear();
             self.reading.clear();
@@ -448,6 +517,12 @@ impl Fanout {
             self.written.push(hash);
         }
         self.copy(core, command)
+    }
+
+    fn has_full_batch(&self) -> bool {
+        let first = self.rounds.last().copied().unwrap_or(0);
+        let mut round = self.batches[first..].iter().flatten();
+        round.any(|batch| batch.len() == COMMANDS_PER_BATCH)
     }
 
     /// Notes that the read just added may wait for other nodes. It would then see a later write,
@@ -544,6 +619,7 @@ impl Fanout {
                 commands: Vec::new(),
                 asked: (0, 0),
                 grant: CopyGrant::new(Arc::clone(budget)),
+                repeatable: 0,
                 contexts: Vec::new(),
                 copies_wanted: Vec::new(),
                 permits: Vec::new(),
@@ -566,6 +642,7 @@ impl Fanout {
     pub fn take(&mut self, slot: usize) -> Option<Box<Batch>> {
         let mut batch = self.batches.get_mut(slot)?.take()?;
         batch.asked = batch.arena.lengths();
+        batch.repeatable = self.repeatable;
         let open = &mut self.open[batch.target.index()];
         if *open == Some(slot as u32) {
             *open = None;
@@ -608,6 +685,59 @@ impl Fanout {
         furthest.unwrap_or(Via::Local)
     }
 
+    /// Has large reads give way while memory is crowded, because the caller will repeat them in its turn.
+    /// That excludes keys which the pipeline writes: the second read would see a later write.
+    pub fn allow_repeats(&mut self) {
+        self.repeatable = !self
+            .written
+            .iter()
+            .fold(0, |bits, &hash| bits | key_bit(hash));
+    }
+
+    /// Whether a read has found no memory for its value, and can be repeated.
+    #[inline]
+    pub fn may_repeat(&self, id: CommandId) -> bool {
+        let batch = self.batches.get(id.slot as usize).and_then(Option::as_ref);
+        batch.is_some_and(|batch| {
+            let command = &batch.commands[id.index as usize];
+            matches!(command.outcome, Some(Outcome::OverBudget))
+                && command.is_plain_read()
+                && !self.writes(command.hash)
+        })
+    }
+
+    /// Adds a command again, in a batch after all others. [`Fanout::drop_repeated`] frees that.
+    pub fn repeat(&mut self, id: CommandId) -> CommandId {
+        let Some(batch) = self.batches[id.slot as usize].take() else {
+            return id;
+        };
+        self.repeatable = 0;
+        let again = self.copy(batch.target, &batch.command(id.index as usize));
+        self.repeated = Some(again.slot as usize);
+        self.put_back(batch);
+        again
+    }
+
+    pub fn drop_repeated(&mut self) {
+        if let Some(slot) = self.repeated.take() {
+            self.batches.truncate(slot);
+        }
+    }
+
+    pub fn only_reads(&self) -> bool {
+        let mut commands = self.batches.iter().flatten().flat_map(|it| &it.commands);
+        commands.all(StoredCommand::is_plain_read)
+    }
+
+    /// The size of the values in the outcomes.
+    pub fn found_bytes(&self) -> usize {
+        let found = |batch: &Batch| {
+            let shared = batch.arena.shared[batch.asked.1..].iter();
+            batch.arena.bytes.len() - batch.asked.0 + shared.map(|it| it.len()).sum::<usize>()
+        };
+        self.batches.iter().flatten().map(|it| found(it)).sum()
+    }
+
     /// Whether values were not copied because memory was over budget.
     pub fn is_over_budget(&self) -> bool {
         let batches = self.batches.iter().flatten();
@@ -622,12 +752,13 @@ impl Fanout {
             matches!(
                 command.outcome,
                 Some(Outcome::TooFewOwners { .. } | Outcome::Unknown)
-            ) && !matches!(command.action, KeyAction::Get | KeyAction::Query(_))
+            ) && !command.is_plain_read()
         })
     }
 
     /// Discards the outcomes and releases their budget, so that the batches can be resent.
     pub fn forget_outcomes(&mut self) {
+        self.repeatable = 0;
         for batch in self.batches.iter_mut().flatten() {
             batch.forget_outcomes();
         }
@@ -637,6 +768,8 @@ impl Fanout {
     pub fn reset(&mut self) {
         self.close_batches();
         self.own_budget = None;
+        self.repeatable = 0;
+        self.repeated = None;
         self.written.clear();
         self.changing.clear();
         self.reading.clear();

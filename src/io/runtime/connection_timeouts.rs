@@ -48,6 +48,9 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The slowest transfer that counts as progress. It bounds how long a client can hold a buffer.
 const BYTES_PER_S_MIN: u64 = 16 << 10;
 
+/// A peer that is slower than this is stuck, not overloaded.
+const PEER_BYTES_PER_MS_MIN: u64 = 1 << 10;
+
 /// How many connections may be closing at once to make room for others.
 pub const CUT_MAX: usize = 64;
 
@@ -380,6 +383,14 @@ impl Watch {
         if self.deadlines.stopping.get() && matches!(wait, Wait::Handshake | Wait::Idle) {
             cut(entry);
         }
+    }
+
+    /// Gives the current exchange the time to move so many bytes.
+    #[inline]
+    pub fn allow_transfer(&self, bytes: usize) {
+        let entry = &mut self.deadlines.entries.borrow_mut()[self.index];
+        let more_ms = bytes as u64 / PEER_BYTES_PER_MS_MIN;
+        entry.deadline_ms = entry.deadline_ms.saturating_add(more_ms);
     }
 
     /// Keeps receiving while a write is blocked: see [`read_ahead`](super::read_ahead).

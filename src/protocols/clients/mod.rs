@@ -117,8 +117,7 @@ pub fn execute<F: Format>(
     context: &Context<'_>,
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
-    let measured = &mut pipeline.measured;
-    measured.note_key(hash, key);
+    pipeline.measured.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let is_own = owner == cluster.config().core;
     let now = context.now;
@@ -138,7 +137,10 @@ pub fn execute<F: Format>(
         }
         (false, _) => None,
     };
-    if let Some(outcome) = outcome {
+    if let Some(outcome) = outcome
+        && !(format.copies_value() && pipeline.postpones(&outcome))
+    {
+        let measured = &mut pipeline.measured;
         if let Some(recording) = &mut measured.recording {
             recording.note(key, format, &outcome);
         }
@@ -174,8 +176,7 @@ pub fn read<F: Format>(
     >,
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
-    let measured = &mut pipeline.measured;
-    measured.note_key(hash, key);
+    pipeline.measured.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let outcome = match owner == cluster.config().core {
         true if pipeline.fanout.writes(hash) => None,
@@ -183,7 +184,10 @@ pub fn read<F: Format>(
         false if pipeline.fanout.asks(owner) => None,
         false => cluster.get_copy(hash, key, consistency, context.now),
     };
-    if let Some(outcome) = outcome {
+    if let Some(outcome) = outcome
+        && !pipeline.postpones(&outcome)
+    {
+        let measured = &mut pipeline.measured;
         if let Some(recording) = &mut measured.recording {
             recording.note(key, format, &outcome);
         }

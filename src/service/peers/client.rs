@@ -12,8 +12,9 @@
 //!
 //! **Deadlines.** Resolving and connecting, to both addresses, take at most [`Dialing::timeout`]
 //! together; a handshake [`Timeouts::read`](crate::runtime::Timeouts); writing a request and reading
-//! its answer [`Timeouts::exchange`](crate::runtime::Timeouts). The core's [`Deadlines`] keep the last
-//! two, to a tick: an overdue connection is shut down, so that the pending call ends by itself.
+//! its answer [`Timeouts::exchange`](crate::runtime::Timeouts), and a second more for each MiB. The
+//! core's [`Deadlines`] keep the last two, to a tick: an overdue connection is shut down, so that the
+//! pending call ends by itself.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -247,6 +248,7 @@ impl Client {
     async fn try_exchange(&mut self, request: &mut Vec<u8>) -> io::Result<Vec<u8>> {
         self.begin().await?;
         let open = self.open.as_mut().ok_or_else(|| broken("not connected"))?;
+        open.watch.allow_transfer(request.len());
         let (written, returned) = open.channel.write_all(std::mem::take(request)).await;
         *request = returned;
         written?;
@@ -362,6 +364,9 @@ impl Client {
             self.fill(READ_BYTES).await?;
         };
         let whole = head.len + head.body_len;
+        if let Some(open) = &self.open {
+            open.watch.allow_transfer(head.body_len);
+        }
         while self.buffer.len() < whole {
             self.fill((whole - self.buffer.len()).min(1 << 20)).await?;
         }

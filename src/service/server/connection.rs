@@ -20,8 +20,9 @@
 //!
 //! **Memory.** Everything beyond the few KiB of an idle connection is charged to its
 //! [`ConnectionBudget`]. [`Limits::connection_bytes_max`] limits one connection, and the node's
-//! [`Budget`](crate::budget::Budget) limits the total. A request over budget gets 503, and its
-//! connection is closed if the request is incomplete.
+//! [`Budget`](crate::budget::Budget) limits the total. Large requests wait for room
+//! ([`memory_queue`](super::memory_queue)). A request over budget gets 503, and its connection
+//! is closed if the request is incomplete.
 //!
 //! No read or write is ever dropped while it is pending: io_uring may have completed it already.
 
@@ -314,7 +315,8 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Responds to each whole request; false when the client is gone.
     async fn respond(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
         loop {
-            pipeline.begin(self.shared.budget.response_room());
+            pipeline.begin();
+            pipeline.follow(&self.shared.budget);
             let next = self.protocol.respond(
                 &self.service,
                 &self.state,
@@ -389,6 +391,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 if !self.write(pipeline).await {
                     return false;
                 }
+                self.hold(pipeline, 0);
                 // Putting a part together may have taken a while.
                 runtime::yield_to_io().await;
             }

@@ -4,6 +4,9 @@
 //! bytes come, within what its [`ConnectionBudget`] allows, and shrinks again when a request was
 //! handled: thousands of connections that once sent much do not keep room for it.
 
+use std::rc::Rc;
+
+use super::memory_queue::wait_for_memory;
 use super::pushes::Pushes;
 use crate::budget::ConnectionBudget;
 use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
@@ -42,6 +45,8 @@ pub struct Input {
     needed: usize,
     /// Whether the timeout for a whole request is running.
     pub(super) timed: bool,
+    /// Whether the next request has waited for memory. It does so once, because it then holds some.
+    has_waited: bool,
 }
 
 impl Input {
@@ -84,6 +89,7 @@ impl Input {
     pub fn consume(&mut self, bytes: usize) {
         self.start += bytes;
         self.needed = 0;
+        self.has_waited = false;
         self.timed = false;
     }
 
@@ -126,12 +132,14 @@ impl Input {
         }
         let growth = self.growth();
         if growth > 0 {
-            if !budget.may_grow(growth) {
+            let has_grown = match !self.has_waited && budget.needs_turn(growth) {
+                // Boxed, or each idle connection would reserve memory for it.
+                true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
+                false => self.grow(growth, budget, parsed),
+            };
+            if !has_grown {
                 return Read::OverBudget;
             }
-            let spare = self.buffer.capacity() - self.buffer.len();
-            self.buffer.reserve_exact(spare + growth);
-            budget.hold(self.held() + parsed);
         }
         if let Some(pushes) = pushes
             && !pushes.wait(stream).await
@@ -145,6 +153,38 @@ impl Input {
             Err(error) if error.kind() == PIPELINE_TOO_LONG => Read::PipelineTooLong,
             _ => Read::End,
         }
+    }
+
+    /// False if memory is over budget.
+    fn grow(&mut self, growth: usize, budget: &mut ConnectionBudget, parsed: usize) -> bool {
+        if !budget.may_grow(growth) {
+            return false;
+        }
+        let spare = self.buffer.capacity() - self.buffer.len();
+        self.buffer.reserve_exact(spare + growth);
+        budget.hold(self.held() + parsed);
+        true
+    }
+
+    /// Waits for memory, and then takes all that the request is known to need. Step by step, many
+    /// requests would each get a part, and none could end.
+    async fn grow_in_turn(
+        &mut self,
+        watch: &Watch,
+        budget: &mut ConnectionBudget,
+        parsed: usize,
+    ) -> bool {
+        watch.wait_for(Wait::Nothing);
+        let core = Rc::clone(budget.core());
+        let _turn = wait_for_memory(&core, self.needed).await;
+        self.has_waited = true;
+        watch.wait_for(Wait::Request);
+        let rest = match core.has_room_for_turn(self.needed) {
+            // Options may follow a value.
+            true => (self.needed + INPUT_BYTES_IDLE / 2).saturating_sub(self.buffer.capacity()),
+            false => 0,
+        };
+        self.grow(rest.max(self.growth()), budget, parsed)
     }
 
     /// Drops what was handled, and a buffer that is far larger than the rest.

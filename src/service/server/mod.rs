@@ -13,6 +13,7 @@
 //! | [`routes`] | tables of endpoints, for listeners with fixed paths |
 //! | [`accept`](accept()) | accepts connections |
 //! | [`input`] | the receive buffer |
+//! | [`memory_queue`] | large requests and responses wait here for memory |
 //! | [`calendar`] | wall clock timestamps for responses |
 //!
 //! A listener is a [`Service`](connection::Service): the client API, the peer listener and the
@@ -25,6 +26,7 @@ pub mod connection;
 pub mod errors;
 pub mod http;
 pub mod input;
+pub mod memory_queue;
 pub mod owners;
 pub mod parameters;
 pub mod pipeline;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::Context;
+use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
 use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::{CoreId, KeyHash, PartitionId};
@@ -38,6 +39,12 @@ pub trait Format: Copy {
 
     /// The length of the value that was to be stored.
     fn bytes_put(self) -> Option<usize>;
+
+    /// Whether the response has its own copy of a large value, and does not share the store's.
+    #[inline]
+    fn copies_value(self) -> bool {
+        false
+    }
 
     /// For speed only: what looks like the key of the request at the start of `received`.
     #[inline]
@@ -250,6 +257,13 @@ struct Cursor {
     shared: usize,
     /// The command of the last request, whose job may follow.
     last_counted_as: CommandIndex,
+    /// Whether it has stopped for lack of memory.
+    needs_memory: bool,
+}
+
+/// Whether a read has found a value that is too large to be copied without asking.
+fn is_large(outcome: &Outcome<ValueView<'_>>) -> bool {
+    matches!(outcome, Outcome::Found(found) if !matches!(found.value, ValueView::Bytes(_)))
 }
 
 /// The responses to pipelined requests, in the making.
@@ -265,6 +279,9 @@ pub struct Pipeline<F> {
     /// During [`Pipeline::complete`]: the responses that did not wait.
     between: Responses,
     completing: Option<Cursor>,
+    /// See [`CoreBudget::is_crowded`].
+    is_crowded: bool,
+    has_postponed: bool,
     /// Whether the connection closes after these responses.
     pub closes: bool,
     /// Whether the last response goes on without an end.
@@ -351,6 +368,8 @@ impl<F: Format> Pipeline<F> {
             repliers: VecDeque::new(),
             between: Responses::default(),
             completing: None,
+            is_crowded: false,
+            has_postponed: false,
             closes: false,
             streams: false,
             began: None,
@@ -358,10 +377,44 @@ impl<F: Format> Pipeline<F> {
         }
     }
 
-    /// Begins with the next requests. Their responses may take `room`.
+    /// Notes how much memory responses may take now.
     #[inline]
-    pub fn begin(&mut self, room: usize) {
-        self.responses.room = room;
+    pub fn follow(&mut self, budget: &CoreBudget) {
+        self.responses.room = budget.response_room();
+        self.is_crowded = budget.is_crowded();
+    }
+
+    /// Whether a response that is built from this outcome has to wait for memory. If so, its read must go
+    /// through the fanout, and no further request is handled before it.
+    #[inline]
+    pub fn postpones(&mut self, outcome: &Outcome<ValueView<'_>>) -> bool {
+        let postpones = self.is_crowded && is_large(outcome);
+        self.has_postponed |= postpones;
+        postpones
+    }
+
+    /// Whether the next response of [`Pipeline::complete`] has to wait for memory.
+    #[inline]
+    pub fn needs_memory(&self) -> bool {
+        self.completing.is_some_and(|cursor| cursor.needs_memory)
+    }
+
+    /// Has the fanout repeat that response's read, if its value was not copied. Returns whether it does.
+    pub fn repeat_read(&mut self) -> bool {
+        let next = self
+            .completing
+            .and_then(|it| self.waiting.get_mut(it.waiting));
+        let Some(next) = next.filter(|next| self.fanout.may_repeat(next.command)) else {
+            return false;
+        };
+        next.command = self.fanout.repeat(next.command);
+        true
+    }
+
+    /// Begins with the next requests.
+    #[inline]
+    pub fn begin(&mut self) {
+        self.has_postponed = false;
         self.began = None;
         self.measured.keyed = 0;
     }
@@ -369,7 +422,7 @@ impl<F: Format> Pipeline<F> {
     /// Whether to write the responses before more requests are handled.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.responses.len() > PIPELINE_BYTES_MAX.min(self.responses.room)
+        self.responses.len() > PIPELINE_BYTES_MAX.min(self.responses.room) || self.has_postponed
     }
 
     /// Without shared bodies, and without batches that are away.
@@ -424,6 +477,7 @@ impl<F: Format> Pipeline<F> {
             between,
             completing,
             measured,
+            is_crowded,
             ..
         } = self;
         let cursor = completing.get_or_insert_with(|| {
@@ -444,6 +498,20 @@ impl<F: Format> Pipeline<F> {
             }
             responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
             cursor.at = next.at;
+            let has_waited = std::mem::take(&mut cursor.needs_memory);
+            let is_built_from_large = || {
+                let has_replier = repliers.front().is_some_and(|it| it.0 == cursor.waiting);
+                (has_replier || next.format.copies_value())
+                    && fanout
+                        .outcome(next.command)
+                        .is_some_and(|it| is_large(&it.1))
+            };
+            if !has_waited
+                && (fanout.may_repeat(next.command) || *is_crowded && is_built_from_large())
+            {
+                cursor.needs_memory = true;
+                return;
+            }
             cursor.waiting += 1;
             responses.events.running = next.counted_as;
             let via = fanout.via(next.command, core);

@@ -328,7 +328,7 @@ settings! {
         pub gossip_interval: Duration = "HYPERCACHE_GOSSIP_INTERVAL", "1s", NEVER_OFF,
             "how often nodes exchange membership";
         pub peer_timeout: Duration = "HYPERCACHE_PEER_TIMEOUT", "1s", INTERVAL,
-            "timeout for requests to other nodes; background repair uses five times this value";
+            "timeout for requests to other nodes, plus a second for each MiB; background repair uses five times this value";
         pub join_timeout: Duration = "HYPERCACHE_JOIN_TIMEOUT", "3s", INTERVAL,
             "how long a starting node waits for its seeds before forming a cluster";
         pub bootstrap_timeout: Duration = "HYPERCACHE_BOOTSTRAP_TIMEOUT", "30s", INTERVAL,

@@ -33,7 +33,7 @@ class Releases(Check):
         self.fill(source, 1500, 200)
         for binary in NODE, RELEASE:
             destination = self.cluster(binary, 4)
-            with self.writing(source):
+            with self.writing(source, restarts=False):
                 earliest = [collection.writes for collection in self.collections]
                 self.copy(source, destination)
             with self.client(destination) as client:

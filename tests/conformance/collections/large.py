@@ -113,7 +113,7 @@ class Check(unittest.TestCase):
                 collection.writes += 1
 
     @contextlib.contextmanager
-    def writing(self, cluster):
+    def writing(self, cluster, restarts=True):
         """Writes throughout the block, and repeats what a stopping or starting node does not answer. It yields a function
         that waits until each node has been sent further writes."""
         done = threading.Event()
@@ -127,11 +127,12 @@ class Check(unittest.TestCase):
                         client(*collection.next_write())
                         collection.writes += 1
                 except Refusal as refusal:
-                    if not any(code in str(refusal) for code in PASSING_ERRORS):
+                    if not restarts or not any(code in str(refusal) for code in PASSING_ERRORS):
                         raise
                 # The client asserts that its connection stays open.
                 except (ConnectionError, AssertionError):
-                    pass
+                    if not restarts:
+                        raise
 
         def await_writes():
             wanted = self.collections[0].writes + 2 * len(cluster.cores)

@@ -4,7 +4,7 @@
 
 PLANTED is a node like NODE, but built with the feature `mutations`. KEPT is the directory of the built clients,
 `linearizable`, `collections` and `locks`; wrong histories are written there. Clients work for LASTS seconds,
-and on hash tags for a quarter of that.
+and on hash tags or without faults for a quarter of that.
 It needs a network namespace of its own, in which it sets packet filters.
 """
 
@@ -119,6 +119,19 @@ class LinearizableTest(unittest.TestCase):
     def test_there_is_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
         self.assertEqual(status, 0, said)
+
+    def test_healthy_nodes_make_each_write_once(self):
+        for placement in "hash", "slots":
+            clients = [KEPT / "linearizable", "-healthy", TAGS_LAST, KEPT]
+            status, said = self.use(NODE, clients, nodes=5, HYPERCACHE_PLACEMENT=placement)
+            self.assertEqual(status, 0, said)
+
+    def test_a_planted_repetition_is_found(self):
+        for fault in "RestampBlindly", "IgnoreBases":
+            clients = [KEPT / "linearizable", "-healthy", str(GUARD_S), KEPT]
+            status, said = self.use(os.environ["PLANTED"], clients, nodes=5, PLANTED_FAULT=fault)
+            self.assertEqual(status, 1, said)
+            self.assertIn("no order explains", said)
 
     def test_collections_have_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "collections", "small,large", LASTS, KEPT], FAULTS, **LARGE)

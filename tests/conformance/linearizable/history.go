@@ -1,7 +1,7 @@
 // Has many clients change and read few keys through all nodes at once, and porcupine look for an order
 // in which all of it can have happened one after the other.
 //
-//	history SECONDS DIRECTORY NODE...
+//	history [-healthy] SECONDS DIRECTORY NODE...
 //
 // NODE is host:port. A history that has no such order is written to the directory.
 package main
@@ -9,6 +9,7 @@ package main
 import (
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -153,6 +154,8 @@ type client struct {
 var (
 	began  = time.Now()
 	values atomic.Int64
+
+	healthy = flag.Bool("healthy", false, "allow no error and no repeated write, and write plainly more often")
 )
 
 // Asks for one thing and says what came of it.
@@ -166,7 +169,7 @@ func (c *client) operate(round, key int) operation {
 	case chance < 40:
 		o.kind, method, query = add, "POST", fmt.Sprintf("/add?by=1&initial=%d", o.value)
 		header, tag = "", ""
-	case chance < 45:
+	case chance < 45, *healthy && chance >= 80:
 		o.kind, header, tag = put, "X-Cache-Consistency", "QUORUM"
 	case c.known[key] == nothing:
 		o.kind = create
@@ -343,7 +346,7 @@ func check(history []operation) (string, porcupine.LinearizationInfo) {
 	wrong := "no order explains what was answered"
 	// Each search takes longer than the one before, and is less often needed.
 	for _, operations := range [][]operation{withoutUnseen(history), history} {
-		for times := 1; times <= 4; times++ {
+		for times := 1; times == 1 || times <= 4 && !*healthy; times++ {
 			switch result, info := order(operations, times); result {
 			case porcupine.Ok:
 				return versions(history), info
@@ -396,11 +399,12 @@ func report(directory, name, wrong string, history []operation, info porcupine.L
 
 func main() {
 	log.SetFlags(0)
-	seconds, err := strconv.Atoi(os.Args[1])
+	flag.Parse()
+	seconds, err := strconv.Atoi(flag.Arg(0))
 	if err != nil {
 		log.Fatal(err)
 	}
-	directory, nodes := os.Args[2], os.Args[3:]
+	directory, nodes := flag.Arg(1), flag.Args()[2:]
 	users := make([]client, clients)
 	for number := range users {
 		users[number] = client{number: number, nodes: nodes, http: http.Client{Timeout: patience}}
@@ -430,6 +434,9 @@ func main() {
 		for _, o := range history {
 			ofKeys[o.key] = append(ofKeys[o.key], o)
 			came[o.came]++
+			if *healthy && (o.came == refused || o.came == unknown) {
+				log.Fatalf("FAILED: an error without a fault: %v", o)
+			}
 			if o.came == done || o.came == seen && o.kind == read {
 				useful[o.kind]++
 			}

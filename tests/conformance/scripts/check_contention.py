@@ -18,31 +18,26 @@ NOW = "local t = redis.call('TIME') local now = t[1] * 1000000 + t[2] "
 
 def numbers(reply):
     """The integers of a reply, and the strings that are integers."""
-    assert not reply.startswith(b"-") and b"\r\n-ERR" not in reply, reply
+    assert not reply.startswith(b"-") and not re.search(rb"\r\n-[A-Z]", reply), reply
     return [int(number) for number in re.findall(rb"^:?(-?\d+)\r$", reply, re.MULTILINE)]
 
 
 class Contended:
     addresses = ()
-    known_share = 1
 
     def setUp(self):
         self.key = self.id()
         self.clients = [self.enterContext(Redis(self.addresses[number % len(self.addresses)])) for number in range(CLIENTS)]
 
     def together(self, ask, turns=TURNS):
-        """The numbers in the reply to each request, by a number of its own that `ask` gets too. Each client counts up.
-
-        A cluster may say that it does not know whether a write was made. Such a request is left out, and may have had its effect."""
+        """The numbers in the reply to each request, by a number of its own that `ask` gets too. Each client counts up."""
 
         def work(index):
             return {unique: ask(self.clients[index], unique) for unique in range(index * turns + 1, (index + 1) * turns + 1)}
 
         with ThreadPoolExecutor(CLIENTS) as pool:
             replies = [item for own in pool.map(work, range(CLIENTS)) for item in own.items()]
-        known = {unique: numbers(reply) for unique, reply in replies if b"UNKNOWN" not in reply}
-        self.assertGreaterEqual(len(known), len(replies) * self.known_share)
-        return known
+        return {unique: numbers(reply) for unique, reply in replies}
 
     def run_script(self, script, turns=TURNS):
         return list(self.together(lambda client, unique: client("EVAL", script, 1, self.key, unique), turns).values())
@@ -147,4 +142,3 @@ class OnOneNode(OnNodes, unittest.TestCase):
 
 class OnFiveNodes(OnNodes, unittest.TestCase):
     cores = (2,) * 5
-    known_share = 0.9

@@ -220,7 +220,7 @@ impl Lists {
         lists
     }
 
-    fn choose_keys(&mut self, history: usize) {
+    pub fn choose_keys(&mut self, history: usize) {
         let mut names = (0..).map(|number| format!("list-{history}-{number}").into_bytes());
         self.race.key = names.next().unwrap();
         let partition = self.partition();
@@ -479,7 +479,13 @@ impl Lists {
         }
     }
 
-    fn repair(&mut self) {
+    pub fn evict(&mut self) {
+        let owner = self.race.some_owner();
+        let shard = self.race.nodes[owner].local_mut().shard_mut();
+        shard.evict(usize::MAX);
+    }
+
+    pub fn repair(&mut self) {
         let (from, to) = (self.race.some_owner(), self.race.some_owner());
         let key = self.race.rng.below(KEYS + 1);
         self.copy(from, to, key);
@@ -517,7 +523,7 @@ impl Lists {
         self.race.restart(node);
     }
 
-    fn begin_any(&mut self, transacts: bool, writes_plainly: bool) {
+    pub fn begin_any(&mut self, transacts: bool, writes_plainly: bool) {
         let rng = &mut self.race.rng;
         let (node, mut keys) = (rng.below(NODES), [0, 1, 2]);
         if transacts {
@@ -563,13 +569,7 @@ impl Lists {
                     self.race.bootstrap();
                     restarts = false;
                 }
-                66..68 if evicts => {
-                    let owner = self.race.some_owner();
-                    self.race.nodes[owner]
-                        .local_mut()
-                        .shard_mut()
-                        .evict(usize::MAX);
-                }
+                66..68 if evicts => self.evict(),
                 70..74 => self.race.deliver(Delivery::Lost),
                 80..120 => self.move_bulk(),
                 _ => self.race.deliver(Delivery::Arrives),

@@ -124,11 +124,7 @@ fn a_restarted_owner_copies_a_busy_rope_in_pieces() {
 #[test]
 fn beside_an_older_release_collections_are_flat() {
     let (mut lists, nodes) = start();
-    lists.race.protocol = 8;
-    for node in 0..NODES {
-        let view = lists.race.view(node);
-        lists.race.nodes[node].set_view(view, lists.race.now);
-    }
+    lists.race.set_protocol(8);
     for node in nodes {
         lists.change(node, &[0], &[0], None);
         while let Some((&(from, to), flight)) = lists.race.flights.iter().next() {

@@ -83,6 +83,7 @@ impl Race {
                 queues: false,
                 in_transaction: false,
                 is_behind: false,
+                reserves: false,
             }),
             false => PeerOp::Withdraw { key: &key, ballot },
         };

@@ -17,8 +17,9 @@ pub struct Operation {
     /// What it appends to the keys in `pushes`.
     pub number: u8,
     pub pushes: Vec<usize>,
-    /// A plain write. One that is stamped anew may take effect more than once.
+    /// A plain write. After a fault it may take effect more than once.
     pub put: Option<(usize, List)>,
+    pub is_once: bool,
     pub saw: Vec<(usize, List)>,
 }
 
@@ -64,7 +65,7 @@ impl Search<'_> {
             }
             if let Some((key, list)) = &operation.put {
                 then[*key].clone_from(list);
-                if self.place(placed, then.clone()) {
+                if !operation.is_once && self.place(placed, then.clone()) {
                     return true;
                 }
             }

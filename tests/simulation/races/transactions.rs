@@ -6,7 +6,7 @@ use hypercache_data::mutation::Mutation;
 
 use super::lists::Lists;
 use super::serial::KEYS;
-use super::{Delivery, NODES};
+use super::{Delivery, NODES, PROTOCOL, WITHOUT_INQUIRIES};
 
 #[test]
 fn busy_keys_starve_neither_transactions_nor_changes() {
@@ -108,7 +108,15 @@ fn changes_wait_for_a_live_record() -> bool {
 
 /// A transaction hears from one owner before two plain writes, and from another after them.
 fn a_quorum_is_asked_twice() -> bool {
+    // With reservations, the owners' disagreement makes it ask again too.
+    [PROTOCOL, WITHOUT_INQUIRIES]
+        .into_iter()
+        .all(reads_between_plain_writes)
+}
+
+fn reads_between_plain_writes(protocol: u8) -> bool {
     let mut lists = Lists::new(1, TURN_MS);
+    lists.race.set_protocol(protocol);
     let [first, second, third, reader, writer] = lists.nodes();
     for key in [0, 1] {
         lists.put(writer, key, 1);

@@ -48,12 +48,18 @@ impl Coordinator {
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
+                let runner = env.operations.runner_of_call(slot, generation);
                 match op {
+                    // The operation sends it again itself. A hint would ignore reservations.
+                    PeerOp::Write(write) if runner.is_some() && answer.outbids(write) => {}
                     PeerOp::Write(write) => keep_hint_of_untaken(env, node, write, answer),
                     _ => quorum.hint_if_committed(env, node, op, Some(answer)),
                 }
-                match (env.operations.runner_of_call(slot, generation), op) {
+                match (runner, op) {
                     (None, _) => {}
+                    (Some(Runner::Quorum), PeerOp::Inquire(_)) => {
+                        quorum.inquiry_answered(env, replica, slot, node, Some(peer), now)
+                    }
                     (Some(Runner::Quorum), _) if quorum.is_spreading(slot) => {
                         quorum.spread_answered(env, slot, node, op, Some(answer))
                     }
@@ -159,6 +165,9 @@ impl Coordinator {
                     (Some(Runner::Paxos), _) => {
                         paxos.note_failure(env, slot, node, op);
                         paxos.advance_change(env, replica, quorum, slot, now);
+                    }
+                    (_, PeerOp::Inquire(_)) => {
+                        quorum.inquiry_answered(env, replica, slot, node, None, now)
                     }
                     _ if quorum.is_spreading(slot) => {
                         quorum.spread_answered(env, slot, node, op, None)

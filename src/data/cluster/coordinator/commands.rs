@@ -3,6 +3,7 @@
 use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
+use crate::cluster::outbox::Backlog;
 use crate::cluster::quorum::leases::lease_here;
 use crate::commands::{Action, Batch, Command, Consistency, Outcome, ReplyTo};
 use crate::hash::KeyHash;
@@ -16,50 +17,85 @@ impl Coordinator {
 
     /// Starts every operation of a batch. Returns the batch if none needs another node; otherwise
     /// [`Coordinator::take_finished`] returns it later.
-    pub fn run(
-        &mut self,
-        mut batch: Box<Batch>,
-        reply_to: ReplyTo,
-        now: UnixMs,
-    ) -> Option<Box<Batch>> {
+    pub fn run(&mut self, batch: Box<Batch>, reply_to: ReplyTo, now: UnixMs) -> Option<Box<Batch>> {
         // The frames that this batch causes are timed from now.
         self.env.steady.advance(now);
-        let (slot, answer) = (
-            self.env.operations.batch_slot(),
-            self.env.config.answer_query,
-        );
-        let mut open = 0;
-        for index in 0..batch.len() {
+        let slot = self.env.operations.batch_slot();
+        let all = 0..batch.len();
+        let mut held = HeldBatch::new(batch, Some(reply_to), 0);
+        self.start_each(&mut held, slot, all, now);
+        if held.open == 0 {
+            self.env.operations.batches_free.push(slot);
+            return Some(held.batch);
+        }
+        self.env.operations.batches[slot] = Some(held);
+        self.run_ready(now);
+        None
+    }
+
+    /// Starts the commands of a batch that have waited for its plain writes.
+    pub(super) fn start_deferred(&mut self, slot: usize, now: UnixMs) {
+        let Some(mut held) = self.env.operations.batches[slot].take() else {
+            return;
+        };
+        let deferred = std::mem::take(&mut held.deferred);
+        // This call counts as an operation, so that it finishes the batch if no other waits.
+        held.open = 1;
+        self.start_each(&mut held, slot, deferred.into_iter(), now);
+        self.env.operations.batches[slot] = Some(held);
+        self.env.operations.count_completed(slot);
+    }
+
+    #[inline]
+    fn start_each(
+        &mut self,
+        held: &mut HeldBatch,
+        slot: usize,
+        indices: impl Iterator<Item = usize>,
+        now: UnixMs,
+    ) {
+        let answer = self.env.config.answer_query;
+        let batch = &mut *held.batch;
+        self.order.clear();
+        self.env.operations.allowed = match batch.is_small() {
+            true => Backlog::Long,
+            false => Backlog::Short,
+        };
+        for index in indices {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
                 self.env.local.shard().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
+            let command = batch.command(index);
+            let Command {
+                hash, consistency, ..
+            } = command;
+            let reads_locally = || self.replica.answers_alone(&self.env, hash, consistency);
+            if self.order.defers(&command, reads_locally) {
+                held.deferred.push(index);
+                continue;
+            }
+            let is_plain_write = matches!(command.action, Action::Put { .. } | Action::Delete);
+            let delayed = self.env.counters.writes_delayed;
             self.env.operations.context = batch.context(index);
-            match self.start(batch.command(index), (slot, index), now) {
+            match self.start(command, (slot, index), now) {
                 Some(outcome) => {
                     batch.finish_read(index, outcome, answer);
-                    self.lend(&mut batch, index, now);
+                    self.lend(batch, index, now);
                 }
                 None => {
                     batch.forwarded(index);
-                    open += 1;
+                    held.open += 1;
+                    if is_plain_write {
+                        let is_sent = self.env.counters.writes_delayed == delayed;
+                        self.order.note_write(hash, consistency, is_sent);
+                    }
                 }
             }
         }
         self.env.operations.context = None;
-        if open == 0 {
-            self.env.operations.batches_free.push(slot);
-            return Some(batch);
-        }
-        self.env.operations.batches[slot] = Some(HeldBatch {
-            batch,
-            reply_to: Some(reply_to),
-            open,
-        });
-        self.run_ready(now);
-        None
     }
 
     /// Takes the completed batches.

@@ -9,6 +9,7 @@ use crate::cluster::repair::exchange::scan_cost;
 use crate::cluster::repair::pull::handle_pull;
 use crate::cluster::repair::serve::{Budget, handle_compare_many, handle_fetch};
 use crate::cluster::replica::restore_value;
+use crate::cluster::replica::testimony::testify;
 use crate::hash::KeyHash;
 use crate::store::PREFETCHED_MAX;
 
@@ -159,6 +160,7 @@ impl Coordinator {
                 let was_slow = replica.handle_run(env, hash, &op, now, reply);
                 budget.charge_search(if was_slow { usize::MAX } else { 0 });
             }
+            PeerOp::Inquire(op) => testify(env, replica, &op, &mut Vec::new(), now).encode(reply),
             PeerOp::Pull(op) => handle_pull(env, replica, hash, &op, now, reply),
             PeerOp::Behind => {
                 replica.handle_notice(env);

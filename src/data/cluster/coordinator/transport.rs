@@ -4,9 +4,12 @@ use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
-use crate::cluster::outbox::{Frame, Outbox};
+use crate::cluster::outbox::{Backlog, Frame, Outbox};
 use crate::cluster::view::NodeIx;
 use crate::trace_context::Context;
+
+/// At least one write that waits for room is sent in so many frames.
+const FRAMES_PER_WAITING_WRITE: u64 = 4;
 
 /// A frame in flight to a peer.
 #[derive(Clone, Copy, Debug)]
@@ -171,7 +174,19 @@ impl Coordinator {
                 }
             }
         }
-        self.env.peers.links[node.index()].lane(lane).recycle(frame);
+        let link = &mut self.env.peers.links[node.index()];
+        link.lane(lane).recycle(frame);
+        // Small batches alone can keep an outbox long, and must not starve those that wait.
+        if lane == Lane::Data
+            && link.data.backlog() == Backlog::Long
+            && link
+                .data
+                .frames_sent
+                .is_multiple_of(FRAMES_PER_WAITING_WRITE)
+            && let Some(call) = link.waiting.pop_front()
+        {
+            self.resume(call, now);
+        }
         self.run_ready(now);
     }
 

@@ -90,7 +90,7 @@ impl Coordinator {
         }
     }
 
-    /// The longest wait for each peer, if it exceeds `least_ms`. Empty if none does.
+    /// The longest wait for each peer that load does not explain, if it exceeds `least_ms`. Empty if none does.
     fn long_waits(&self, least_ms: u64) -> Vec<u64> {
         let Self {
             env, quorum, paxos, ..
@@ -107,8 +107,10 @@ impl Coordinator {
         let first_owners = first_owners.filter(|wait| blames_first || is_behind(wait));
         // A stampede makes a grantor late, and must not get a second lease for it.
         let grantors = quorum.awaited_grantors().filter(is_behind);
-        for (node, since) in quorum.awaited_owners().chain(first_owners).chain(grantors) {
-            let waited_ms = env.peers.wait_clock.now().since(since);
+        let awaited = quorum.awaited_owners().chain(first_owners).chain(grantors);
+        let awaited = awaited.map(|(node, since)| (node, env.peers.wait_clock.now().since(since)));
+        for (node, waited_ms) in awaited.chain(env.waits_for_room()) {
+            let waited_ms = waited_ms.saturating_sub(env.excused_ms(node));
             if waited_ms > least_ms {
                 waits.resize(env.peers.links.len(), 0);
                 waits[node.index()] = waited_ms.max(waits[node.index()]);
@@ -135,6 +137,27 @@ impl Coordinator {
             {
                 self.restart(slot as usize, true, now);
             }
+        }
+    }
+
+    pub(super) fn resume_paused(&mut self, now: UnixMs) {
+        for call in std::mem::take(&mut self.env.operations.paused) {
+            self.resume(call, now);
+        }
+    }
+
+    pub(super) fn resume(&mut self, call: Call, now: UnixMs) {
+        let Call::Pending { slot, generation } = call else {
+            return;
+        };
+        let slot = slot as usize;
+        match self.env.operations.runner_of_call(slot, generation) {
+            Some(Runner::Quorum) => {
+                self.quorum
+                    .resume_write(&mut self.env, &mut self.replica, slot, now)
+            }
+            Some(Runner::Paxos) => self.paxos.resume(&self.env, slot),
+            None => {}
         }
     }
 

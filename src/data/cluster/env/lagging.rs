@@ -7,6 +7,9 @@
 //!
 //! That owner may lack acknowledged writes, so it forwards its reads. It also declines to be a first
 //! owner, which brings the nodes that still find it prompt to the same choice as the others.
+//!
+//! That adds work, so load alone must leave nobody behind. An owner is excused for the bytes that it was
+//! sent, and for delays that most peers have too. And only a minority is ever left behind for being late.
 
 use super::Env;
 use super::links::{Call, Lane};
@@ -24,6 +27,10 @@ const STEP_MS_MAX: u64 = 25;
 pub const DELAY_MS: u64 = 20;
 /// A wait is a stall once it is this much longer than a late frame.
 const STALL_MS: u64 = 50;
+/// An owner is not late while it takes so many bytes in a millisecond.
+const BYTES_PER_MS_MIN: usize = 8 << 10;
+/// Nor within so many times the delay that most peers have had recently, beyond a late frame.
+const EXCUSED_PEAKS: u64 = 4;
 
 /// The clock by which waits for an owner are timed. It advances with ticks.
 #[derive(Debug, Default)]
@@ -74,7 +81,35 @@ impl Env {
         for link in &mut self.peers.links {
             any_is_late |= link.latency.check(self.steady.now(), self.peers.late_ms);
         }
+        let latencies = self.peers.links.iter().map(|link| &link.latency);
+        self.peers.peak_ms = latency::peak_ms(latencies, &mut self.peers.scratch);
         any_is_late
+    }
+
+    /// How much of a wait for a peer the load explains.
+    pub fn excused_ms(&self, node: NodeIx) -> u64 {
+        let link = &self.peers.links[node.index()];
+        if !link.lag.is_awaited() {
+            return 0;
+        }
+        let common_ms = self.peers.peak_ms.saturating_sub(latency::LATE_MS_MIN);
+        EXCUSED_PEAKS * common_ms + (link.data.bytes() / BYTES_PER_MS_MIN) as u64
+    }
+
+    /// The peers that writes wait for room at, each with the age of its frame in flight.
+    pub fn waits_for_room(&self) -> impl Iterator<Item = (NodeIx, u64)> {
+        let links = (0..).map(NodeIx).zip(&self.peers.links);
+        links
+            .filter(|(_, link)| !link.waiting.is_empty())
+            .map(|(node, link)| (node, link.latency.in_flight_ms(self.steady.now())))
+    }
+
+    /// Whether a peer can be blamed for a wait, and at least half of the nodes stay prompt.
+    fn may_blame(&self, node: NodeIx) -> bool {
+        let is_prompt = |node: NodeIx| self.peers.links[node.index()].lag.is_prompt();
+        let nodes = || self.view.nodes().map(|(node, _)| node);
+        let blamed = nodes().filter(|&it| it == node || self.view.reachable(it) && !is_prompt(it));
+        !is_prompt(node) || 2 * blamed.count() <= nodes().count()
     }
 
     /// The reachable peers that this core has left behind.
@@ -98,6 +133,7 @@ impl Env {
     fn leave_behind(&mut self, node: NodeIx) {
         if let Some(link) = self.peers.links.get_mut(node.index()) {
             self.counters.left_behind += u64::from(link.lag.leave_behind(self.steady.now()));
+            self.operations.paused.extend(link.waiting.drain(..));
         }
     }
 
@@ -114,7 +150,10 @@ impl Env {
         let knows_notices = self.view.protocol() >= NOTICES;
         let late_ms = self.peers.late_ms;
         for node in (0..self.peers.links.len()).map(|index| NodeIx(index as u16)) {
-            let waited_ms = waits.get(node.index()).copied().unwrap_or(0);
+            let waited_ms = waits.get(node.index()).copied();
+            let waited_ms = waited_ms
+                .filter(|&ms| ms > 0 && self.may_blame(node))
+                .unwrap_or(0);
             let lacks_nothing = self.peers.hints.len_for(node) == 0;
             let link = &mut self.peers.links[node.index()];
             let keeps_up = lacks_nothing && link.data.is_up() && !link.latency.is_slow(steady);

@@ -1,5 +1,7 @@
 //! The outboxes to each peer, and the calls that wait in them.
 
+use std::collections::VecDeque;
+
 use super::Env;
 use super::lagging::WaitClock;
 use super::targets::Targets;
@@ -8,7 +10,7 @@ use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
-use crate::cluster::outbox::Outbox;
+use crate::cluster::outbox::{Backlog, Outbox};
 use crate::cluster::view::{Configuration, NodeIx};
 
 /// One of the two connections to a peer.
@@ -56,6 +58,8 @@ pub struct PeerAnswer<'a> {
 pub struct Link {
     pub data: Outbox<Call>,
     pub bulk: Outbox<Call>,
+    /// The writes that wait for room in `data`.
+    pub waiting: VecDeque<Call>,
     /// The round trips of `data`.
     pub latency: Latency,
     pub lag: Lag,
@@ -80,9 +84,13 @@ pub struct Peers {
     pub links: Vec<Link>,
     /// Outboxes that had nothing in flight when something was pushed.
     pub dirty: Vec<(NodeIx, Lane)>,
+    /// False only if every backlog is short, and no write waits for room.
+    pub has_backlog: bool,
     pub hints: Hints,
     /// After how many milliseconds a frame is late.
     pub late_ms: u64,
+    /// The longest recent round trip of a typical peer.
+    pub peak_ms: u64,
     pub(super) scratch: Vec<u64>,
     pub wait_clock: WaitClock,
 }
@@ -92,8 +100,10 @@ impl Peers {
         Self {
             links: Vec::new(),
             dirty: Vec::new(),
+            has_backlog: false,
             hints: Hints::new(hints),
             late_ms: u64::MAX,
+            peak_ms: 0,
             scratch: Vec::new(),
             wait_clock: WaitClock::default(),
         }
@@ -122,6 +132,7 @@ impl Env {
         if pushed && let Some(context) = context {
             outbox.note(context);
         }
+        self.peers.has_backlog |= outbox.backlog() > Backlog::Short;
         if idle && !outbox.is_idle() {
             self.peers.dirty.push((node, lane));
         }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use super::links::Call;
 use crate::clock::{SteadyMs, UnixMs};
+use crate::cluster::outbox::Backlog;
 use crate::commands::AnswerQuery;
 use crate::commands::{Batch, LeaseAsk, Outcome, ReplyTo};
 use crate::store::{ItemView, ValueView};
@@ -21,9 +22,39 @@ pub struct HeldBatch {
     /// `None` if this core started the operation itself.
     pub reply_to: Option<ReplyTo>,
     pub open: usize,
+    /// Commands that start once none is open, because they follow a plain write of their key.
+    pub deferred: Vec<usize>,
+    /// Plain writes that share the outcome of a later command, each with that command.
+    overwritten: Vec<(usize, usize)>,
 }
 
 impl HeldBatch {
+    pub fn new(batch: Box<Batch>, reply_to: Option<ReplyTo>, open: usize) -> Self {
+        Self {
+            batch,
+            reply_to,
+            open,
+            deferred: Vec::new(),
+            overwritten: Vec::new(),
+        }
+    }
+
+    /// Has a plain write take effect just before the next one of its key, if that has started. Returns
+    /// whether it has.
+    pub fn merge_with_next_write(&mut self, index: usize) -> bool {
+        let next = self.batch.next_plain_write(index);
+        let next = next.filter(|next| !self.deferred.contains(next));
+        self.overwritten.extend(next.map(|next| (index, next)));
+        next.is_some()
+    }
+
+    fn finish_overwritten(&mut self) {
+        self.overwritten.sort_unstable();
+        while let Some((index, next)) = self.overwritten.pop() {
+            self.batch.finish_before(index, next);
+        }
+    }
+
     /// Records an operation's outcome. Returns the lease to request next, if any.
     pub fn finish(
         &mut self,
@@ -69,8 +100,14 @@ pub struct Operations {
     /// Operations to retry: those refused over a roster mismatch, and paused changes.
     refused: Vec<Call>,
     next_retry: SteadyMs,
+    /// Operations that go on at the next tick, or when a reservation ends.
+    pub paused: Vec<Call>,
+    /// The batches whose deferred commands may start.
+    pub resumable: Vec<usize>,
     /// Trace context of the current operation.
     pub context: Option<Context>,
+    /// The backlog at which the current operation may still be sent.
+    pub allowed: Backlog,
     /// Bytes of values buffered while waiting for other owners.
     pub collected_bytes: usize,
 }
@@ -94,6 +131,11 @@ impl Operations {
     pub fn wait_for_rosters(&mut self, slot: usize) {
         let call = self.call(slot);
         self.refused.push(call);
+    }
+
+    pub fn pause(&mut self, slot: usize) {
+        let call = self.call(slot);
+        self.paused.push(call);
     }
 
     /// Takes the deferred calls, if their retry is due.
@@ -205,9 +247,13 @@ impl Operations {
             return;
         };
         held.open -= 1;
-        if held.open == 0
-            && let Some(held) = self.batches[slot].take()
-        {
+        if held.open > 0 {
+            return;
+        }
+        held.finish_overwritten();
+        if !held.deferred.is_empty() {
+            self.resumable.push(slot);
+        } else if let Some(held) = self.batches[slot].take() {
             self.batches_free.push(slot);
             self.finished
                 .extend(held.reply_to.map(|to| (held.batch, to)));

@@ -174,8 +174,9 @@ impl Stage {
 /// |---|---|
 /// | 7 | conditional operations, attributes, marks, leases, zones, versions in key listings |
 /// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
-/// | 9 | queries |
-pub const PROTOCOL: u8 = 9;
+/// | 9 | queries; ropes |
+/// | 10 | inquiries; reservations; a slot map that keeps a majority |
+pub const PROTOCOL: u8 = 10;
 
 /// The [`PROTOCOL`] of release 0.2.0, the oldest that can be a member.
 pub(super) const OLDEST_PROTOCOL: u8 = 7;

@@ -13,6 +13,8 @@ use crate::hash::CoreCount;
 
 /// After so many half heartbeats of silence a member is unresponsive. It has missed two pings then.
 const SILENT_HALVES: u64 = 3;
+/// The first [`PROTOCOL`](super::PROTOCOL) whose slot map keeps a majority that is behind.
+const KEEPS_MAJORITY: u8 = 10;
 
 /// Where a node serves clients of Redis Cluster, under slot placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,6 +102,15 @@ impl Membership {
             && peer.is_none_or(|peer| peer.said.watch.is_responsive)
             && has_data
             && !standing.draining
-            && !standing.behind
+            && (!standing.behind || self.is_majority_behind())
+    }
+
+    /// If so, load is the cause, and sending all clients to the others would add to it.
+    fn is_majority_behind(&self) -> bool {
+        let alive = || self.members().filter(|member| member.state == State::Alive);
+        let behind = alive().filter(|member| member.standing.behind);
+        // Nodes that disagree on this would redirect to each other.
+        2 * behind.count() > alive().count()
+            && alive().all(|member| member.standing.protocol >= KEEPS_MAJORITY)
     }
 }

@@ -1,12 +1,12 @@
 //! The answers to operations, and their encoding.
 
-use super::WriteOp;
 use super::codec::{
     ABSENT_HERE, DOUBTFUL, EXPIRES, HOLDING, MADE_FROM, STAMP_BYTES, TOMBSTONE, WITH_CONFIGURATION,
     WITH_FLOOR, WITH_FULL_TIERS, WITH_VALUE, flag, kind_len, put_body, put_kind, put_length,
     put_stamp,
 };
 use super::comparison::{HASH_BYTES, Hashes, Items, LEAVES, Leaves, Verdicts};
+use super::{Testimony, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::view::Configuration;
@@ -206,6 +206,8 @@ pub enum Answer<'a> {
         /// The old value, to serve meanwhile.
         held: Option<Held<'a>>,
     },
+    /// The answer to an inquiry.
+    Testimony(Testimony<'a>),
 }
 
 const STORED: u8 = 0;
@@ -222,6 +224,7 @@ const PROMISE: u8 = 10;
 const DUE: u8 = 11;
 const LARGE: u8 = 12;
 const REPLY: u8 = 13;
+const TESTIMONY: u8 = 14;
 
 /// Appends the digests of all leaves as an answer.
 pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {
@@ -347,6 +350,7 @@ impl<'a> Answer<'a> {
                 let head = [FETCHED, flag(HOLDING, *holding)];
                 put_body(out, &[&head, &done.to_le_bytes(), items.0]);
             }
+            Self::Testimony(testimony) => testimony.encode(TESTIMONY, out),
             Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
         }
     }
@@ -476,6 +480,7 @@ impl<'a> Answer<'a> {
                 done: reader.u32()?,
                 items: Items(reader.0),
             }),
+            TESTIMONY => Testimony::decode(reader).map(Self::Testimony),
             COMPARED => Ok(Self::Compared {
                 verdicts: Verdicts(reader.0),
             }),

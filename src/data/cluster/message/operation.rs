@@ -1,10 +1,11 @@
 //! The operations of a frame, and their encoding.
 
+use super::InquireOp;
 use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
-use super::codec::{IN_TRANSACTION, IS_BEHIND};
+use super::codec::{IN_TRANSACTION, IS_BEHIND, RESERVES};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
@@ -107,6 +108,8 @@ pub struct PrepareOp<'a> {
     pub in_transaction: bool,
     /// Whether the sender has been left behind. It may stall again, so others wait for it only briefly.
     pub is_behind: bool,
+    /// Whether the receiver is to refuse plain writes of the key during the sender's turn.
+    pub reserves: bool,
 }
 
 /// A conditional write that the sender has computed from its own item, and promised itself.
@@ -311,6 +314,8 @@ pub enum PeerOp<'a> {
     /// Answered [`super::Answer::Fetched`]: with patches, the item, or a piece of it. `done` then says
     /// how many elements follow that piece.
     Pull(PullOp<'a>),
+    /// Answered [`super::Answer::Testimony`].
+    Inquire(InquireOp<'a>),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -332,6 +337,7 @@ const DELTA: u8 = 16;
 const QUERY: u8 = 17;
 const RUN: u8 = 18;
 const PULL: u8 = 19;
+const INQUIRE: u8 = 20;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -368,6 +374,7 @@ impl<'a> PeerOp<'a> {
             | Self::Query(QueryOp { key, .. })
             | Self::Run(QueryOp { key, .. })
             | Self::Pull(PullOp { key, .. })
+            | Self::Inquire(InquireOp { key, .. })
             | Self::Propose(ProposeOp {
                 write: WriteOp { key, .. },
                 ..
@@ -411,6 +418,13 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(key);
             }
             Self::Get { key } => put_body(out, &[&[READ, WITH_VALUE | UNLESS_BEHIND], key]),
+            Self::Inquire(op) => {
+                put_length(out, 9 + STAMP_BYTES + op.key.len());
+                out.push(INQUIRE);
+                out.extend_from_slice(&op.configuration.0.to_le_bytes());
+                put_stamp(out, op.write);
+                out.extend_from_slice(op.key);
+            }
             Self::Pull(op) => {
                 put_length(out, 1 + STAMP_BYTES + 4 + op.key.len());
                 out.push(PULL);
@@ -455,7 +469,8 @@ impl<'a> PeerOp<'a> {
                     | flag(WITH_VALUE, op.value)
                     | flag(QUEUES, op.queues)
                     | flag(IN_TRANSACTION, op.in_transaction)
-                    | flag(IS_BEHIND, op.is_behind);
+                    | flag(IS_BEHIND, op.is_behind)
+                    | flag(RESERVES, op.reserves);
                 out.extend_from_slice(&[PREPARE, flags]);
                 out.extend_from_slice(&op.configuration.0.to_le_bytes());
                 if let Some(ballot) = op.ballot {
@@ -545,6 +560,11 @@ impl<'a> PeerOp<'a> {
                     Self::Query(op)
                 })
             }
+            INQUIRE => Ok(Self::Inquire(InquireOp {
+                configuration: Configuration(reader.u64()?),
+                write: reader.stamp()?,
+                key: reader.key(reader.0.len())?,
+            })),
             PULL => Ok(Self::Pull(PullOp {
                 has: reader.stamp()?,
                 received: reader.u32()?,
@@ -588,6 +608,7 @@ impl<'a> PeerOp<'a> {
                     queues: flags & QUEUES != 0,
                     in_transaction: flags & IN_TRANSACTION != 0,
                     is_behind: flags & IS_BEHIND != 0,
+                    reserves: flags & RESERVES != 0,
                 }))
             }
             ACCEPT => {

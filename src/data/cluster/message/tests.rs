@@ -33,7 +33,12 @@ fn op<'a>(
     };
     let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
     let span = Span::new(partition, offsets).unwrap();
-    match seed % 18 {
+    match seed % 19 {
+        18 => PeerOp::Inquire(InquireOp {
+            configuration: Configuration(seed),
+            key,
+            write: (write.version, write.origin),
+        }),
         17 => PeerOp::Query(QueryOp {
             key,
             request: value.unwrap_or_default(),
@@ -76,6 +81,7 @@ fn op<'a>(
             queues: !expires,
             in_transaction: false,
             is_behind: false,
+            reserves: expires,
         }),
         9 => PeerOp::Accept {
             configuration: Configuration(seed),

@@ -5,7 +5,7 @@ use super::group::Request;
 use super::making::{content, renewed};
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs};
-use crate::cluster::env::{Best, Env, Stamp};
+use crate::cluster::env::{Best, Env, Stamp, is_plain};
 use crate::cluster::message::Refusal;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::replica::Replica;
@@ -58,6 +58,7 @@ impl ChangeWork {
         let Some(copy) = renewed(env, command, Some(newest), now) else {
             // Look again, this time requesting the value.
             (self.values, self.votes.heard) = (true, true);
+            self.votes.is_outrun = !newest.is_elsewhere() && is_plain(newest.stamp());
             return;
         };
         let write = WriteOp {
@@ -141,7 +142,14 @@ impl ChangeWork {
             Answer::Refused(Refusal::Pulling) => self.votes.lost |= bit,
             // A newer item confirms nothing. We may be writing back the first stamp of a plain
             // write that began after that item was acknowledged and has not taken effect yet.
-            Answer::Stale { version, .. } if version.is_credible(now) => env.local.observe(version),
+            Answer::Stale {
+                version, origin, ..
+            } if version.is_credible(now) => {
+                // An owner calls a plain write conditional if it has voted for the one before.
+                self.votes.is_outrun |=
+                    is_plain((version, origin)) || is_plain((write.version, write.origin));
+                env.local.observe(version);
+            }
             _ => {}
         }
     }

@@ -10,6 +10,7 @@ use crate::clock::UnixMs;
 use crate::cluster::delta;
 use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
+use crate::cluster::outbox::Backlog;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
 
@@ -68,6 +69,7 @@ pub(super) fn push_change(
     if is_pushed {
         let outbox = &mut env.peers.links[node.index()].data;
         outbox.keep_whole(Arc::clone(&delta.whole));
+        env.peers.has_backlog |= outbox.backlog() > Backlog::Short;
         env.counters.deltas += 1;
     }
     is_pushed

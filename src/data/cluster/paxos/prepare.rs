@@ -7,7 +7,7 @@ use super::making::{make, renewed};
 use super::protection::{NoRoom, protect};
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::UnixMs;
-use crate::cluster::env::{Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane};
+use crate::cluster::env::{Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane, is_plain};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
@@ -47,6 +47,7 @@ impl ChangeWork {
             queues: false,
             in_transaction: self.in_transaction,
             is_behind: replica.is_behind() && env.has_ropes(),
+            reserves: self.reserves && ballot.is_some(),
         };
         let line = self
             .line
@@ -110,7 +111,10 @@ impl ChangeWork {
                 self.votes.refused = true;
                 replica.lines_mut().note_refusal(self.hash, None, now);
             }
-            Answer::Stale { version, .. } if version.is_credible(now) => {
+            Answer::Stale {
+                version, origin, ..
+            } if version.is_credible(now) => {
+                self.votes.is_outrun |= is_plain((version, origin));
                 self.votes.refused = true;
                 env.local.observe(version);
             }
@@ -287,11 +291,19 @@ impl ChangeWork {
             let is_refused = self.unasked != 0 && self.votes.open == 0;
             return match self.is_worth_waiting(env, self.votes.done) && !is_refused {
                 true => Step::Wait,
-                false => self.again(),
+                false => {
+                    // The withdrawal and the next ballot travel together, so the key stays reserved.
+                    self.has_turn |=
+                        self.votes.is_outrun && self.votes.done != 0 && env.has_inquiries();
+                    self.again()
+                }
             };
         }
         if !self.weigh_denials(env, now) {
             return self.await_verdict();
+        }
+        if self.awaits_room(env) {
+            return Step::Wait;
         }
         if self.transaction.is_some() {
             return self.transact(env, replica, command, now);
@@ -328,6 +340,11 @@ impl ChangeWork {
                 return self.answer_by_newest(env, command, now);
             }
             _ if self.renews => renewed(env, command, newest, now),
+            // Plain writes would outrun a write-back too.
+            _ if self.reserves && (decided.is_some() || command.action.reads()) => {
+                self.renews = true;
+                renewed(env, command, newest, now)
+            }
             Some(Err(_)) => return Step::Ask(Round::Look),
             None => None,
         };

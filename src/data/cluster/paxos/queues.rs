@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+use crate::clock::SteadyMs;
 use crate::hash::KeyHash;
 
 /// One core's queues.
@@ -24,6 +25,8 @@ struct Queue {
     rest: VecDeque<usize>,
     /// Whether the head waits for another node's turn to end.
     is_paused: bool,
+    /// No change times out before this. A long queue is no failure while it moves.
+    patience: SteadyMs,
 }
 
 impl Queues {
@@ -50,6 +53,7 @@ impl Queues {
                     head: slot,
                     rest: VecDeque::new(),
                     is_paused: false,
+                    patience: SteadyMs::default(),
                 });
                 self.ready.push(slot);
             }
@@ -57,7 +61,22 @@ impl Queues {
     }
 
     pub fn is_first(&self, hash: KeyHash, slot: usize) -> bool {
-        self.queue(hash).is_some_and(|queue| queue.head == slot)
+        self.head(hash) == Some(slot)
+    }
+
+    pub fn head(&self, hash: KeyHash) -> Option<usize> {
+        self.queue(hash).map(|queue| queue.head)
+    }
+
+    /// Gives the changes behind the head a new deadline, because the owners have decided the head.
+    pub fn note_progress(&mut self, hash: KeyHash, patience: SteadyMs) {
+        if let Some(queue) = self.queue_mut(hash) {
+            queue.patience = patience;
+        }
+    }
+
+    pub fn patience(&self, hash: KeyHash) -> SteadyMs {
+        self.queue(hash).map(|it| it.patience).unwrap_or_default()
     }
 
     /// How many changes wait behind the head.

@@ -9,8 +9,10 @@ use super::transaction::Transaction;
 use super::unconfirmed::Unconfirmed;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::Stamp;
-use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer, Targets};
+use crate::cluster::env::{Best, BestBody, Call, Env, Lane, PeerAnswer, Targets};
+use crate::cluster::inquiry::Inquiry;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
+use crate::cluster::outbox::Backlog;
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::lines::in_line;
@@ -21,6 +23,9 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::{Tiers, ValueView};
+
+/// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
+const READ_OUTRUNS_MAX: u8 = 3;
 
 /// The phase of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +48,8 @@ pub(super) enum Round {
     Confirm,
     /// Owners store the keys of a transaction that is committed.
     Install,
+    /// Owners tell whether the unconfirmed write has had an effect.
+    Inquire,
 }
 
 /// A conditional write or a linearizable read. Sets of owners are bitmasks over `targets`.
@@ -66,6 +73,14 @@ pub(super) struct ChangeWork {
     pub(super) line: Option<NodeIx>,
     /// Whether the next Prepare goes to all owners at once, past the line: it is this operation's turn.
     pub(super) has_turn: bool,
+    /// In how many rounds a plain write has replaced the item, or got ahead of the ballot.
+    pub(super) outruns: u8,
+    /// Whether its Prepare reserves the key.
+    pub(super) reserves: bool,
+    /// Whether an owner has refused it for another write of the key.
+    pub(super) is_contended: bool,
+    /// The backlog at which it may still send.
+    pub(super) allowed: Backlog,
     /// Whether too few owners had the base of a patch.
     pub(super) lacked_base: bool,
     /// Set if the key is a commit record.
@@ -79,6 +94,8 @@ pub(super) struct ChangeWork {
     pub(super) round: Round,
     pub(super) votes: Votes,
     pub(super) delegation: Option<Box<Delegation>>,
+    pub(super) awaits_room_since: Option<SteadyMs>,
+    pub(super) inquiry: Option<Box<Inquiry>>,
 
     // These last from a Look or Prepare until the next: Accept and Confirm build on them.
     pub(super) configuration: Configuration,
@@ -115,6 +132,8 @@ pub(super) struct Votes {
     pub(super) refused: bool,
     /// Whether that was because the key awaits a transaction.
     pub(super) met_transaction: bool,
+    /// Whether it was for a newer plain write.
+    pub(super) is_outrun: bool,
 }
 
 /// What the owners have reported of the key.
@@ -157,6 +176,8 @@ pub(super) enum Step {
     Pause,
     /// Retry once the transaction that the key awaits is out of the way.
     Defer,
+    /// Wait in the key's queue.
+    Queue,
     /// Finish with the newest item.
     Found,
     /// The write has reached a quorum. Finish once it has spread.
@@ -171,6 +192,10 @@ impl ChangeWork {
     /// Size of the buffered value.
     pub(super) fn newest_bytes(&self) -> usize {
         self.seen.newest.as_ref().map_or(0, Best::bytes)
+    }
+
+    pub(super) fn only_reads(&self) -> bool {
+        self.transaction.as_ref().is_some_and(|it| it.only_reads)
     }
 
     pub(super) fn is_accepting(&self) -> bool {
@@ -238,8 +263,46 @@ impl ChangeWork {
 
     /// Restarts the operation because the newest item's value is on another node.
     pub(super) fn again_with_values(&mut self) -> Step {
+        let newest = self.seen.newest.as_ref();
+        self.votes.is_outrun |= newest.is_some_and(|it| matches!(it.body, BestBody::Local));
         self.values = true;
         self.again()
+    }
+
+    /// Whether the change has to wait before it sends a value. [`super::Paxos::resume`] ends that.
+    pub(super) fn awaits_room(&mut self, env: &mut Env) -> bool {
+        let allowed = std::mem::replace(&mut self.allowed, Backlog::Long);
+        let call = env.operations.call(self.slot);
+        if self.awaits_room_since.is_none()
+            && env.wait_for_room(call, &self.targets, Consistency::Quorum, allowed)
+        {
+            self.awaits_room_since = Some(env.steady.now());
+        }
+        self.awaits_room_since.is_some()
+    }
+
+    /// Whether the operation may begin no further round.
+    pub(super) fn is_overdue(&self, env: &Env, request: &Request<'_>) -> bool {
+        let now = env.steady.now();
+        if now < self.patience {
+            return false;
+        }
+        let deadline = self.deadline(request);
+        now >= match self.unconfirmed {
+            _ if self.is_contended && env.in_reach(&self.targets) == self.targets.all() => {
+                env.under_contention(deadline)
+            }
+            // A possibly applied change gets twice the time, to learn its fate.
+            Some(_) => deadline.later(env.config.patience_ms),
+            None => deadline,
+        }
+    }
+
+    fn deadline(&self, request: &Request<'_>) -> SteadyMs {
+        match self.queued {
+            true => self.patience.max(request.queues.patience(self.hash)),
+            false => self.patience,
+        }
     }
 
     /// Runs rounds until the change has to wait, pause or end. Never returns [`Step::Ask`].
@@ -255,22 +318,23 @@ impl ChangeWork {
             if matches!(step, Step::Wait) {
                 return step;
             }
+            self.is_contended |= self.votes.refused;
+            let is_outrun = std::mem::take(&mut self.votes.is_outrun) && env.has_inquiries();
+            self.outruns = self.outruns.saturating_add(u8::from(is_outrun));
             // The round is over. An unused promise would make other nodes wait for its timeout.
             self.withdraw(env, replica, command);
             // A change that will ask for a promise again keeps its place in the line.
             if !matches!(step, Step::Pause | Step::Ask(Round::Start | Round::Prepare)) {
                 self.leave_line(env, replica, command);
             }
-            if matches!(step, Step::Defer) && env.steady.now() >= self.patience {
+            if matches!(step, Step::Defer) && self.is_overdue(env, command) {
                 return Step::Done(self.targets.shortage(Consistency::Quorum, 0, 0));
             }
             let Step::Ask(round) = step else {
                 return step;
             };
             let begins = matches!(round, Round::Look | Round::Prepare);
-            // A possibly applied change gets twice the time, to learn its fate.
-            let more_ms = u64::from(self.unconfirmed.is_some()) * env.config.patience_ms;
-            if begins && env.steady.now() >= self.patience.later(more_ms) {
+            if begins && self.is_overdue(env, command) {
                 return Step::Done(self.targets.shortage(Consistency::Quorum, 0, 0));
             }
             self.ask(env, replica, command, round, now);
@@ -296,7 +360,10 @@ impl ChangeWork {
             Round::Start => {
                 // A restart may have interrupted a Prepare round.
                 self.withdraw(env, replica, command);
-                self.first_step(env, replica, command, now)
+                match self.awaits_room(env) {
+                    true => Step::Wait,
+                    false => self.first_step(env, replica, command, now),
+                }
             }
             Round::Look => {
                 let is_told = self.suffices(self.votes.done);
@@ -327,7 +394,7 @@ impl ChangeWork {
                 match self.is_worth_waiting(env, proofs) {
                     _ if self.suffices(proofs) => self.answer_by_newest(env, command, now),
                     true => Step::Wait,
-                    false if self.is_abandoned(env) => {
+                    false if self.is_abandoned(env, command) => {
                         self.renews = true;
                         Step::Ask(Round::Prepare)
                     }
@@ -335,6 +402,7 @@ impl ChangeWork {
                 }
             }
             Round::Prepare => self.after_promises(env, replica, command, now),
+            Round::Inquire => self.await_inquiry(env, replica, command, now),
             Round::Install => self.after_installing(env, replica, command, now),
             Round::Accept { expires_at, .. } => {
                 if self.suffices(self.votes.done) {
@@ -357,7 +425,11 @@ impl ChangeWork {
                 self.hedge_proposal(env);
                 let nobody_has_it = self.votes.done | self.votes.lost == 0;
                 // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
-                if self.votes.open != 0 && nobody_has_it || self.may_suffice(self.votes.done) {
+                let may_suffice = match self.may_inquire(env) {
+                    true => self.is_worth_waiting(env, self.votes.done),
+                    false => self.may_suffice(self.votes.done),
+                };
+                if self.votes.open != 0 && nobody_has_it || may_suffice {
                     return Step::Wait;
                 }
                 // An owner may have the write, so its ballot must go on binding the others.
@@ -368,10 +440,14 @@ impl ChangeWork {
                         .for_each(|it| it.keep_promises());
                 }
                 // It may yet take effect. Made again blindly, it could take effect twice.
-                let changes =
-                    !self.renews && !self.transaction.as_ref().is_some_and(|it| it.only_reads);
+                let may_inquire = self.may_inquire(env);
+                // A transaction that only rewrites its keys has yet to tell the owners their bases.
+                let changes = !self.renews && (may_inquire || !self.only_reads());
                 if !nobody_has_it && changes && !planted(Mutation::RepeatUnknown) {
                     self.note_unconfirmed(expires_at);
+                    if may_inquire {
+                        return Step::Ask(Round::Inquire);
+                    }
                 }
                 self.again()
             }
@@ -386,12 +462,15 @@ impl ChangeWork {
         now: UnixMs,
     ) -> Step {
         let hash = command.hash;
+        let is_read = command.action.reads() && self.settles.is_none();
+        self.reserves = self.outruns > if is_read { READ_OUTRUNS_MAX } else { 0 };
         let Action::Change(condition, change) = &command.action else {
-            return Step::Ask(if self.settles.is_some() {
-                Round::Prepare
-            } else {
-                Round::Look
-            });
+            return match self.reserves {
+                false if is_read => Step::Ask(Round::Look),
+                // Its ballot would outbid this node's changes.
+                true if is_read && !self.queued => Step::Queue,
+                _ => Step::Ask(Round::Prepare),
+            };
         };
         if self.transaction.is_some() {
             return Step::Ask(Round::Prepare);
@@ -401,7 +480,8 @@ impl ChangeWork {
             // Its fate must be known before anything else is written.
             return Step::Ask(Round::Look);
         }
-        match is_owner.then(|| make_here(env, command, *condition, change, now)) {
+        match (is_owner && !self.reserves).then(|| make_here(env, command, *condition, change, now))
+        {
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Round::Look),
             Some(Ok(made)) if self.may_propose(env, replica, *condition) => {
@@ -412,8 +492,8 @@ impl ChangeWork {
     }
 
     /// Whether the change that blocks proving the newest item was likely abandoned between rounds.
-    fn is_abandoned(&self, env: &Env) -> bool {
-        let left_ms = self.patience.since(env.steady.now());
+    fn is_abandoned(&self, env: &Env, request: &Request<'_>) -> bool {
+        let left_ms = self.deadline(request).since(env.steady.now());
         self.unconfirmed.is_none() && left_ms < env.config.patience_ms * 3 / 4
     }
 
@@ -431,6 +511,8 @@ impl ChangeWork {
         // Ignore late responses to the previous round.
         env.operations.renew_call(self.slot);
         (self.round, self.votes, self.delegation) = (round, Votes::default(), None);
+        self.inquiry = None;
+        self.awaits_room_since = None;
     }
 
     /// Begins the Accept round. The caller sends the write.
@@ -458,6 +540,9 @@ impl ChangeWork {
         self.begin_round(env, round);
         if round == Round::Start {
             return;
+        }
+        if round == Round::Inquire {
+            return self.begin_inquiry(env, command);
         }
         if round == Round::Confirm {
             return self.confirm(env, replica, command, now);
@@ -540,6 +625,9 @@ impl ChangeWork {
         let bit = self.targets.bit(node);
         if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
             return self.note_fetched(env, bit, op, Some(answer));
+        }
+        if let Some(inquiry) = &mut self.inquiry {
+            return inquiry.note_answer(node, Some(peer));
         }
         if self.transaction.is_some() && !op.key().is_some_and(is_record) {
             return self.note_key_response(env, replica, op, peer, now);

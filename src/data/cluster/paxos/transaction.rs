@@ -23,8 +23,11 @@
 //! 4. A record is never evicted, and holds back its partition's horizon.
 //! 5. A record has a patch only on a proven base, which no repair can replace by another change. Any
 //!    other base is rewritten first, like a single key, once a record has superseded all earlier ones.
+//! 6. A transaction builds on an item that is not proven only while its keys are reserved. Otherwise a
+//!    plain write could replace its own before the owners have voted for it, and that item's writer would
+//!    never learn that it was used (`cluster::inquiry`).
 //!
-//! Plain writes wait for nothing. One that is newer than the ballot counts as later than the
+//! A plain write that is newer than the ballot counts as later than the
 //! transaction. It could have ended before the keys were all held, though, unseen by a mere quorum. So
 //! unless all owners have answered, they are asked again: the *validation*.
 //!
@@ -145,12 +148,19 @@ impl Transaction {
         }
     }
 
-    /// An owner may have the record, so the keys must go on awaiting it.
+    /// An owner may have the record, so the keys must go on awaiting it. If it only repeats an earlier
+    /// record, they await that one.
     pub(super) fn keep_promises(&mut self) {
-        self.slate
-            .keys
-            .iter_mut()
-            .for_each(|key| key.work.promised = 0);
+        if self.renewals.is_none() {
+            self.set_promised(0);
+        }
+    }
+
+    /// Sets the owners at which unused promises of the keys will be withdrawn.
+    pub(super) fn set_promised(&mut self, owners: u32) {
+        for key in &mut self.slate.keys {
+            key.work.promised = owners;
+        }
     }
 }
 
@@ -216,6 +226,7 @@ impl ChangeWork {
             env.local.shard_mut().heed_soft_marks(work.hash, name, now);
             (work.slot, work.ballot, work.round) = (self.slot, self.ballot, Round::Prepare);
             (work.targets, work.configuration) = (targets, self.configuration);
+            work.reserves = self.outruns > 0;
             // In the line of a busy key, it gets its turn among the changes of that key alone.
             (work.votes, work.line) = (Votes::default(), first.map(|(_, owner)| owner));
             let command = Key::command(name, work.hash, *needs_value);
@@ -243,7 +254,7 @@ impl ChangeWork {
                 if let Some(step) = work.decide(env, replica, transaction, first, now) {
                     return step;
                 }
-                if env.steady.now() >= work.patience {
+                if work.is_overdue(env, first) {
                     return Step::Done(work.targets.shortage(Consistency::Quorum, 0, 0));
                 }
                 // The record's promises stand. Late answers on the keys would be taken for new ones.
@@ -285,11 +296,27 @@ impl ChangeWork {
             }
             // The withdrawals and the next ballot travel together, so nobody gets in between.
             self.has_turn = work.votes.heard;
+            self.votes.is_outrun |= work.votes.is_outrun;
+            self.is_contended |= work.votes.refused;
             return Some(if self.has_turn {
                 Step::Ask(Round::Prepare)
             } else {
                 Step::Pause
             });
+        }
+        let is_in_progress = |key: &Key| {
+            let newest = key.work.seen.newest.as_ref();
+            newest.is_some_and(|it| !it.is_denial() && !env.is_late(it.version, now))
+                && !key.is_proven(env, now)
+        };
+        if self.outruns == 0
+            && env.has_inquiries()
+            && transaction.slate.keys.iter().any(is_in_progress)
+            && !planted(Mutation::AdoptUnreserved)
+        {
+            self.votes.is_outrun = true;
+            self.has_turn = true;
+            return Some(Step::Ask(Round::Prepare));
         }
         None
     }

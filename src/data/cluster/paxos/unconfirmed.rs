@@ -1,6 +1,8 @@
 //! The fate of an *unconfirmed* write: an owner may have stored it, but no quorum is known to.
 //!
-//! Each accepted write names its predecessor (`made_from`). The proven newest item then decides:
+//! An inquiry decides (`cluster::inquiry`), unless the only owner that may have the write has failed,
+//! owners have changed, or one runs an older release. Each accepted write also names its predecessor
+//! (`made_from`), so the proven newest item then decides:
 //!
 //! | that item | the unconfirmed write |
 //! |---|---|
@@ -13,10 +15,13 @@
 //! stays unconfirmed until that write is committed. A new ballot replaces the change's outcome, so
 //! that is unknown if the earlier write then turns up after all.
 
+use super::group::Request;
 use super::rounds::{ChangeWork, Round, Step, committed};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, Env};
-use crate::commands::{Command, Outcome};
+use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
+use crate::cluster::replica::Replica;
+use crate::commands::{Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
 
 /// The unconfirmed writes of one change.
@@ -29,6 +34,8 @@ pub(super) struct Unconfirmed {
     expires_at: Option<UnixMs>,
     /// The most changes that shared one of them.
     pub(super) members: usize,
+    /// Whether an owner is known to have accepted the last.
+    is_accepted: bool,
 }
 
 impl Unconfirmed {
@@ -48,7 +55,63 @@ impl ChangeWork {
             last: self.ballot,
             expires_at: expiries.into_iter().flatten().min(),
             members: self.group.members().max(before.map_or(0, |it| it.members)),
+            is_accepted: self.votes.done != 0,
         });
+    }
+
+    /// Whether an inquiry can decide the write of the Accept round.
+    pub(super) fn may_inquire(&self, env: &Env) -> bool {
+        env.has_inquiries()
+            && self.unconfirmed.is_none()
+            && (self.votes.done != 0 || self.votes.lost & !env.in_reach(&self.targets) == 0)
+    }
+
+    pub(super) fn begin_inquiry(&mut self, env: &mut Env, command: &Command<'_>) {
+        let write = SplitWrite {
+            slot: self.slot,
+            key: command.key.into(),
+            stamp: (self.ballot, env.local.origin()),
+            level: Consistency::Quorum,
+            targets: self.targets,
+            configuration: self.configuration,
+        };
+        self.inquiry = Some(Inquiry::new(env, write));
+    }
+
+    pub(super) fn await_inquiry(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        request: &Request<'_>,
+        now: UnixMs,
+    ) -> Step {
+        // A proposal that no owner has accepted may have an outdated base.
+        let is_accepted = self.unconfirmed.is_some_and(|it| it.is_accepted);
+        let copy = self.missed.write().filter(|_| is_accepted);
+        let inquiry = self.inquiry.as_mut();
+        let verdict = inquiry.and_then(|it| it.advance(env, replica, 0, copy, now));
+        // The inquiries of other writes wait to learn which keys the transaction has left alone.
+        if let Some(transaction) = &mut self.transaction
+            && verdict.is_some_and(|it| it != Verdict::Unknown)
+        {
+            transaction.set_promised(self.targets.all());
+        }
+        match verdict {
+            None => Step::Wait,
+            Some(Verdict::Effective { owners }) => {
+                self.unconfirmed = None;
+                if self.transaction.is_some() {
+                    return self.install(env, replica, request, now);
+                }
+                self.missed.owners = self.targets.all() & !owners;
+                committed(request, self)
+            }
+            Some(Verdict::Unknown) if !self.only_reads() => Step::Ask(Round::Start),
+            Some(Verdict::Void | Verdict::Unknown) => {
+                self.unconfirmed = None;
+                Step::Ask(Round::Start)
+            }
+        }
     }
 
     /// Decides the next step once the newest item is proven.

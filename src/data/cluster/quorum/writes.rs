@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!            enough owners stored it ────────────► Stored / Deleted
-//!  started ─┤ an owner has a newer version ──────► restamped and resent (once)
+//!  started ─┤ an owner has a newer version ──────► restamped and resent, if it has had no effect
 //!            a quorum is no longer possible ─────► TooFewOwners: may or may not survive
 //! ```
 //!
@@ -20,6 +20,10 @@
 //! and ours is ordered first. An owner that has the same version from a lower origin stores
 //! nothing, so the write is restamped again, up to [`RESTAMPS_MAX`] times.
 //!
+//! A write that another operation has used must not be restamped, or it would take effect twice. None
+//! has if no owner stored it, or if a quorum has a newer plain write and no newer promise. In any other
+//! case an inquiry decides (`cluster::inquiry`). If that fails, the write is restamped all the same.
+//!
 //! An owner may store a write, restart empty, and copy from the others before the write reaches
 //! them. Its acknowledgement must not form a quorum with theirs. They know its new process by then,
 //! so each acknowledgement names its owner's [`Configuration`], and counts only if this core knew
@@ -31,16 +35,21 @@
 use super::spread::{Committed, Missed};
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Targets};
+use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Targets, is_plain};
+use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
+use crate::cluster::outbox::Backlog;
 use crate::cluster::replica::Replica;
+use crate::cluster::replica::promises::reserved;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, TooLarge, ValueIn, ValueView};
 
-/// Maximum restamps of one write.
+/// Maximum restamps of one write, unless conditional writes are in its way. Then time is the limit.
 pub const RESTAMPS_MAX: u32 = 8;
+/// How far a write that is outbid again and again is stamped ahead of the clock at most.
+const LEAD_MS_MAX: u64 = 200;
 
 /// A write that waits for owners. Sets of owners are bitmasks over `targets`.
 #[derive(Debug)]
@@ -51,12 +60,16 @@ pub(super) struct WriteWork {
     answers: Answers,
     missed: Missed,
     restamps: u32,
+    /// How many of those were for a promise or a reservation.
+    outbids: u32,
     /// Deadline for retries after a roster mismatch.
     patience: SteadyMs,
     /// This node's configuration when it sent this version.
     configuration: Configuration,
     /// Other configurations that owners reported, each with the version in flight when first seen.
     learned: Vec<(Configuration, Version)>,
+    /// Set while it is not known whether this version has had an effect.
+    inquiry: Option<Box<Inquiry>>,
 }
 
 /// The owners' responses to a write.
@@ -70,6 +83,12 @@ struct Answers {
     stale: u32,
     /// The subset of `stale` that holds the partition.
     stale_held: u32,
+    /// The subset of `stale` that has refused this version for good.
+    declined: u32,
+    /// The subset of `declined` that has a newer plain write, no newer promise and no vote for this one.
+    overwritten: u32,
+    /// Whether a promise or a reservation is in the way.
+    is_outbid: bool,
     /// Owners that have yet to respond to this version.
     open: u32,
     /// Whether an owner uses a different roster.
@@ -120,6 +139,66 @@ impl WriteWork {
         let held = self.answers.held | self.answers.stale_held;
         self.targets.suffice(self.level, stored, held)
     }
+
+    /// Whether the answers alone show that no operation has used this version, or ever will.
+    fn is_void(&self) -> bool {
+        let Answers {
+            declined,
+            overwritten,
+            stale_held,
+            ..
+        } = self.answers;
+        let is_written_back = self
+            .inquiry
+            .as_ref()
+            .is_some_and(|it| it.has_written_back());
+        let is_overwritten =
+            self.targets
+                .suffice(Consistency::Quorum, overwritten, overwritten & stale_held);
+        is_overwritten || declined == self.targets.all() && !is_written_back
+    }
+
+    /// The outcome of a version that too few owners have stored. `None` while an inquiry goes on.
+    fn verdict(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        now: UnixMs,
+    ) -> Option<Verdict> {
+        if self.is_void() || planted(Mutation::RestampBlindly) {
+            return Some(Verdict::Void);
+        }
+        // A write at ONE must not wait for a quorum.
+        if self.level == Consistency::One || !self.learned.is_empty() || !env.has_inquiries() {
+            return Some(Verdict::Unknown);
+        }
+        if self.inquiry.is_none() {
+            let (batch, index) = env.operations.place(slot);
+            let held = env.operations.batches[batch].as_ref()?;
+            let write = SplitWrite {
+                slot,
+                key: held.batch.command(index).key.into(),
+                stamp: (self.version, env.local.origin()),
+                level: self.level,
+                targets: self.targets,
+                configuration: self.configuration,
+            };
+            self.inquiry = Some(Inquiry::new(env, write));
+        }
+        let inquiry = self.inquiry.as_mut()?;
+        inquiry.advance(env, replica, self.answers.stored, self.missed.write(), now)
+    }
+
+    /// Moves the clock past the ballots that will be stamped while the next version is on its way.
+    /// Otherwise a stream of conditional writes would outbid every version.
+    fn take_lead(&self, env: &mut Env, now: UnixMs) {
+        let waited_ms = env.patience().since(self.patience).min(LEAD_MS_MAX);
+        // Ballots follow the time, or count on from a version that is ahead of it.
+        let counted = env.local.newest().get() + (64 << self.restamps.min(RESTAMPS_MAX));
+        env.local.observe(Version::at(now).later(waited_ms));
+        env.local.observe(Version::new(counted).unwrap_or_default());
+    }
 }
 
 impl Quorum {
@@ -159,10 +238,11 @@ impl Quorum {
         env.touch_before_write();
         let version = env.local.stamp(now);
         let call = env.operations.next_call();
-        let answers = match send_write(env, replica, command, version, &targets, call, now) {
-            Ok(answers) => answers,
+        let sent = match send_write(env, replica, command, version, &targets, call, now) {
+            Ok(sent) => sent,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
         };
+        let answers = sent.unwrap_or_default();
         let work = WriteWork {
             version,
             level: command.consistency,
@@ -170,16 +250,18 @@ impl Quorum {
             answers,
             missed: Missed::default(),
             restamps: 0,
+            outbids: 0,
             patience: env.patience(),
             configuration: env.view.configuration(partition),
             learned: Vec::new(),
+            inquiry: None,
         };
         if work.is_met() {
             env.operations.abandon_call();
             env.counters.write_acks += 1;
             return Some(written(deletes, version));
         }
-        if !work.can_be_met(false) {
+        if sent.is_some() && !work.can_be_met(false) {
             env.operations.abandon_call();
             env.counters.write_quorum_failures += 1;
             return Some(targets.shortage(work.level, answers.stored, answers.held));
@@ -233,17 +315,26 @@ impl Quorum {
                 // A restamped write is newer than everything a quorum had after it began. A still
                 // newer write is concurrent, and ours is ordered first. That does not apply to a
                 // conditional write, which would have had to see ours.
-                let is_plain = !known.is_conditional() || planted(Mutation::CountOvertaken);
+                let is_blind = !known.is_conditional() || planted(Mutation::CountOvertaken);
                 // Nor does it apply to a denial, which may stand for no write to this key at all.
-                let is_plain = is_plain && !matches!(origin, Origin::DENIAL | Origin::DOUBT);
+                let is_denial = matches!(origin, Origin::DENIAL | Origin::DOUBT);
+                let is_blind = is_blind && !is_denial;
                 let is_newer = (known, origin) > (version, own_origin);
-                let came_before = work.restamps > 0 && is_newer && is_plain && !tells_of_restart;
+                let came_before = work.restamps > 0 && is_newer && is_blind && !tells_of_restart;
                 if came_before || planted(Mutation::AcceptStaleWrites) {
                     answers.stored |= bit;
                     answers.held |= held(holding);
                 } else {
                     answers.stale |= bit;
                     answers.stale_held |= held(holding);
+                    answers.is_outbid |= known.is_conditional() && !is_denial;
+                    // A late write is denied, but stored.
+                    if !is_denial && (known, origin) != reserved((version, own_origin)) {
+                        answers.declined |= bit;
+                    }
+                    if known > version && is_plain((known, origin)) {
+                        answers.overwritten |= bit;
+                    }
                 }
             }
             Answer::Stored { holding } if tells_of_restart => {
@@ -277,8 +368,44 @@ impl Quorum {
         }
     }
 
+    /// Handles an owner's answer to a write's inquiry, or the failure of the call (`None`).
+    pub fn inquiry_answered(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        slot: usize,
+        node: NodeIx,
+        peer: Option<&PeerAnswer<'_>>,
+        now: UnixMs,
+    ) {
+        if let Work::Write(work) = &mut self.work[slot]
+            && let Some(inquiry) = &mut work.inquiry
+        {
+            inquiry.note_answer(node, peer);
+            self.check_write(env, replica, slot, now);
+        }
+    }
+
+    /// Goes on with a write that has paused its inquiry, or has not been sent.
+    pub fn resume_write(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        let Work::Write(work) = &mut self.work[slot] else {
+            return;
+        };
+        match &mut work.inquiry {
+            Some(inquiry) => {
+                inquiry.resume();
+                self.check_write(env, replica, slot, now);
+            }
+            None => {
+                if work.restamps == 0 {
+                    work.patience = env.patience();
+                }
+                self.send_write_again(env, replica, slot, now);
+            }
+        }
+    }
+
     fn check_write(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
-        let (batch, index) = env.operations.place(slot);
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
@@ -297,30 +424,28 @@ impl Quorum {
             open & (stored | stale) == 0,
             "an owner answers a version once"
         );
-        let spent = work.restamps == RESTAMPS_MAX;
+        let spent = work.restamps >= RESTAMPS_MAX
+            && (work.outbids == 0 || env.steady.now() >= env.under_contention(work.patience));
         if work.is_met() {
-            let batch = env.operations.batches[batch].as_ref();
-            let deletes = batch
-                .is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
-            let outcome = written(deletes, work.version);
-            env.counters.write_acks += 1;
-            if work.level == Consistency::One {
-                return self.finish(env, replica, slot, outcome);
-            }
-            let committed = Committed {
-                more: Vec::new(),
-                targets: work.targets,
-                version: work.version,
-                open: work.answers.open,
-                missed: std::mem::take(&mut work.missed),
-                followers: Vec::new(),
-            };
-            self.work[slot] = Work::Vacant;
-            self.spread(env, replica, slot, committed, outcome, now);
+            self.acknowledge(env, replica, slot, now);
         } else if work.is_answered() && !spent {
-            env.counters.write_restamps += 1;
-            work.restamps += 1;
-            self.send_write_again(env, replica, slot, now);
+            if work.inquiry.is_none() && merge_with_next_write(env, slot) {
+                return self.end_merged(env, slot);
+            }
+            match work.verdict(env, replica, slot, now) {
+                None => {}
+                Some(Verdict::Effective { .. }) => self.acknowledge(env, replica, slot, now),
+                Some(Verdict::Void | Verdict::Unknown) => {
+                    env.counters.write_restamps += 1;
+                    work.restamps += 1;
+                    work.outbids += u32::from(work.answers.is_outbid);
+                    // A write at ONE is resent for as long as a reservation lasts.
+                    if work.outbids > 1 && work.answers.declined != 0 {
+                        work.take_lead(env, now);
+                    }
+                    self.send_write_again(env, replica, slot, now);
+                }
+            }
         } else if !work.can_be_met(!spent) {
             if work.answers.refused && env.steady.now() < work.patience {
                 env.operations.wait_for_rosters(slot);
@@ -329,6 +454,48 @@ impl Quorum {
             let outcome = work.targets.shortage(work.level, stored, held);
             env.counters.write_quorum_failures += 1;
             self.finish(env, replica, slot, outcome);
+        }
+    }
+
+    #[inline]
+    fn acknowledge(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+        let (batch, index) = env.operations.place(slot);
+        let Work::Write(work) = &mut self.work[slot] else {
+            return;
+        };
+        let batch = env.operations.batches[batch].as_ref();
+        let deletes =
+            batch.is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
+        let outcome = written(deletes, work.version);
+        env.counters.write_acks += 1;
+        if let Some(inquiry) = &mut work.inquiry {
+            inquiry.lower_guard(env, replica);
+        }
+        if work.level == Consistency::One {
+            if let Some(write) = work.missed.write() {
+                for (_, owner) in work.targets.among(work.missed.owners) {
+                    env.keep_hint(owner, &write);
+                }
+            }
+            return self.finish(env, replica, slot, outcome);
+        }
+        let committed = Committed {
+            more: Vec::new(),
+            targets: work.targets,
+            version: work.version,
+            open: work.answers.open,
+            missed: std::mem::take(&mut work.missed),
+            followers: Vec::new(),
+        };
+        self.work[slot] = Work::Vacant;
+        self.spread(env, replica, slot, committed, outcome, now);
+    }
+
+    /// Ends a write that gets its outcome from the next one of its batch.
+    fn end_merged(&mut self, env: &mut Env, slot: usize) {
+        env.counters.write_acks += 1;
+        if let Some((batch, _)) = self.release(env, slot) {
+            env.operations.count_completed(batch);
         }
     }
 
@@ -342,11 +509,15 @@ impl Quorum {
         slot: usize,
         now: UnixMs,
     ) {
+        if merge_with_next_write(env, slot) {
+            return self.end_merged(env, slot);
+        }
         let version = env.local.stamp(now);
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         (work.version, work.missed) = (version, Missed::default());
+        work.inquiry = None;
         let (batch_slot, index) = env.operations.place(slot);
         // Take the batch out so it can be read while the write is sent.
         let Some(held) = env.operations.batches[batch_slot].take() else {
@@ -356,16 +527,27 @@ impl Quorum {
         let partition = command.hash.partition();
         let targets = Targets::of(&env.view, partition);
         let call = env.operations.renew_call(slot);
+        // It has had its turn in the queue.
+        env.operations.allowed = Backlog::Long;
         let sent = send_write(env, replica, &command, version, &targets, call, now);
         env.operations.batches[batch_slot] = Some(held);
         if let Work::Write(work) = &mut self.work[slot] {
             work.targets = targets;
             work.configuration = env.view.configuration(partition);
             // If the write no longer fits, no owner has this version.
-            work.answers = sent.unwrap_or_default();
+            work.answers = sent.unwrap_or_default().unwrap_or_default();
         }
-        self.check_write(env, replica, slot, now);
+        if !matches!(sent, Ok(None)) {
+            self.check_write(env, replica, slot, now);
+        }
     }
+}
+
+/// Whether a slot's write is followed by another of its key, which a new version would overtake.
+fn merge_with_next_write(env: &mut Env, slot: usize) -> bool {
+    let (batch, index) = env.operations.place(slot);
+    let held = env.operations.batches[batch].as_mut();
+    !planted(Mutation::RestampOverwritten) && held.is_some_and(|it| it.merge_with_next_write(index))
 }
 
 /// Puts or deletes a key whose only owner is this node.
@@ -395,7 +577,8 @@ pub fn write_alone(
     }
 }
 
-/// Applies a write locally if this node is a target, and sends or hints it to the others.
+/// Applies a write locally if this node is a target, and sends or hints it to the others. `None` if it
+/// has to wait for [`Quorum::resume_write`].
 fn send_write(
     env: &mut Env,
     replica: &Replica,
@@ -404,7 +587,7 @@ fn send_write(
     targets: &Targets,
     call: Call,
     now: UnixMs,
-) -> Result<Answers, TooLarge> {
+) -> Result<Option<Answers>, TooLarge> {
     let Command { hash, key, .. } = *command;
     let content = match &command.action {
         Action::Put {
@@ -420,6 +603,18 @@ fn send_write(
         _ => env.local.tombstone(now),
     };
     let write = env.local.own_write(hash, key, version, content);
+    let is_reserved = replica.reservations().contains(hash, now);
+    if is_reserved || env.peers.has_backlog {
+        env.local.shard().accepts(&write)?;
+        if is_reserved {
+            env.counters.writes_delayed += 1;
+            env.operations.paused.push(call);
+            return Ok(None);
+        }
+        if env.wait_for_room(call, targets, command.consistency, env.operations.allowed) {
+            return Ok(None);
+        }
+    }
     let mut answers = Answers::default();
     let me = targets.bit(env.view.me());
     if me != 0 {
@@ -445,7 +640,7 @@ fn send_write(
         None => &mut env.counters.replica_fanout_remove,
     };
     *fanout += u64::from(answers.open.count_ones());
-    Ok(answers)
+    Ok(Some(answers))
 }
 
 /// Queues a hint if the owner rejected a write that it will eventually need.

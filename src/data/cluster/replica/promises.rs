@@ -27,6 +27,8 @@
 //!    record has a newer write of it. Refuse other changes and linearizable reads of it. Then, and
 //!    while any other ballot is open, tell a transaction that the item is not sure, so that it rewrites
 //!    the key (`paxos::transaction`).
+//! 7. Remember each write that is accepted, written back or reported as sure (`replica::votes`). An
+//!    item that is reported with a promise counts only if nothing is accepted under that promise.
 //!
 //! **Restarts and ownership changes.** A restarted owner has forgotten what it promised and
 //! accepted. That is safe because all messages of an operation carry one [`Configuration`], which
@@ -50,9 +52,12 @@ use hashbrown::hash_table::Entry;
 
 use super::Replica;
 use super::lines::{PLACE_MS, in_line};
+use super::votes::VoteLog;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Env, Stamp};
-use crate::cluster::message::{Answer, Held, HeldBody, PrepareOp, Refusal, WriteOp};
+use crate::cluster::env::{Env, Stamp, is_plain};
+use crate::cluster::message::{
+    Answer, Held, HeldBody, PrepareOp, Refusal, Vote, VoteKind, WriteOp,
+};
 use crate::cluster::view::Configuration;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -85,6 +90,8 @@ struct Promise {
     is_withdrawn: bool,
     /// Whether `ballot` is a transaction's, and whether `earlier` is.
     in_transaction: (bool, bool),
+    /// Whether `ballot` is that of a transaction which may build on an item that is not proven.
+    may_adopt: bool,
     /// The greatest ballot before it that was not withdrawn; [`NO_BALLOT`] if there is none.
     earlier: Stamp,
     /// The item reported with the earliest promise that no newer item has superseded.
@@ -95,7 +102,7 @@ struct Promise {
 }
 
 /// Stands for `None` where that would make each promise 8 bytes larger.
-const NO_BALLOT: Stamp = (Version::ZERO, Origin(0));
+pub(super) const NO_BALLOT: Stamp = (Version::ZERO, Origin(0));
 
 impl Promise {
     /// The last accepted write. Its item may have since expired or been cleared.
@@ -108,6 +115,27 @@ impl Promise {
         match self.is_withdrawn {
             true => Some(self.earlier).filter(|&earlier| earlier != NO_BALLOT),
             false => Some(self.ballot),
+        }
+    }
+
+    /// The votes that `ballot` leaves if no write is accepted under it. A transaction is committed by
+    /// its record, whether or not its keys are accepted.
+    fn pending_votes(&self) -> impl Iterator<Item = Vote> + use<> {
+        let is_pending = !self.is_withdrawn && self.stored() != Some(self.ballot);
+        let writes = [self.told, self.may_adopt.then_some(self.ballot)];
+        let kinds = [VoteKind::Shown, VoteKind::Possible];
+        let votes = writes.into_iter().zip(kinds).filter(move |_| is_pending);
+        votes.filter_map(|(write, kind)| {
+            Some(Vote {
+                write: write?,
+                kind,
+            })
+        })
+    }
+
+    fn log_pending_votes(&self, log: &mut VoteLog) {
+        for vote in self.pending_votes() {
+            log.add(self.hash, vote.write, vote.kind);
         }
     }
 
@@ -131,6 +159,21 @@ impl Promise {
         (item.max(self.stored()) < binding).then_some(in_transaction)
     }
 
+    /// Whether the write of `ballot` may still come, and would replace `item`.
+    fn is_open(&self, item: Option<Stamp>) -> bool {
+        !self.is_withdrawn && item.max(self.stored()) < Some(self.ballot)
+    }
+
+    /// Whether the write of `ballot` has yet to come, and needs this owner's vote whatever its item is.
+    fn is_adopting(&self) -> bool {
+        self.may_adopt && self.stored() != Some(self.ballot)
+    }
+
+    /// Whether other proposers still wait for `ballot`.
+    fn is_recent(&self, env: &Env, now: UnixMs) -> bool {
+        now.0.saturating_sub(self.since.0) < env.config.turn_ms
+    }
+
     /// False if `item` arrived below this promise, whose write may still come (rule 4).
     fn is_sure(&self, item: Option<Stamp>) -> bool {
         // Without a floor, an absent item cannot have come from a repair.
@@ -152,6 +195,7 @@ pub struct Promises {
     order: VecDeque<(KeyHash, UnixMs)>,
     /// The greatest forgotten ballot.
     floor: Version,
+    votes: VoteLog,
 }
 
 impl Promises {
@@ -190,15 +234,53 @@ impl Promises {
         self.get(hash)?.binding().filter(|&ballot| ballot > stamp)
     }
 
+    /// No ballot above this one binds the key.
+    pub(super) fn highest(&self, hash: KeyHash) -> Stamp {
+        let floor = (self.floor, Origin(u32::MAX));
+        self.above(hash, floor).unwrap_or(floor)
+    }
+
+    /// The ballot that has its turn on a key whose item is `item`.
+    pub(super) fn turn(
+        &self,
+        env: &Env,
+        hash: KeyHash,
+        item: Option<Stamp>,
+        now: UnixMs,
+    ) -> Option<Stamp> {
+        let promise = self.get(hash)?;
+        (promise.is_open(item) && promise.is_recent(env, now)).then_some(promise.ballot)
+    }
+
+    /// Like [`VoteLog::since`], with the votes that the key's last promise may yet leave.
+    pub(super) fn votes_since(
+        &self,
+        hash: KeyHash,
+        write: Stamp,
+    ) -> Option<impl Iterator<Item = Vote>> {
+        let pending = self.get(hash).into_iter().flat_map(Promise::pending_votes);
+        let pending = pending.filter(move |vote| vote.write >= write);
+        let kind = VoteKind::Possible;
+        let logged = self.votes.since(hash, write)?;
+        Some(logged.chain(pending.map(move |vote| Vote { kind, ..vote })))
+    }
+
+    fn may_have_voted(&self, hash: KeyHash, write: Stamp) -> bool {
+        let votes = self.votes_since(hash, write);
+        votes.is_none_or(|mut votes| votes.any(|vote| vote.write == write))
+    }
+
     /// Records a promise. Returns false if the table is full.
     fn give(
         &mut self,
         hash: KeyHash,
         ballot: Stamp,
-        in_transaction: bool,
+        op: &PrepareOp<'_>,
         item: Option<Stamp>,
         now: UnixMs,
     ) -> bool {
+        let in_transaction = op.in_transaction;
+        let may_adopt = in_transaction && op.reserves;
         let is_full = self.table.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
         match self
@@ -208,6 +290,8 @@ impl Promises {
             Entry::Occupied(mut known) => {
                 let known = known.get_mut();
                 debug_assert!(ballot.0 > known.ballot.0, "a key's promises only rise");
+                known.log_pending_votes(&mut self.votes);
+                known.may_adopt = may_adopt;
                 if item >= known.binding() {
                     known.told = item;
                 }
@@ -222,6 +306,7 @@ impl Promises {
                     ballot,
                     is_withdrawn: false,
                     in_transaction: (in_transaction, false),
+                    may_adopt,
                     earlier: NO_BALLOT,
                     told: item,
                     accepted: None,
@@ -238,15 +323,29 @@ impl Promises {
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
         if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+            promise.may_adopt = false;
+            promise.log_pending_votes(&mut self.votes);
             promise.is_withdrawn = true;
             if planted(Mutation::WithdrawEarlier) {
                 promise.earlier = NO_BALLOT;
             }
+        } else {
+            self.votes.retract(hash, ballot);
+        }
+    }
+
+    /// Records that the write of `ballot` is a patch. A transaction commits those only on a proven base.
+    fn note_patch(&mut self, hash: KeyHash, ballot: Stamp) {
+        let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
+        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+            promise.may_adopt = false;
         }
     }
 
     /// Records an accepted write and its predecessor.
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp) {
+        let kind = VoteKind::Accepted { base: made_from };
+        self.votes.add(hash, write, kind);
         let same = |promise: &Promise| promise.hash == hash;
         if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
             debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
@@ -292,6 +391,7 @@ impl Promises {
                 continue;
             }
             self.floor = self.floor.max(promise.ballot.0);
+            promise.log_pending_votes(&mut self.votes);
             found.remove();
         }
     }
@@ -305,6 +405,14 @@ impl Replica {
                 let items = shard.stored_with_hash(hash).map(|item| item.resident());
                 items.map(|item| (item.version, item.origin)).max()
             });
+    }
+
+    /// Forgets the lines, reservations and votes that are over.
+    pub fn forget_contention(&mut self, env: &Env, now: UnixMs) {
+        self.lines.tick(now);
+        self.reservations.tick(now);
+        let is_late = |version| env.is_late(version, now);
+        self.promises.votes.clear_if(is_late);
     }
 
     /// The answer to a write or ballot that is not newer than this stamp.
@@ -338,12 +446,23 @@ impl Replica {
             && promise.is_some_and(|it| Some(it.ballot) == op.ballot && !it.is_withdrawn)
             && item < op.ballot;
         let is_open = || promise.is_some_and(|it| it.open_ballot(item, op.ballot).is_some());
-        let is_doubted = op.in_transaction && (awaits || is_open());
+        let is_doubted = op.in_transaction && (awaits || is_open())
+            || promise.is_some_and(|it| {
+                it.is_adopting() && it.is_recent(env, now) && item > Some(it.ballot)
+            });
         let made_from = promise.and_then(|promise| promise.made_from(item));
+        let sure = !is_doubted && promise.is_none_or(|promise| promise.is_sure(item))
+            || planted(Mutation::TrustRepairs);
+        if let Some(item) = item
+            && sure
+            && (op.ballot.is_none() || op.in_transaction)
+            && !env.is_late(item.0, now)
+        {
+            self.promises.votes.add(hash, item, VoteKind::Shown);
+        }
         let told = Answer::Promised {
             holding,
-            sure: !is_doubted && promise.is_none_or(|promise| promise.is_sure(item))
-                || planted(Mutation::TrustRepairs),
+            sure,
             full: match env.view.has_floors() {
                 true => env.local.shard().full_tiers(),
                 false => Tiers::NONE,
@@ -403,30 +522,35 @@ impl Replica {
         let newer = known.or((floor >= ballot).then_some(floor));
         // Outbidding a write in progress could leave its outcome unknown.
         let is_taken = promised.is_some_and(|other| {
-            let age_ms = now.0.saturating_sub(other.since.0);
-            let is_open = !other.is_withdrawn && item.max(other.stored()) < Some(other.ballot);
             // A transaction's turn lasts until its record is retired.
-            let is_open = is_open
+            let is_open = other.is_open(item)
+                || other.is_adopting()
                 || is_record(key)
                     && env.local.records().version(hash.partition()) == Some(other.ballot.0);
             let is_own = other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
-            is_open && !is_own && age_ms < env.config.turn_ms
+            is_open && !is_own && other.is_recent(env, now)
         });
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
-        if newer.is_some() || is_taken || queues && !lines.is_next(hash, waiting, now) {
+        let must_wait = is_taken || queues && !lines.is_next(hash, waiting, now);
+        // Also if the ballot is too low, so that the next one is not.
+        if op.reserves
+            && !must_wait
+            && env.has_inquiries()
+            && !planted(Mutation::IgnoreReservations)
+        {
+            let until = UnixMs(since(env.config.turn_ms).0 + env.config.turn_ms);
+            self.reservations.reserve(hash, ballot, until);
+        }
+        if newer.is_some() || must_wait {
             lines.note_refusal(hash, queues.then(|| (waiting, since(PLACE_MS))), now);
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
         lines.leave_line(hash, waiting);
         if !planted(Mutation::ForgetPromises)
-            && !self.promises.give(
-                hash,
-                ballot,
-                in_transaction,
-                item,
-                since(env.config.turn_ms),
-            )
+            && !self
+                .promises
+                .give(hash, ballot, op, item, since(env.config.turn_ms))
         {
             return Err(Answer::Refused(Refusal::Busy));
         }
@@ -450,7 +574,10 @@ impl Replica {
     pub fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
         match ballot.0 {
             Version::ZERO => self.lines.leave_line(hash, ballot.1),
-            _ => self.promises.withdraw(hash, ballot),
+            _ => {
+                self.promises.withdraw(hash, ballot);
+                self.reservations.release(hash, ballot);
+            }
         }
     }
 
@@ -497,10 +624,22 @@ impl Replica {
         if !is_configured(env, hash, configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
-        let Some(made_from) = made_from else {
-            return self.heed_promises(env, hash, write, now);
-        };
         let stamp = (write.version, write.origin);
+        let Some(made_from) = made_from else {
+            let answer = self.heed_promises(env, hash, write, now);
+            if matches!(answer, Answer::Stored { .. }) {
+                self.promises.votes.add(hash, stamp, VoteKind::Shown);
+            }
+            return answer;
+        };
+        let was_reserved = self.reservations.contains(hash, now);
+        self.reservations.release(hash, stamp);
+        if write
+            .value
+            .is_some_and(|it| write.attributes.patch(it).is_some())
+        {
+            self.promises.note_patch(hash, stamp);
+        }
         let known = env.local.known(hash, write.key);
         let known = known.map(|item| (item.version, item.origin));
         let promise = self.promises.get(hash);
@@ -514,10 +653,22 @@ impl Replica {
                     let holding = self.holds(hash.partition());
                     return Answer::Stored { holding };
                 }
+                // The transaction is committed. The newer item is an eviction or a repair, for which this
+                // owner has not vouched, so it is as if that had come just after the write.
+                if is_promised && was_reserved && promise.is_some_and(Promise::is_adopting) {
+                    self.promises.note_accepted(hash, stamp, made_from);
+                } else {
+                    let kind = VoteKind::Refused { base: made_from };
+                    self.promises.votes.add(hash, stamp, kind);
+                }
                 self.stale(hash, newest)
             }
             // A duplicate frame.
-            _ if known == Some(stamp) => self.take_in(env, hash, write, now),
+            _ if known == Some(stamp) => {
+                let kind = VoteKind::Accepted { base: made_from };
+                self.promises.votes.add(hash, stamp, kind);
+                self.take_in(env, hash, write, now)
+            }
             _ if is_promised || planted(Mutation::ForgetPromises) => {
                 self.store_promised(env, hash, made_from, write, now)
             }
@@ -563,15 +714,31 @@ impl Replica {
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }
+        if self.reservations.contains(hash, now) && is_plain(stamp) {
+            let item = env.local.known(hash, write.key);
+            let item = item.map_or(stamp, |item| (item.version, item.origin));
+            return self.stale(hash, reserved(stamp.max(item)));
+        }
         match self.take_in(env, hash, write, now) {
             // A forgotten promise may have covered a newer conditional write to this key.
             Answer::Stale { version, .. } if write.version <= self.promises.floor => {
                 let newest = self.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))
             }
+            // A repair has brought the write earlier, and a reader may have used it.
+            Answer::Stale {
+                version, origin, ..
+            } if self.promises.may_have_voted(hash, stamp) => {
+                self.stale(hash, (version.conditional(), origin))
+            }
             answer => answer,
         }
     }
+}
+
+/// The stamp with which an owner refuses a plain write of a reserved key, if its item is not newer.
+pub fn reserved((version, origin): Stamp) -> Stamp {
+    (version.conditional(), origin)
 }
 
 /// Rule 6, for any transaction but that of `ballot`.

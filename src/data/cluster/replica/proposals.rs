@@ -68,6 +68,7 @@ impl Replica {
                 queues: false,
                 in_transaction: false,
                 is_behind: false,
+                reserves: false,
             };
             match self.give_promise(env, hash, &prepare, ballot, item, now) {
                 // Nothing comes between the promise and its write, so the item is still older.

@@ -147,8 +147,6 @@ pub struct Core {
     finished: Cell<Vec<(Box<Batch>, ReplyTo)>>,
     /// For what other cores and nodes copy for requests.
     copy_budget: Arc<CopyBudget>,
-    /// Lets jobs that were over budget try again one after the other.
-    over_budget: Credits,
 
     // Clients.
     clients: Rc<Shared<HttpFormat>>,
@@ -242,7 +240,6 @@ impl Core {
             waiting: RefCell::default(),
             finished: Cell::default(),
             copy_budget: CopyBudget::of(Arc::clone(&node.buffers)),
-            over_budget: Credits::new(1),
 
             clients: Shared::counting(
                 limits::clients(settings),

@@ -24,6 +24,7 @@ use super::balance::MOVING_MAX;
 use super::peer_service::PeerFrame;
 use super::register::Visit;
 use super::sampling::Source;
+use crate::budget::{RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::clients::connected::{Query, Selected};
 use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::UnixMs;
@@ -33,6 +34,7 @@ use crate::node::access::Session;
 use crate::node::messages::{CoreMessage, Task};
 use crate::runtime;
 use crate::server::Pipeline;
+use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::Format;
 use crate::telemetry::work::Work;
 
@@ -49,11 +51,11 @@ const DELIVERIES_MAX: usize = 32;
 /// Credits are divided by at most this, so that each pair of cores has enough to keep busy.
 const SHARES_MAX: usize = 16;
 
-/// When memory is over budget: how many batches wait for their turn, how often each tries again, and
-/// after how long.
-const OVER_BUDGET_QUEUE_MAX: usize = 32;
+/// When memory is over budget: how often a job tries again in its turn, and after how long.
 const OVER_BUDGET_TRIES: usize = 5;
 const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
+/// A response may have its values in base64, and exist twice while it is built.
+const RESPONSE_BYTES_PER_BYTE: usize = 3;
 
 /// How many messages a mailbox must hold on a node of `cores` cores, each of which may have `depth`
 /// batches outstanding at the others (see the module's comment).
@@ -123,10 +125,6 @@ impl Credits {
             }
         })
         .await;
-    }
-
-    fn queue_len(&self) -> usize {
-        self.waiting.borrow().len()
     }
 
     pub(super) fn release(&self) {
@@ -249,23 +247,53 @@ impl Core {
         pipeline: &mut Pipeline<F>,
     ) {
         self.meter.resumed(pipeline);
-        if !pipeline.is_completing() {
+        let mut turn = None;
+        if pipeline.needs_memory() {
+            // Boxed, or each idle connection would reserve memory for it.
+            turn = Some(Box::pin(self.read_in_turn(state, pipeline)).await);
+        } else if !pipeline.is_completing() {
+            pipeline.fanout.allow_repeats();
             self.run_all(state, &mut pipeline.fanout).await;
             let mut cluster = self.cluster.borrow_mut();
             cluster.keep_copies(&mut pipeline.fanout);
         }
-        pipeline.responses.room = self.clients.budget.response_room();
+        pipeline.follow(&self.clients.budget);
         let (began, now) = self.meter.now();
         self.with_context(now, |context| pipeline.complete(self.id, context));
         self.meter.completed(pipeline, began);
         self.end_recorded(pipeline);
+        if turn.is_some() {
+            pipeline.fanout.drop_repeated();
+        }
+    }
+
+    /// Waits for the memory of a pipeline's next response, and reads its value again if need be.
+    async fn read_in_turn<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+    ) -> MemoryTurn<'_> {
+        let turn = wait_for_memory(&self.clients.budget, 0).await;
+        let first = pipeline.fanout.batch_count();
+        if pipeline.repeat_read() {
+            self.run_from(state, &mut pipeline.fanout, first).await;
+        }
+        turn
     }
 
     /// Has each command carried out by the core that owns its key.
-    pub(super) async fn run_all(&self, state: &ConnectionState, fanout: &mut Fanout) {
+    pub(super) fn run_all(
+        &self,
+        state: &ConnectionState,
+        fanout: &mut Fanout,
+    ) -> impl Future<Output = ()> {
+        self.run_from(state, fanout, 0)
+    }
+
+    /// The same for the batches from slot `next` on.
+    async fn run_from(&self, state: &ConnectionState, fanout: &mut Fanout, mut next: usize) {
         // The core may have become idle while the client read earlier responses.
         self.note_activity();
-        let mut next = 0;
         while next < fanout.batch_count() {
             let round = fanout.round(next);
             next = round.end;
@@ -318,21 +346,40 @@ impl Core {
     /// Has the commands of one job carried out. If memory is over budget, it waits for its turn to try
     /// again: of many jobs at once none may get all the memory it needs, but one after the other does.
     pub(super) async fn run_job(&self, state: &ConnectionState, fanout: &mut Fanout) {
-        self.run_all(state, fanout).await;
-        if !fanout.is_over_budget() || self.over_budget.queue_len() >= OVER_BUDGET_QUEUE_MAX {
-            return;
+        if fanout.only_reads() {
+            fanout.allow_repeats();
         }
+        self.run_all(state, fanout).await;
+        let Some(needed) = self.memory_lacked(fanout) else {
+            return;
+        };
         fanout.forget_outcomes();
-        self.over_budget.acquire().await;
+        let turn = wait_for_memory(&self.clients.budget, needed).await;
         for tries_left in (0..OVER_BUDGET_TRIES).rev() {
             self.run_all(state, fanout).await;
-            if tries_left == 0 || !fanout.is_over_budget() {
+            let may_wait = tries_left > 0 && !self.clients.budget.queue().is_stuck;
+            let Some(needed) = self.memory_lacked(fanout).filter(|_| may_wait) else {
                 break;
-            }
+            };
             fanout.forget_outcomes();
-            runtime::sleep(OVER_BUDGET_PAUSE).await;
+            // Two cores that have been in each other's way must not meet again.
+            runtime::sleep(OVER_BUDGET_PAUSE * (1 + self.id.index() as u32 % 4)).await;
+            turn.wait_for_room(needed).await;
         }
-        self.over_budget.release();
+    }
+
+    /// The bytes that a job's step needs at least, if it has no room for its values or for a response.
+    fn memory_lacked(&self, fanout: &Fanout) -> Option<usize> {
+        let room = self.clients.budget.response_room();
+        if room == RESPONSES_BYTES_MAX && !fanout.is_over_budget() {
+            return None;
+        }
+        let found = fanout.found_bytes();
+        let response = RESPONSE_BYTES_PER_BYTE * found;
+        let could_fit = found + response < self.clients.budget.budget().limit();
+        let lacks_room =
+            found > SMALL_BYTES_MAX && response > room && could_fit && fanout.only_reads();
+        (lacks_room || fanout.is_over_budget()).then_some(found + response)
     }
 
     /// Has frames of a peer carried out by their cores. They come back in no order.

@@ -93,6 +93,11 @@ impl Format for HttpFormat {
         }
     }
 
+    fn copies_value(self) -> bool {
+        matches!(self.body, Body::Envelope)
+    }
+
+    #[inline]
     fn bytes_put(self) -> Option<usize> {
         match self.body {
             Body::Stored { bytes, .. } => Some(bytes),

@@ -155,6 +155,7 @@ fn who_is_overtaken_before_it_can_write_begins_anew() {
                 queues: false,
                 in_transaction: false,
                 is_behind: false,
+                reserves: false,
             })
             .encode(&mut newer);
             trio.nodes[0]
@@ -235,6 +236,7 @@ fn no_two_nodes_change_a_key_under_the_same_version() {
             queues: false,
             in_transaction: false,
             is_behind: false,
+            reserves: false,
         })
         .encode(&mut frame);
     }
@@ -267,6 +269,7 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
         queues: false,
         in_transaction: false,
         is_behind: false,
+        reserves: false,
     });
     let write = PeerOp::Write(WriteOp {
         key: b"k",
@@ -315,6 +318,7 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
         queues: false,
         in_transaction: false,
         is_behind: false,
+        reserves: false,
     })
     .encode(&mut frame);
     let since = ballot.next();

@@ -62,6 +62,17 @@ fn all_hear_within_a_heartbeat_that_a_member_is_behind() {
 }
 
 #[test]
+fn a_majority_that_is_behind_keeps_its_clients() {
+    let mut net = with_cluster_ports(5);
+    for (node, takers) in [4, 3, 5, 5].into_iter().enumerate() {
+        let Node { machine, rng, .. } = net.node(node);
+        machine.set_behind(true, rng);
+        net.run(HEARTBEAT_MS);
+        assert!(all_see_takers(&net, 5, takers), "{takers}");
+    }
+}
+
+#[test]
 fn a_node_without_a_cluster_port_never_says_that_it_is_behind() {
     let mut net = Net::joined(2, CONFIG);
     let Node { machine, rng, .. } = net.node(0);

@@ -1,0 +1,345 @@
+//! Learns the outcome of a write, plain or conditional, that some owners have stored and others refused.
+//!
+//! Another operation may have built on such a write, or read it. Sent again, it would then take effect
+//! twice, and the key's item no longer tells once a plain write has replaced it. So its coordinator asks
+//! the owners for their votes (`replica::votes`), and weighs them (`evidence`):
+//!
+//! | the write | its coordinator |
+//! |---|---|
+//! | has had an effect | acknowledges it |
+//! | has had none, and never will | makes it again |
+//! | would now be stored by enough owners | writes it back under the same version, and asks again |
+//! | depends on a change in progress | asks again |
+//! | depends on a change that has stopped | has the item rewritten, which supersedes that change, and asks again |
+//! | is plain, and stays the newest item of a minority, as after a tie of versions | raises a [`Guard`], and asks again |
+//! | depends on an owner that has not answered | waits |
+//!
+//! An inquiry fails only through a fault: owners are lost, restart or change, or it runs out of time.
+
+mod evidence;
+
+use self::evidence::{Evidence, Finding};
+use super::env::{Call, Env, Lane, PeerAnswer, Stamp, Targets, is_ballot};
+use super::message::{Answer, InquireOp, PeerOp, PrepareOp, Testimony, WriteOp};
+use super::replica::Replica;
+use super::replica::testimony::testify;
+use super::view::{Configuration, NodeIx};
+use crate::clock::{Origin, SteadyMs, UnixMs};
+use crate::commands::Consistency;
+use crate::hash::KeyHash;
+
+/// After so many rounds, the owners are asked only once a tick.
+const QUICK_ROUNDS: u32 = 32;
+/// After so many rounds without a change in progress, the inquiry is stuck.
+const IDLE_ROUNDS: u32 = 3;
+
+/// How an inquiry has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The write has taken effect. These owners have it, or a newer item.
+    Effective {
+        owners: u32,
+    },
+    /// The write has had no effect, and never will.
+    Void,
+    Unknown,
+}
+
+/// The write that an inquiry is about.
+#[derive(Debug)]
+pub struct SplitWrite {
+    /// The slot of its operation.
+    pub slot: usize,
+    pub key: Box<[u8]>,
+    pub stamp: Stamp,
+    pub level: Consistency,
+    /// The owners when it was sent.
+    pub targets: Targets,
+    pub configuration: Configuration,
+}
+
+/// A ballot that takes a turn on the key and writes nothing. It keeps conditional writes from building on
+/// a plain write until that has its next version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Guard {
+    Unused,
+    Raised,
+    Lowered,
+}
+
+/// One inquiry in progress. Sets of owners are bitmasks over the write's targets.
+#[derive(Debug)]
+pub struct Inquiry {
+    write: SplitWrite,
+    evidence: Evidence,
+    /// Owners that have yet to answer.
+    open: u32,
+    /// Owners that have answered since the last step towards a cut.
+    heard: u32,
+    /// Owners that cannot testify.
+    lost: u32,
+    rounds: u32,
+    idle_rounds: u32,
+    /// Whether the next round waits for [`Inquiry::resume`].
+    is_paused: bool,
+    has_written_back: bool,
+    guard: Guard,
+    deadline: SteadyMs,
+}
+
+impl Inquiry {
+    pub fn new(env: &mut Env, write: SplitWrite) -> Box<Self> {
+        env.counters.inquiries += 1;
+        Box::new(Self {
+            evidence: Evidence {
+                write: write.stamp,
+                targets: write.targets,
+                stored: 0,
+                witnesses: Vec::new(),
+            },
+            write,
+            open: 0,
+            heard: 0,
+            lost: 0,
+            rounds: 0,
+            idle_rounds: 0,
+            is_paused: false,
+            has_written_back: false,
+            guard: Guard::Unused,
+            deadline: env.under_contention(env.patience()),
+        })
+    }
+
+    /// Whether an owner that refused the write may have it after all.
+    pub fn has_written_back(&self) -> bool {
+        self.has_written_back
+    }
+
+    /// Records an owner's answer, or the failure of the call (`None`).
+    pub fn note_answer(&mut self, node: NodeIx, peer: Option<&PeerAnswer<'_>>) {
+        let answer = peer.filter(|peer| peer.agrees).map(|peer| peer.answer);
+        self.note(self.write.targets.bit(node), answer);
+    }
+
+    fn note(&mut self, bit: u32, answer: Option<&Answer<'_>>) {
+        self.open &= !bit;
+        self.heard |= bit;
+        match answer {
+            // Its next item will be our next version, or a newer one.
+            Some(Answer::Testimony(testimony))
+                if self.guard == Guard::Raised
+                    && testimony.promised == guard_above(self.write.stamp) =>
+            {
+                let guarded = Testimony {
+                    is_taken: false,
+                    sealed: testimony.sealed.max(testimony.promised),
+                    promised: self.write.stamp,
+                    ..*testimony
+                };
+                self.evidence.add(bit, &guarded);
+            }
+            Some(Answer::Testimony(testimony)) => self.evidence.add(bit, testimony),
+            _ => self.lost |= bit,
+        }
+    }
+
+    /// Ends a pause. Advance the inquiry afterwards.
+    pub fn resume(&mut self) {
+        self.is_paused = false;
+    }
+
+    /// Returns the verdict, or asks for more. `stored` are the owners that have acknowledged the write.
+    /// `copy` is the write, if it may be written back.
+    pub fn advance(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        stored: u32,
+        copy: Option<WriteOp<'_>>,
+        now: UnixMs,
+    ) -> Option<Verdict> {
+        let SplitWrite { stamp, level, .. } = self.write;
+        let targets = self.write.targets;
+        let could_suffice = |owners: u32| targets.suffice(level, owners, owners);
+        self.evidence.stored = stored;
+        loop {
+            let finding = self.evidence.finding();
+            let owners = self.evidence.owners(|witness| witness.sealed >= stamp);
+            if finding == Finding::Effective && self.evidence.suffice(level, owners) {
+                return Some(Verdict::Effective { owners });
+            }
+            if finding == Finding::Void {
+                self.observe_versions(env, now);
+                return Some(Verdict::Void);
+            }
+            let left = targets.all() & !self.lost;
+            let is_spent = self.lost != 0 && self.rounds >= QUICK_ROUNDS;
+            if !could_suffice(left) || is_spent || env.steady.now() >= self.deadline {
+                break;
+            }
+            if self.is_paused || !could_suffice(left & !self.open) {
+                return None;
+            }
+            let is_written_back = copy.is_some_and(|it| self.write_back(env, replica, &it, now));
+            let unheard = self.open & !self.heard;
+            let awaits_owner = match finding {
+                Finding::NoCut => unheard != env.slow_among(&targets, unheard),
+                Finding::Undecidable if self.rounds >= 2 * QUICK_ROUNDS => break,
+                Finding::Undecidable => true,
+                // No cut changes how an owner has voted.
+                _ => unheard | self.lost != 0,
+            };
+            let is_stuck = !is_written_back && self.is_stuck();
+            if is_stuck && !awaits_owner && !self.force_cut(env, replica, now) {
+                break;
+            }
+            self.ask(env, replica, now);
+        }
+        env.counters.inquiries_failed += 1;
+        Some(Verdict::Unknown)
+    }
+
+    /// Keeps the next attempt above all that the owners have told.
+    fn observe_versions(&self, env: &mut Env, now: UnixMs) {
+        for witness in &self.evidence.witnesses {
+            let (version, _) = witness.sealed.max(witness.promised);
+            if version.is_credible(now) {
+                env.local.observe(version);
+            }
+        }
+    }
+
+    /// Asks the owners that owe no answer.
+    fn ask(&mut self, env: &mut Env, replica: &Replica, now: UnixMs) {
+        let SplitWrite { slot, targets, .. } = self.write;
+        let call = env.operations.call(slot);
+        for (bit, owner) in targets.among(!(self.open | self.lost)) {
+            let op = InquireOp {
+                configuration: self.write.configuration,
+                key: &self.write.key,
+                write: self.write.stamp,
+            };
+            if owner == env.view.me() {
+                self.note(bit, Some(&testify(env, replica, &op, &mut Vec::new(), now)));
+            } else if env.push(owner, Lane::Data, call, &PeerOp::Inquire(op)) {
+                self.open |= bit;
+            } else {
+                self.lost |= bit;
+            }
+        }
+        self.rounds += 1;
+        if self.rounds >= QUICK_ROUNDS {
+            self.is_paused = true;
+            env.operations.pause(slot);
+        }
+    }
+
+    /// Sends the write to the owners that would no longer refuse it. Returns whether there are any.
+    fn write_back(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        write: &WriteOp<'_>,
+        now: UnixMs,
+    ) -> bool {
+        let stamp = self.write.stamp;
+        let configuration = self.write.configuration;
+        let willing = self.evidence.owners(|witness| {
+            witness.sealed.0 < stamp.0 && witness.promised <= stamp && !witness.is_reserved
+        }) & !(self.open | self.lost);
+        let op = PeerOp::Accept {
+            configuration,
+            made_from: None,
+            write: *write,
+        };
+        for (_, owner) in self.write.targets.among(willing) {
+            if owner == env.view.me() {
+                let hash = KeyHash::of(write.key);
+                replica.accept(env, hash, configuration, None, write, now);
+            } else {
+                // The owner's next testimony tells what came of it.
+                env.push(owner, Lane::Data, Call::Repair, &op);
+            }
+        }
+        self.has_written_back |= willing != 0;
+        willing != 0 && self.rounds < QUICK_ROUNDS
+    }
+
+    /// Whether asking again will not help.
+    fn is_stuck(&mut self) -> bool {
+        let busy = self.evidence.owners(|it| it.is_taken || it.is_reserved);
+        // Changes can take one turn after the other, and never write.
+        let is_busy = busy & !self.open != 0 && self.rounds <= QUICK_ROUNDS;
+        self.idle_rounds = if is_busy { 0 } else { self.idle_rounds + 1 };
+        self.idle_rounds > IDLE_ROUNDS
+    }
+
+    /// Takes the next step towards a cut. Returns false if there is none.
+    fn force_cut(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) -> bool {
+        let stamp = self.write.stamp;
+        let has_ballot = self
+            .evidence
+            .owners(|it| it.promised > stamp && is_ballot(it.promised))
+            != 0;
+        self.idle_rounds = 0;
+        self.heard = 0;
+        match self.guard {
+            Guard::Unused if !is_ballot(stamp) && !has_ballot => {
+                self.raise_guard(env, replica, now)
+            }
+            Guard::Raised => self.lower_guard(env, replica),
+            // A key without conditional writes keeps its versions, also while owners are away.
+            _ if !is_ballot(stamp) && !has_ballot && self.lost != 0 => return false,
+            _ => {
+                let items = self.evidence.witnesses.iter().map(|it| it.sealed.0);
+                replica.request_rewrite(&self.write.key, items.fold(stamp.0, Ord::max));
+            }
+        }
+        true
+    }
+
+    fn raise_guard(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) {
+        self.guard = Guard::Raised;
+        let op = PrepareOp {
+            configuration: self.write.configuration,
+            key: &self.write.key,
+            value: false,
+            ballot: Some(guard_above(self.write.stamp)),
+            queues: false,
+            in_transaction: false,
+            is_behind: replica.is_behind(),
+            reserves: false,
+        };
+        for (_, owner) in self.write.targets.among(!self.lost) {
+            if owner == env.view.me() {
+                replica.promise(env, KeyHash::of(op.key), &op, now);
+            } else {
+                env.push(owner, Lane::Data, Call::Repair, &PeerOp::Prepare(op));
+            }
+        }
+    }
+
+    /// Lets conditional writes go on, because no new version of the write follows.
+    pub fn lower_guard(&mut self, env: &mut Env, replica: &mut Replica) {
+        if self.guard != Guard::Raised {
+            return;
+        }
+        self.guard = Guard::Lowered;
+        self.evidence.witnesses.clear();
+        let key = &self.write.key;
+        let ballot = guard_above(self.write.stamp);
+        for (_, owner) in self.write.targets.among(!self.lost) {
+            if owner == env.view.me() {
+                replica.take_withdrawal(KeyHash::of(key), ballot);
+            } else {
+                let op = PeerOp::Withdraw { key, ballot };
+                env.push(owner, Lane::Data, Call::Repair, &op);
+            }
+        }
+    }
+}
+
+/// The lowest ballot above a plain write. It is no node's, so the changes of every node wait for it.
+fn guard_above((version, _): Stamp) -> Stamp {
+    (version.conditional(), Origin::DOUBT)
+}

@@ -1,0 +1,166 @@
+//! The owners' testimonies, and what follows from them.
+//!
+//! A write is *chosen* once a quorum has voted for it. Every higher ballot then finds it or a newer
+//! item. An operation answers its client only from a chosen write, so a write has had an effect only if
+//! it is chosen, or if a chosen one *descends* from it through the bases of conditional writes.
+//!
+//! To rule that out for ever takes a *cut*: a stamp above which no write can descend from ours, except
+//! through the cut itself. There are two kinds:
+//!
+//! - a chosen write, because every higher ballot builds on it or on a newer item;
+//! - a stamp that lies between the promises and the items of a quorum, because every higher ballot has
+//!   yet to ask one of these owners.
+//!
+//! Votes up to the cut are final at the owners whose items have reached it.
+
+use crate::cluster::env::{Stamp, Targets, is_ballot};
+use crate::cluster::message::{Testimony, Vote, VoteKind};
+use crate::commands::Consistency;
+use crate::mutation::{Mutation, planted};
+
+/// What the evidence says of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    Effective,
+    Void,
+    /// A write that has yet to be made could still build on it.
+    NoCut,
+    /// It depends on votes that are not known.
+    Ambiguous,
+    /// All votes are known, and do not decide. Only a base that is still on its way can.
+    Undecidable,
+}
+
+/// One owner's last [`Testimony`].
+#[derive(Debug)]
+pub(super) struct Witness {
+    bit: u32,
+    pub(super) holding: bool,
+    pub(super) is_taken: bool,
+    pub(super) is_reserved: bool,
+    pub(super) sealed: Stamp,
+    pub(super) promised: Stamp,
+    votes: Vec<Vote>,
+}
+
+/// The evidence on one write. Sets of owners are bitmasks over `targets`.
+#[derive(Debug)]
+pub(super) struct Evidence {
+    pub(super) write: Stamp,
+    pub(super) targets: Targets,
+    /// The owners that have acknowledged the write.
+    pub(super) stored: u32,
+    pub(super) witnesses: Vec<Witness>,
+}
+
+impl Evidence {
+    pub(super) fn add(&mut self, bit: u32, testimony: &Testimony<'_>) {
+        self.witnesses.retain(|witness| witness.bit != bit);
+        self.witnesses.push(Witness {
+            bit,
+            holding: testimony.holding,
+            is_taken: testimony.is_taken,
+            is_reserved: testimony.is_reserved,
+            sealed: testimony.sealed,
+            promised: testimony.promised,
+            votes: testimony.votes().collect(),
+        });
+    }
+
+    pub(super) fn owners(&self, is_meant: impl Fn(&Witness) -> bool) -> u32 {
+        let meant = self.witnesses.iter().filter(|witness| is_meant(witness));
+        meant.fold(0, |owners, witness| owners | witness.bit)
+    }
+
+    pub(super) fn suffice(&self, level: Consistency, owners: u32) -> bool {
+        let held = owners & self.owners(|witness| witness.holding);
+        self.targets.suffice(level, owners, held)
+    }
+
+    pub(super) fn finding(&self) -> Finding {
+        let mut writes: Vec<Stamp> = self.votes().map(|vote| vote.write).collect();
+        writes.push(self.write);
+        writes.sort_unstable();
+        writes.dedup();
+        // If any chosen write descends from ours, the lowest does.
+        let chosen = writes.iter().copied().find(|&write| self.is_chosen(write));
+        if chosen.is_some_and(|write| self.descends(write) == Some(true)) {
+            return Finding::Effective;
+        }
+        let promises = self.witnesses.iter().map(|it| it.promised.max(self.write));
+        let cuts = promises.filter(|&cut| self.is_quiet_above(cut));
+        let Some(cut) = cuts.chain(chosen).min() else {
+            return Finding::NoCut;
+        };
+        let mut below = writes.into_iter().take_while(|&write| write <= cut);
+        let is_open = below.any(|it| self.descends(it) != Some(false) && self.may_be_used(it));
+        if !is_open || planted(Mutation::VoidIfAmbiguous) {
+            return Finding::Void;
+        }
+        let is_past = |it: &Vote| it.write > cut && matches!(it.kind, VoteKind::Accepted { .. });
+        match self.owners(|witness| witness.votes.iter().any(is_past)) == self.targets.all() {
+            true => Finding::Undecidable,
+            false => Finding::Ambiguous,
+        }
+    }
+
+    fn votes(&self) -> impl Iterator<Item = &Vote> {
+        self.witnesses.iter().flat_map(|witness| &witness.votes)
+    }
+
+    /// Each conditional write with its base.
+    fn bases(&self) -> impl Iterator<Item = (Stamp, Stamp)> {
+        self.votes().filter_map(|vote| match vote.kind {
+            VoteKind::Accepted { base } | VoteKind::Refused { base } if base < vote.write => {
+                Some((vote.write, base))
+            }
+            _ => None,
+        })
+    }
+
+    fn voters(&self, write: Stamp, counts: impl Fn(VoteKind) -> bool) -> u32 {
+        let is_meant = |vote: &Vote| vote.write == write && counts(vote.kind);
+        self.owners(|witness| witness.votes.iter().any(is_meant))
+    }
+
+    fn is_chosen(&self, write: Stamp) -> bool {
+        let stored = if write == self.write { self.stored } else { 0 };
+        let voters = self.voters(write, |kind| {
+            matches!(kind, VoteKind::Accepted { .. } | VoteKind::Shown)
+        });
+        self.suffice(Consistency::Quorum, voters | stored)
+            || voters != 0 && planted(Mutation::OneVoteChooses)
+    }
+
+    fn is_quiet_above(&self, cut: Stamp) -> bool {
+        let ignores_promises = planted(Mutation::CutBelowPromises);
+        let quiet = self.owners(|it| (it.promised <= cut || ignores_promises) && it.sealed > cut);
+        self.suffice(Consistency::Quorum, quiet)
+    }
+
+    /// Whether another operation may have answered from a write, or may yet.
+    fn may_be_used(&self, write: Stamp) -> bool {
+        // A quorum has promised a higher ballot before it had this write, and so never votes for it.
+        if self.bases().any(|(by, base)| base < write && write < by) {
+            return false;
+        }
+        let counts = |kind| match kind {
+            // Only its own coordinator counts the acceptances of a write.
+            VoteKind::Accepted { .. } => write != self.write,
+            VoteKind::Shown | VoteKind::Possible => true,
+            VoteKind::Refused { .. } => false,
+        };
+        let undecided = self.targets.all() & !self.owners(|witness| witness.sealed > write);
+        let voters = self.voters(write, counts) | undecided;
+        let is_majority = |of: u32| 2 * (voters & of).count_ones() > of.count_ones();
+        is_majority(self.targets.reading) || is_majority(self.targets.also)
+    }
+
+    /// Whether a write is ours or was computed from it. `None` if no witness knows one of the bases.
+    fn descends(&self, mut write: Stamp) -> Option<bool> {
+        while write > self.write && is_ballot(write) && !planted(Mutation::IgnoreBases) {
+            (_, write) = self.bases().find(|&(of, _)| of == write)?;
+        }
+        Some(write == self.write)
+    }
+}

@@ -1,0 +1,63 @@
+//! Has large requests and responses take turns while memory is crowded ([`crate::budget`]).
+//!
+//! The first in a core's queue waits until others have returned memory. If none is returned for
+//! [`STUCK_AFTER`], clients hold it that neither send nor read. Then nobody waits any more until there is
+//! room again, and what does not fit is refused.
+
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use crate::budget::CoreBudget;
+use crate::runtime;
+
+const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// Other cores return memory too, and wake nobody.
+const CHECK_EVERY: Duration = Duration::from_millis(1);
+
+/// The right to take memory. The next in the queue gets it when this is dropped.
+pub struct MemoryTurn<'a>(&'a CoreBudget);
+
+impl MemoryTurn<'_> {
+    /// Waits until `bytes` more would fit. Returns false if memory is stuck.
+    pub async fn wait_for_room(&self, bytes: usize) -> bool {
+        let budget = self.0;
+        let mut least = usize::MAX;
+        let mut since = Instant::now();
+        while !budget.has_room_for_turn(bytes) {
+            let taken = budget.budget().taken();
+            if taken < least {
+                least = taken;
+                since = Instant::now();
+            }
+            if budget.queue().is_stuck || since.elapsed() >= STUCK_AFTER {
+                budget.queue().is_stuck = true;
+                return false;
+            }
+            runtime::sleep(CHECK_EVERY).await;
+        }
+        budget.queue().is_stuck = false;
+        true
+    }
+}
+
+impl Drop for MemoryTurn<'_> {
+    fn drop(&mut self) {
+        self.0.queue().leave();
+    }
+}
+
+/// Waits for a turn, and for room for `bytes`. The future must not be dropped while the core runs.
+pub async fn wait_for_memory(budget: &CoreBudget, bytes: usize) -> MemoryTurn<'_> {
+    let ticket = budget.queue().enter();
+    poll_fn(
+        |context| match budget.queue().is_first(ticket, context.waker()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        },
+    )
+    .await;
+    let turn = MemoryTurn(budget);
+    turn.wait_for_room(bytes).await;
+    turn
+}
