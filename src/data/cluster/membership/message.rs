@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 #[cfg(doc)]
 use super::placing::PROTOCOL;
-use super::placing::{MARKS, OLDEST_PROTOCOL, Places, RosterId, Stage, Standing};
+use super::placing::{MARKS, OLDEST_PROTOCOL, Places, Stage, Standing};
+use super::roster::RosterId;
 use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
     ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
