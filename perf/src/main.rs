@@ -80,6 +80,8 @@ enum Command {
     Peers(peers::Options),
     RoundTrip(round_trip::Options),
     Shapes(shapes::Options),
+    /// Measures memory, CPU and a crash with one, two and three copies, beside Valkey Cluster
+    Copies,
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
@@ -155,6 +157,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Peers(options) => peers::run(&options, targets),
         Command::RoundTrip(options) => round_trip::run(&options, targets),
         Command::Shapes(options) => shapes::run(&options, targets),
+        Command::Copies => shapes::copies::run(targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
         Command::Curve(options) => curve::run(&options, targets),

@@ -1,6 +1,7 @@
 //! The clusters that are compared, started and filled.
 
 use std::io;
+use std::path::Path;
 
 use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 
@@ -16,7 +17,7 @@ use crate::valkey_cluster;
 pub const COPIES: usize = 3;
 
 /// The memory for items of a full node. Valkey has a process for each copy, with a third of it.
-const FULL_BYTES: usize = 16 << 20;
+pub const FULL_BYTES: usize = 16 << 20;
 
 /// About what an item takes beyond its value.
 const ITEM_BYTES: usize = 50;
@@ -40,34 +41,77 @@ pub fn counters(values: &Load) -> std::ops::Range<usize> {
     values.keys.end..values.keys.end + COUNTERS
 }
 
-/// A cluster that has the keys.
+/// A cluster to start.
+pub struct Blueprint<'a> {
+    pub system: System,
+    pub nodes: usize,
+    pub cores: usize,
+    pub copies: usize,
+    /// The memory for items of each node, if it is to be full.
+    pub room: Option<usize>,
+    pub settings: &'a [(&'a str, &'a str)],
+    /// Another binary than this build's.
+    pub build: Option<&'a Path>,
+}
+
+impl Blueprint<'_> {
+    pub fn new(system: System, nodes: usize) -> Self {
+        Self {
+            system,
+            nodes,
+            cores: 1,
+            copies: COPIES,
+            room: None,
+            settings: &[],
+            build: None,
+        }
+    }
+}
+
+/// A running cluster.
 pub struct Deployment {
     pub system: System,
     pub cluster: Cluster,
     /// Where its Redis clients connect.
-    addresses: Vec<String>,
+    pub addresses: Vec<String>,
     _files: Folder,
 }
 
 impl Deployment {
     /// Starts on all CPUs, which is quicker. If `values` may miss, the nodes are full.
     pub fn start(system: System, nodes: usize, cores: usize, values: &Load) -> io::Result<Self> {
-        let started = match system {
-            System::Valkey => Self::valkey(nodes, values.may_miss)?,
-            _ => Self::hypercache(system, nodes, cores, values.may_miss)?,
+        let blueprint = Blueprint {
+            cores,
+            room: values.may_miss.then_some(FULL_BYTES),
+            ..Blueprint::new(system, nodes)
         };
+        let started = Self::empty(&blueprint)?;
         started.fill(values).map(|()| started)
     }
 
-    fn hypercache(system: System, nodes: usize, cores: usize, is_full: bool) -> io::Result<Self> {
-        let (cores, memory) = (cores.to_string(), FULL_BYTES.to_string());
+    pub fn empty(blueprint: &Blueprint<'_>) -> io::Result<Self> {
+        match blueprint.system {
+            System::Valkey => Self::valkey(blueprint),
+            _ => Self::hypercache(blueprint),
+        }
+    }
+
+    fn hypercache(blueprint: &Blueprint<'_>) -> io::Result<Self> {
+        let system = blueprint.system;
+        let [cores, copies] = [blueprint.cores, blueprint.copies].map(|it| it.to_string());
+        let memory = blueprint.room.map(|it| it.to_string());
         // No node has a CPU to itself.
-        let mut settings = vec![("CORES", &*cores), ("PIN_CORES", "false")];
-        settings.extend(is_full.then_some(("MEMORY_LIMIT", &*memory)));
-        let mut cluster = Cluster::new(nodes, EVERY_CPU, &settings)?;
+        let mut settings = vec![
+            ("CORES", &*cores),
+            ("REPLICATION", &*copies),
+            ("PIN_CORES", "false"),
+        ];
+        settings.extend(memory.as_deref().map(|it| ("MEMORY_LIMIT", it)));
+        settings.extend(blueprint.settings);
+        let mut cluster = Cluster::new(blueprint.nodes, EVERY_CPU, &settings)?;
         cluster.all_protocols = true;
         cluster.cluster_mode = system == System::HypercacheCluster;
-        let cluster = cluster.launch_all(&this_build()?)?;
+        let cluster = cluster.launch_all(blueprint.build.unwrap_or(&this_build()?))?;
         cluster.await_rebalance(0.0)?;
         let addresses = Vec::from_iter(cluster.addresses.iter().map(|node| match system {
             System::HypercacheCluster => node.redis_cluster.clone(),
@@ -84,9 +128,10 @@ impl Deployment {
         })
     }
 
-    fn valkey(primaries: usize, is_full: bool) -> io::Result<Self> {
+    fn valkey(blueprint: &Blueprint<'_>) -> io::Result<Self> {
+        let primaries = blueprint.nodes;
         let (mut cluster, files) = (
-            Cluster::new(COPIES * primaries, EVERY_CPU, &[])?,
+            Cluster::new(blueprint.copies * primaries, EVERY_CPU, &[])?,
             Folder::new(),
         );
         let mut addresses = cluster.targets();
@@ -95,8 +140,8 @@ impl Deployment {
         }
         valkey_cluster::form(&addresses, primaries)?;
         addresses.truncate(primaries);
-        if is_full {
-            let limit = |primary: &String| valkey_cluster::limit(primary, FULL_BYTES / COPIES);
+        if let Some(room) = blueprint.room {
+            let limit = |primary: &String| valkey_cluster::limit(primary, room / blueprint.copies);
             addresses.iter().try_for_each(limit)?;
         }
         Ok(Self {

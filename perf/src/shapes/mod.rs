@@ -3,8 +3,12 @@
 //! All servers share one CPU, and the load has another. A cluster is billed only during its own turn.
 //! One shape runs at a time, so that few idle servers disturb it.
 
+mod application;
+pub mod copies;
 mod deployment;
 mod hops;
+mod mixes;
+mod traces;
 
 use std::io;
 use std::path::PathBuf;
@@ -93,6 +97,8 @@ pub struct Options {
     /// Also draw the first shape into this SVG file: its scenarios without -zipf or a rate
     #[arg(long)]
     picture: Option<PathBuf>,
+    #[command(flatten)]
+    mix: mixes::MixOptions,
 }
 
 /// A cluster and its clients.
@@ -100,6 +106,8 @@ pub struct Options {
 enum Server {
     /// Slot placement, and cluster clients
     HypercacheCluster,
+    /// The same with writes at ONE; only for mixes
+    HypercacheOne,
     /// The default placement, and plain Redis clients spread over the nodes
     HypercacheRedis,
     /// The same nodes, and HTTP clients
@@ -113,7 +121,7 @@ enum Server {
 impl Server {
     fn system(self) -> System {
         match self {
-            Self::HypercacheCluster => System::HypercacheCluster,
+            Self::HypercacheCluster | Self::HypercacheOne => System::HypercacheCluster,
             Self::HypercacheRedis | Self::HypercacheHttp => System::Hypercache,
             Self::Valkey | Self::ValkeyWait => System::Valkey,
         }
@@ -123,6 +131,7 @@ impl Server {
     fn label(self) -> &'static str {
         match self {
             Self::HypercacheCluster => "hypercache, cluster clients",
+            Self::HypercacheOne => "hypercache, writes at ONE",
             Self::HypercacheRedis => "hypercache, plain clients",
             Self::HypercacheHttp => "hypercache, HTTP",
             Self::Valkey => "Valkey Cluster",
@@ -138,6 +147,7 @@ impl Server {
             Self::HypercacheHttp => {
                 (load.protocol, load.targets) = (Protocol::Http, deployment.cluster.targets());
             }
+            Self::HypercacheOne => return None,
             Self::ValkeyWait if load.put_percent < 100 => return None,
             Self::ValkeyWait => load.protocol = Protocol::RespWait(COPIES - 1),
             _ => {}
@@ -203,6 +213,9 @@ struct Measured {
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     if options.has(System::Valkey) {
         valkey_cluster::check_installed()?;
+    }
+    if !options.mix.mixes.is_empty() {
+        return mixes::run(options, targets);
     }
     let mut all = Vec::new();
     // What was measured before an error is still reported.
@@ -432,7 +445,11 @@ fn picture(all: &[Measured], shape: Shape, options: &Options) -> String {
         let title = title
             .replace("incr", "INCR")
             .replace("-p", ", pipelined by ");
-        for server in &options.servers {
+        for server in options
+            .servers
+            .iter()
+            .filter(|&&it| it != Server::HypercacheOne)
+        {
             let median = table.get(&name_of(server), CPU_US).median();
             let figure = drawn.figure(server.label(), &title);
             figure

@@ -1,0 +1,181 @@
+//! Mixes of commands from an [`Application`], beside Valkey Cluster.
+
+use std::io;
+use std::path::PathBuf;
+
+use hypercache_perf::chance::Zipf;
+use hypercache_perf::servers::pin;
+
+use super::application::{Application, Verb};
+use super::deployment::{Blueprint, Deployment, FULL_BYTES, keys_to_fill};
+use super::traces::{TWITTER, Trace};
+use super::{LOAD_CPU, SERVERS_CPU, Server, WARM_UP};
+use crate::cases::name_of;
+use crate::faults::System;
+use crate::report::{CPU_US, Table, Targets};
+
+const P99: &str = "p99 us";
+const MEAN: &str = "geometric mean";
+const BASELINE: &str = "baseline";
+
+/// For the mean of Twitter's mixes.
+const TARGETS: [(Server, f64); 3] = [
+    (Server::HypercacheCluster, 1.1),
+    (Server::HypercacheOne, 0.85),
+    (Server::HypercacheRedis, 1.35),
+];
+
+#[derive(clap::Args)]
+pub struct MixOptions {
+    /// Measure mixes instead of scenarios, on the first shape: ten of Twitter's, or those named
+    #[arg(long, num_args = 0..=1, value_delimiter = ',', default_missing_value = TWITTER, value_parser = Trace::named)]
+    pub mixes: Vec<&'static Trace>,
+    /// Requests per second; without it, as many as are served
+    #[arg(long, requires = "mixes", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// The nodes' HYPERCACHE_IO_DRIVER for mixes
+    #[arg(long, default_value = "epoll")]
+    driver: String,
+    /// Also measure this binary, like the first of --servers
+    #[arg(long, requires = "mixes")]
+    baseline: Option<PathBuf>,
+}
+
+/// A row of the results.
+struct Contender {
+    name: String,
+    /// Its place among the deployments.
+    deployment: usize,
+    waits: bool,
+}
+
+pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
+    let mut running = Vec::new();
+    let contenders = start(options, &mut running)?;
+    running
+        .iter()
+        .try_for_each(|it| it.cluster.move_to(SERVERS_CPU))?;
+    pin(LOAD_CPU)?;
+    let [mut cpu, mut p99, mut ratios]: [Table; 3] = Default::default();
+    let mut errors = 0;
+    for trace in &options.mix.mixes {
+        let rounds = measure(trace, &contenders, &running, options, &mut errors)?;
+        for Contender { name, .. } in &contenders {
+            cpu.push(trace.name, name, rounds.get(name, CPU_US).median());
+            p99.push(trace.name, name, rounds.get(name, P99).median());
+            ratios.push(
+                trace.name,
+                name,
+                rounds
+                    .ratio(name, &name_of(&Server::Valkey), CPU_US)
+                    .median(),
+            );
+        }
+    }
+    for Contender { name, .. } in &contenders {
+        let logarithms = cpu
+            .rows
+            .iter()
+            .map(|row| ratios.get(row, name).median().ln());
+        ratios.push(
+            MEAN,
+            name,
+            (logarithms.sum::<f64>() / cpu.rows.len() as f64).exp(),
+        );
+    }
+    print!("\n**{CPU_US}**\n{cpu}");
+    if options.mix.rate.is_some() {
+        print!("\n**{P99}**\n{p99}");
+    }
+    targets.at_most("error replies", errors as f64, 0.0);
+    if options.servers.contains(&Server::Valkey) {
+        print!("\n**CPU per request, to Valkey**\n{ratios}");
+    }
+    for (server, bound) in TARGETS {
+        let mean = ratios.get(MEAN, &name_of(&server)).median();
+        if !mean.is_nan() && cpu.rows.join(",") == TWITTER {
+            targets.at_most(&format!("{}: {MEAN}", name_of(&server)), mean, bound);
+        }
+    }
+    Ok(())
+}
+
+fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<Vec<Contender>> {
+    let servers = options
+        .servers
+        .iter()
+        .filter(|&&it| it != Server::HypercacheHttp);
+    let baseline = options
+        .mix
+        .baseline
+        .as_deref()
+        .map(|build| (options.servers[0], Some(build)));
+    let mut contenders = Vec::new();
+    for (server, build) in servers.map(|&it| (it, None)).chain(baseline) {
+        let mut settings = vec![("IO_DRIVER", &*options.mix.driver)];
+        settings.extend((server == Server::HypercacheOne).then_some(("WRITE_CONSISTENCY", "ONE")));
+        let blueprint = Blueprint {
+            cores: options.cores[0].into(),
+            room: options.full.then_some(FULL_BYTES),
+            settings: &settings,
+            build,
+            ..Blueprint::new(server.system(), options.nodes[0].into())
+        };
+        let is_shared =
+            |it: &Deployment| it.system == System::Valkey && server.system() == it.system;
+        let deployment = running.iter().position(is_shared).unwrap_or(running.len());
+        if deployment == running.len() {
+            running.push(Deployment::empty(&blueprint)?);
+        }
+        contenders.push(Contender {
+            name: build.map_or_else(|| name_of(&server), |_| BASELINE.into()),
+            deployment,
+            waits: server == Server::ValkeyWait,
+        });
+    }
+    for deployment in running.iter().filter(|_| options.full) {
+        let filler = Trace::named("aside").map_err(io::Error::other)?;
+        let keys = keys_to_fill(options.nodes[0].into(), filler.value_bytes);
+        Application::connect(deployment, filler)?.for_each_key(Verb::Set, keys)?;
+    }
+    Ok(contenders)
+}
+
+/// Measures all contenders in each round, and begins each round with another one.
+fn measure(
+    trace: &Trace,
+    contenders: &[Contender],
+    running: &[Deployment],
+    options: &super::Options,
+    errors: &mut usize,
+) -> io::Result<Table> {
+    let keys = Zipf::new(trace.zipf, trace.keys());
+    for deployment in running {
+        *errors += Application::connect(deployment, trace)?
+            .for_each_key(Verb::Set, trace.keys())?
+            .errors;
+    }
+    let connect = |it: &Contender| Application::connect(&running[it.deployment], trace);
+    let mut applications = contenders
+        .iter()
+        .map(connect)
+        .collect::<io::Result<Vec<_>>>()?;
+    let mut table = Table::default();
+    for round in 0..usize::from(options.rounds) {
+        for place in (0..contenders.len())
+            .cycle()
+            .skip(round)
+            .take(contenders.len())
+        {
+            let Contender { name, waits, .. } = &contenders[place];
+            let application = &mut applications[place];
+            application.waits = *waits;
+            *errors += application.replay(&keys, options.mix.rate, WARM_UP)?.errors;
+            let tally = application.replay(&keys, options.mix.rate, options.seconds)?;
+            *errors += tally.errors;
+            table.push(name, CPU_US, tally.cpu_us);
+            table.push(name, P99, tally.latencies_us.quantile(0.99));
+        }
+    }
+    Ok(table)
+}
