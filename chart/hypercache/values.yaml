@@ -58,7 +58,7 @@ redisCluster:
   localZone: false
 
 cluster:
-  # Number of copies of each key.
+  # Number of copies of each key. A change takes effect once every pod has it.
   replicationFactor: 3
   # Maximum items per node. With 0, only memory limits them.
   capacity: 0

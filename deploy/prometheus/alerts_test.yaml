@@ -143,9 +143,57 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: hypercache}
             exp_annotations:
-              summary: "1 members of hypercache are dead"
-              description: "Their keys have lost a replica. Restart the nodes before the grace period ends."
+              summary: "1 members of hypercache are dead or missing"
+              description: "The next failure can stop writes. Bring the nodes back."
               runbook: docs/operations.md#replica-loss
+
+  - name: one of three pods is no longer a target, and is removed after a minute
+    interval: 15s
+    input_series:
+      - {series: 'up{job="hypercache", instance="a"}', values: '1x40'}
+      - {series: 'up{job="hypercache", instance="c"}', values: '1x3 stale'}
+      - {series: 'hypercache_dist_members_dead{job="hypercache", instance="a"}', values: '0x3 1x3 0x32'}
+      - {series: 'hypercache_dist_members_missing{job="hypercache", instance="a"}', values: '0x7 1x32'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: HypercacheNoNodes}
+      - eval_time: 6m15s
+        alertname: HypercacheReplicaLoss
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache}
+            exp_annotations:
+              summary: "1 members of hypercache are dead or missing"
+              description: "The next failure can stop writes. Bring the nodes back."
+              runbook: docs/operations.md#replica-loss
+
+  - name: no pod is left
+    interval: 15s
+    input_series:
+      - {series: 'up{job="hypercache", instance="a"}', values: '1x3 stale'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: HypercacheNoNodes}
+      - eval_time: 4m
+        alertname: HypercacheNoNodes
+        exp_alerts:
+          - exp_labels: {severity: critical, job: hypercache}
+            exp_annotations:
+              summary: "hypercache has no node to scrape"
+              description: "No pod is running, or the scraper does not find them."
+              runbook: docs/operations.md#replica-loss
+
+  - name: one core of two is saturated
+    interval: 15s
+    input_series:
+      - {series: 'hypercache_core_busy_seconds_total{job="hypercache", instance="a", core="0"}', values: '0+9x48'}
+      - {series: 'hypercache_core_busy_seconds_total{job="hypercache", instance="a", core="1"}', values: '0+15x48'}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: HypercacheCoreSaturated
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, instance: a, core: "1"}
+            exp_annotations:
+              summary: "Core 1 of a is saturated"
+              description: "Its clients wait. If other cores are idle, look for a hot key or hash tag."
+              runbook: docs/operations.md#slow-requests
 
   - name: quorums that fail
     interval: 15s

@@ -246,6 +246,24 @@ pub enum Mutation {
     RestampOverwritten,
     /// Writes do not wait for room in the outboxes.
     NoBackpressure,
+    /// Each node places keys by its own replication factor.
+    OwnReplicationFactor,
+    /// A node that missed a failover completes another one.
+    LaterEpochIsConsent,
+    /// Both owners of a key can be away at once.
+    BothOwnersAway,
+    /// The two owners that remain of three do not compare their items.
+    ShrinkWithoutSync,
+    /// The only owner of a key serves it without a lease.
+    ServeWithoutLease,
+    /// A failover does not wait for the end of the grants.
+    IgnoreGrants,
+    /// A member gets grants while it is being replaced.
+    GrantDuringFailover,
+    /// A member that was replaced takes grants before it knows that.
+    GrantFromLaterEpoch,
+    /// An owner that starts empty, and has nobody to copy from, accepts older writes.
+    EmptyOwnerWithoutFloor,
 }
 
 impl Mutation {

@@ -68,6 +68,11 @@ fn start(dialing: Dialing, address: &str) -> (usize, Ending) {
     (len, ending)
 }
 
+/// The timeout, and a millisecond for each KiB.
+fn deadline_ms(request_bytes: usize) -> u64 {
+    1000 + request_bytes as u64 / 1024
+}
+
 #[test]
 fn one_deadline_covers_a_request_and_its_answer() {
     on_each_driver(async || {
@@ -76,13 +81,13 @@ fn one_deadline_covers_a_request_and_its_answer() {
         let (len, ending) = start(dialing.clone(), &address.to_string());
         let (mut peer, _) = listener.accept().await.unwrap();
         read_exactly(&mut peer, 1).await;
-        dialing.deadlines.sweep(999);
+        dialing.deadlines.sweep(deadline_ms(len) - 1);
         read_exactly(&mut peer, len - 1).await;
         // Lets the client see that all is written.
         for _ in 0..10 {
             yield_to_io().await;
         }
-        dialing.deadlines.sweep(1000);
+        dialing.deadlines.sweep(deadline_ms(len));
         // Too late, and perhaps refused.
         let _ = peer.write_all(ANSWER.to_vec()).await;
         assert!(ending.wait().await.is_err());
@@ -94,10 +99,10 @@ fn a_request_that_the_peer_does_not_take_ends() {
     on_each_driver(async || {
         let (listener, address) = listen();
         let dialing = dialing();
-        let (_, ending) = start(dialing.clone(), &address.to_string());
+        let (len, ending) = start(dialing.clone(), &address.to_string());
         let (mut peer, _) = listener.accept().await.unwrap();
         read_exactly(&mut peer, 1).await;
-        dialing.deadlines.sweep(1000);
+        dialing.deadlines.sweep(deadline_ms(len));
         assert!(ending.wait().await.is_err());
     });
 }

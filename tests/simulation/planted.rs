@@ -13,6 +13,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::ForgetFirstRound => 24,
         Mutation::ForgetUnsettled => 6,
         Mutation::KeepCopyPermits => 9,
+        Mutation::LaterEpochIsConsent => 57,
         Mutation::PatchUnproven => 4,
         Mutation::RepeatUnknown => 14,
         Mutation::RunOnAnyBase => 5,

@@ -531,10 +531,8 @@ fn add_to_one_key(client_count: usize, delay_ms_max: u64, seed: u64) -> [[usize;
     };
     let mut world = start_from(settings, seed);
     world.network.delay_ms_max = delay_ms_max;
-    let add = |world: &mut World, client: usize| {
-        let number = world.attempts.len();
-        world.attempt(client % 3, 0, Ask::Append(format!("+{number}")))
-    };
+    let add =
+        |world: &mut World, client: usize| world.attempt(client % 3, 0, Ask::Append("+".into()));
     let clients = 0..client_count;
     let mut clients: Vec<usize> = clients.map(|client| add(&mut world, client)).collect();
     let end = world.now + 3_000;

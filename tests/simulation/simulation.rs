@@ -8,6 +8,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
+mod copies;
 mod deltas;
 mod floors;
 mod full;

@@ -924,6 +924,9 @@ impl World {
                     self.gossip(sender(None), &to, *message)
                 }
                 Member(MemberAction::Changed | MemberAction::Twin { .. }) => {}
+                Member(MemberAction::ProbeCopies(_)) => {
+                    panic!("every simulated node tells its factor")
+                }
                 Member(MemberAction::GiveWay { .. }) => self.nodes[index].up = false,
                 Member(MemberAction::StartOver) => {
                     self.started_over += 1;
@@ -1084,6 +1087,7 @@ impl World {
     pub fn renew_view(&mut self, index: usize) {
         let now = self.time_of(index);
         let node = &mut self.nodes[index];
+        node.view.renew_lease(&node.membership);
         if node.view.version() == node.membership.version()
             && node.view.joined() == node.membership.joined()
         {
@@ -1465,6 +1469,11 @@ impl World {
         &self.settings
     }
 
+    /// Sets the replication factor of the nodes that start from now on.
+    pub fn set_replication(&mut self, replication: usize) {
+        self.settings.replication = replication;
+    }
+
     /// Renames the keys so that they share a few partitions, as the keys of a real cache do.
     pub fn crowd_keys(&mut self, partitions: usize) {
         let names = (0..).map(|number| format!("key-{number}").into_bytes());
@@ -1509,6 +1518,7 @@ impl World {
             let alive = view.nodes().filter(|(_, peer)| peer.state == State::Alive);
             alive.count() == self.up().count()
                 && view.joined()
+                && view.has_lease(self.time_of(index))
                 && self.nodes[index].membership.placed()
                 && Some(view.terms()) == first
         })

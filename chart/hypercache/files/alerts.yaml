@@ -1,5 +1,5 @@
 # What to be woken by. Load it as a rule file of Prometheus 2.40 or newer; every node is
-# expected to be scraped under job="hypercache" (else replace it in the first rule) on its
+# expected to be scraped under job="hypercache" (else replace it in the first two rules) on its
 # management port. `runbook` names the section of docs/operations.md that says what to do.
 # Unit tests are in alerts_test.yaml: promtool test rules alerts_test.yaml
 groups:
@@ -12,6 +12,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped"
           description: "The node is down, unreachable, or rejects the scraper's credentials."
+          runbook: docs/operations.md#replica-loss
+
+      - alert: HypercacheNoNodes
+        # A pod without an address is no target, so it is not down either.
+        expr: absent(up{job="hypercache"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no node to scrape"
+          description: "No pod is running, or the scraper does not find them."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheSplitBrain
@@ -37,12 +47,15 @@ groups:
           runbook: docs/operations.md#lost-majority
 
       - alert: HypercacheReplicaLoss
-        expr: max by (job) (hypercache_dist_members_dead) > 0
+        # A member counts as dead only until it is removed.
+        expr: |
+          max by (job) (hypercache_dist_members_dead) > 0
+            or min by (job) (hypercache_dist_members_missing) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} members of {{ $labels.job }} are dead"
-          description: "Their keys have lost a replica. Restart the nodes before the grace period ends."
+          summary: "{{ $value }} members of {{ $labels.job }} are dead or missing"
+          description: "The next failure can stop writes. Bring the nodes back."
           runbook: docs/operations.md#replica-loss
 
       - alert: HypercacheQuorumsAtRisk
@@ -135,6 +148,15 @@ groups:
         annotations:
           summary: "Core {{ $labels.core }} of {{ $labels.instance }} stalled for {{ $value | humanizeDuration }}"
           description: "A long task is blocking the core, or the core is starved of CPU."
+          runbook: docs/operations.md#slow-requests
+
+      - alert: HypercacheCoreSaturated
+        expr: rate(hypercache_core_busy_seconds_total[5m]) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Core {{ $labels.core }} of {{ $labels.instance }} is saturated"
+          description: "Its clients wait. If other cores are idle, look for a hot key or hash tag."
           runbook: docs/operations.md#slow-requests
 
       - alert: HypercacheThrottled

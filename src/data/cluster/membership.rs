@@ -86,13 +86,17 @@ use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
+use super::placement::OWNERS_MAX;
 use super::rng::Rng;
 use super::zone::Zone;
 use crate::clock::{SteadyClock, UnixMs};
 
+mod away;
 mod beliefs;
+mod copies;
 mod founding;
 mod incompatible;
+mod lease;
 mod message;
 mod news;
 mod placing;
@@ -105,6 +109,8 @@ mod time;
 mod twins;
 mod watching;
 
+pub use copies::CopiesProbe;
+use lease::Grants;
 pub use message::{Kind, Malformed, Message, Update};
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Stage, Standing, Terms};
@@ -112,7 +118,7 @@ use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
 pub use returning::Checkpoint;
 use returning::Remembered;
-pub use roster::{Roster, RosterId};
+pub use roster::{Absence, Replication, Roster, RosterId};
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 use time::Clocks;
 use twins::Rival;
@@ -167,7 +173,7 @@ pub struct Config {
     pub join_timeout_ms: u64,
     /// How long a mark is remembered.
     pub remember_ms: u64,
-    /// Replicas per key. Determines how many owners can be down without losing quorum.
+    /// The replication factor that this node asks for. The roster's may differ ([`copies`]).
     pub replication: usize,
     /// Where this node runs.
     pub zone: Zone,
@@ -252,6 +258,8 @@ pub enum Action {
         /// What to send.
         message: Box<Message>,
     },
+    /// Send the probe's frame, and pass its answer to [`Membership::probe_answered`].
+    ProbeCopies(Box<CopiesProbe>),
     /// Members or their states changed: publish a new view.
     Changed,
     /// Another process is using a live member's id. Consecutive repeats are suppressed.
@@ -391,7 +399,7 @@ pub struct Membership {
     next_round_ms: u64,
     next_gossip_ms: u64,
     next_strangers_ms: u64,
-    /// Earliest time to request the cluster state again.
+    /// Earliest time to request the cluster state, or a lease, again.
     next_question_ms: u64,
     /// The peak number of live seeds, and when it was reached.
     most_met: (usize, u64),
@@ -402,6 +410,8 @@ pub struct Membership {
     reached: bool,
     /// Process start time in milliseconds; becomes the incarnation on joining.
     born: u64,
+    /// Whether the cluster has known another process under this node's id.
+    has_predecessor: bool,
     rival: Option<Rival>,
     /// The last process whose conflict was counted.
     twin: Option<ProcessId>,
@@ -434,6 +444,7 @@ struct Peer {
     /// Its last reported clocks.
     clocks: Option<Clocks>,
     said: Said,
+    grants: Grants,
     /// Another process seen using its id since its last message.
     twin: Option<Identity>,
     /// Deadline for refuting; only used while it is suspect.
@@ -510,6 +521,8 @@ impl Membership {
             standing: Standing {
                 life: incarnation,
                 protocol: PROTOCOL,
+                copies: config.replication.clamp(1, OWNERS_MAX) as u8,
+                dead_grace_ms: u32::try_from(config.dead_grace_ms).unwrap_or(u32::MAX),
                 zone: config.zone,
                 ..Standing::default()
             },
@@ -519,6 +532,7 @@ impl Membership {
             joined: false,
             reached: false,
             born: incarnation,
+            has_predecessor: false,
             rival: None,
             twin: None,
             gave_way: false,
@@ -555,7 +569,7 @@ impl Membership {
         let founders = membership.founders();
         membership.placing.founding = founders.map(|founders| founders.id()).unwrap_or_default();
         if membership.seeds.is_empty() {
-            membership.found();
+            membership.found(true);
         }
         membership
     }
@@ -585,6 +599,7 @@ impl Membership {
         self.expire_incompatible();
         self.look_for_cluster();
         self.mind_remembered();
+        self.renew_lease(rng);
         self.review(rng);
     }
 
@@ -641,7 +656,13 @@ impl Membership {
         if message.from.id == self.me.identity.id {
             return self.meet_twin(message, rng);
         }
+        if self.keeps_out(message) {
+            return None;
+        }
         let heard = self.hear(message, rng);
+        if heard {
+            self.take_grant(message);
+        }
         let may_lack_marks = heard && hear_marks(self);
         for update in message.updates.iter().take(UPDATES_MAX) {
             self.learn(update.clone(), rng);
@@ -661,7 +682,11 @@ impl Membership {
         self.review(rng);
         let sender = &message.from.id;
         match kind {
-            Kind::Ping => return Some(self.acknowledgement(sender)),
+            Kind::Ping => {
+                let mut ack = self.acknowledgement(sender);
+                ack.grant_ms = if heard { self.grant(sender) } else { 0 };
+                return Some(ack);
+            }
             Kind::Gossip => return Some(self.compose_everything(Kind::GossipReply)),
             Kind::Ack if heard => self.take_ack(sender, message.incarnation),
             Kind::PingRequest { target } => self.relay_ping(Arc::clone(target), Arc::clone(sender)),
@@ -739,6 +764,11 @@ impl Membership {
     /// Whether this node has joined or founded a cluster. Never reverts to false.
     pub fn joined(&self) -> bool {
         self.joined
+    }
+
+    /// Whether this process has replaced another in a running cluster.
+    pub fn has_predecessor(&self) -> bool {
+        self.has_predecessor
     }
 
     /// Whether this node has said goodbye, and so can tell the others nothing more.

@@ -74,7 +74,7 @@ use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::Span;
 use exchange::{Fetching, Step};
-use floors::horizon_of_session;
+use floors::{begin_alone, horizon_of_session};
 use replay::Replay;
 use sweep::Sweeps;
 
@@ -421,14 +421,18 @@ impl Repair {
         let now = env.steady.now();
         let view = Arc::clone(&env.view);
         let me = view.me();
-        // This node missed a rebalance, or merged into a separately founded cluster.
-        let jumped = old.joined() && !view.rosters().writes_to(old.rosters().reading);
+        let jumped = view.has_jumped_from(old);
+        let is_replaced = view.is_replaced_since(old);
         let recopies = view.companions() != old.companions();
         let missing_before = self.missing_count;
         let retired_before = replica.retired().len();
         for partition in env.own_partitions() {
             if jumped {
                 env.local.shard_mut().reset_floor(partition);
+            }
+            if is_replaced {
+                env.local.shard_mut().drop_step(partition, usize::MAX);
+                replica.set_holding(partition, false);
             }
             let took = old.joined() && old.takes(me, partition);
             if !view.joined() || !view.takes(me, partition) {
@@ -446,6 +450,9 @@ impl Repair {
             replica.retired_mut().remove(partition);
             let is_new = !took || jumped;
             if view.owners(partition) == [me] {
+                if is_new && !jumped {
+                    begin_alone(env, partition, old);
+                }
                 self.hold(replica, partition);
             } else if is_new || !replica.holds(partition) {
                 self.lack(replica, partition, now);
@@ -788,7 +795,10 @@ impl Repair {
 
     /// Drops some keys of retired partitions, once this node has settled.
     pub(super) fn drop_retired(&mut self, env: &mut Env, replica: &mut Replica) {
-        if replica.retired().is_empty() || env.view.stage() != Stage::Settled {
+        if replica.retired().is_empty()
+            || env.view.stage() != Stage::Settled
+            || env.view.needs_former_owners()
+        {
             return;
         }
         let now = env.steady.now();

@@ -142,7 +142,7 @@ impl Replica {
 
     /// Why this core does not serve a partition; `None` if it does.
     pub fn refusal(&self, env: &Env, partition: PartitionId) -> Option<Refusal> {
-        if !env.view.joined() {
+        if !env.view.joined() || !env.view.has_lease(env.steady.told()) {
             return Some(Refusal::NotJoined);
         }
         let is_kept = env.view.takes(env.view.me(), partition) || self.retired.contains(partition);
@@ -396,7 +396,10 @@ impl Replica {
         now: UnixMs,
     ) -> bool {
         let partition = command.hash.partition();
-        if !env.is_here(partition) || !self.answers_alone(env, command.hash, command.consistency) {
+        if !env.is_here(partition)
+            || !env.view.has_lease(now)
+            || !self.answers_alone(env, command.hash, command.consistency)
+        {
             return false;
         }
         let shard = env.local.shard_mut();

@@ -1,6 +1,6 @@
 //! A core's picture of the cluster: the members and the partition owners.
 //!
-//! A view is immutable. The control thread builds a new one on every membership change and hands it
+//! A view is immutable, but for the end of its lease. The control thread builds a new one on every membership change and hands it
 //! to all cores; each core reads its own reference. Nodes are identified by [`NodeIx`], a small
 //! index that the process assigns to each new node id and never reuses, so per-node state
 //! (connections, hints) survives view changes.
@@ -8,16 +8,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::invalidation::Ledger;
 use super::membership::{
-    ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, Stage, State, Terms,
+    ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
 use super::placement::{Placed, Ring, Table};
 use super::zone::Zone;
-use crate::clock::{NodeHash, Origin, Version};
+use crate::clock::{NodeHash, Origin, UnixMs, Version};
 use crate::commands::Consistency;
-use crate::hash::{PARTITION_COUNT, PartitionId, splitmix64};
+use crate::hash::{PARTITION_COUNT, PartitionId, Placement, splitmix64};
+use crate::mutation::{Mutation, planted};
 use crate::store::Marks;
 
 /// The first [`PROTOCOL`] with floors and shared recency.
@@ -40,8 +42,18 @@ impl NodeIx {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Configuration(pub u64);
 
+impl Configuration {
+    /// What [`View::configuration`] returns, from the owners' processes in both rosters.
+    pub(super) fn of(terms: Terms, owners: impl Iterator<Item = ProcessId>) -> Self {
+        let parts = owners.map(|it| it.0).chain([terms.reading.0, terms.also.0]);
+        Self(parts.map(splitmix64).fold(0, u64::wrapping_add).max(1))
+    }
+}
+
 /// Used when indices run out. Such a node is unreachable.
 const NOBODY: NodeIx = NodeIx(u16::MAX);
+/// The place of a second owner that is away.
+const VACANT: NodeIx = NodeIx(u16::MAX - 1);
 
 /// One node of a view.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +121,7 @@ pub struct Views {
 }
 
 impl Views {
-    /// Views in which each key has `replication` copies and each member
+    /// Views of a node that asks for `replication` copies of each key. Each member has
     /// `virtual_nodes` points on the ring.
     pub fn new(replication: usize, virtual_nodes: u32) -> Self {
         Self {
@@ -137,14 +149,24 @@ impl Views {
             })
             .collect();
         let reading = self.share(membership.reading(), placements);
-        let also = membership
-            .also()
-            .map(|roster| self.share(roster, placements));
-        View::new(Parts {
+        let also = membership.also().map(|roster| match roster.copies() {
+            // Nothing is handed over to a stand-in, so the owners change in one step.
+            1 if membership.is_failing_over() => Shares {
+                roster: roster.clone(),
+                ..reading.clone()
+            },
+            _ => self.share(roster, placements),
+        });
+        let view = View::new(Parts {
             version: membership.version(),
             me,
             nodes,
-            replication: self.replication,
+            replication: match membership.joined() {
+                true => membership.reading().copies(),
+                false => self.replication,
+            },
+            founding: membership.founding(),
+            has_predecessor: membership.has_predecessor(),
             virtual_nodes: self.virtual_nodes,
             joined: membership.joined(),
             epoch: membership.epoch(),
@@ -159,7 +181,9 @@ impl Views {
             cleared: ledger.cleared(),
             marks: Arc::clone(ledger.marks()),
             outdated: membership.is_outdated(),
-        })
+        });
+        view.renew_lease(membership);
+        view
     }
 
     /// Computes the partition owners for a roster.
@@ -168,7 +192,11 @@ impl Views {
         let numbers: Vec<NodeIx> = members
             .map(|member| self.number(&member.id).unwrap_or(NOBODY))
             .collect();
-        let table = placements.table(roster.members(), self.virtual_nodes, self.replication);
+        let copies = match planted(Mutation::OwnReplicationFactor) {
+            true => self.replication,
+            false => roster.copies(),
+        };
+        let table = placements.table(roster.members(), self.virtual_nodes, copies);
         Shares::new(roster, &table, &numbers)
     }
 
@@ -179,7 +207,7 @@ impl Views {
         u16::try_from(index)
             .ok()
             .map(NodeIx)
-            .filter(|&ix| ix != NOBODY)
+            .filter(|&ix| ix < VACANT)
     }
 }
 
@@ -192,8 +220,12 @@ pub struct Parts {
     pub me: NodeIx,
     /// All known nodes, with their indices.
     pub nodes: Vec<(NodeIx, Node)>,
-    /// The configured replication factor.
+    /// The replication factor.
     pub replication: usize,
+    /// See [`Membership::founding`].
+    pub founding: RosterId,
+    /// See [`Membership::has_predecessor`].
+    pub has_predecessor: bool,
     /// Points each member has on the ring.
     pub virtual_nodes: u32,
     /// Whether this node has joined a cluster.
@@ -236,10 +268,37 @@ impl Shares {
     /// Maps the table's member positions to node indices through `numbers`.
     fn new(roster: &Roster, table: &Table, numbers: &[NodeIx]) -> Self {
         let owners = PartitionId::all().flat_map(|partition| table.owners(partition));
-        Self {
+        let mut shares = Self {
             roster: roster.clone(),
             copies: table.replication(),
             owners: owners.map(|&index| numbers[usize::from(index)]).collect(),
+        };
+        if roster.has_absences() && matches!(shares.copies, 1 | 2) {
+            shares.omit_away(numbers);
+        }
+        shares
+    }
+
+    /// A partition that has no owner left gets a stand-in by rendezvous hashing, which stays when other
+    /// members go away.
+    fn omit_away(&mut self, numbers: &[NodeIx]) {
+        let members = self.roster.members().iter().zip(numbers);
+        let present = members.filter(|(member, _)| self.roster.is_present(&member.id));
+        let present =
+            present.map(|(member, &ix)| (ix, xxhash_rust::xxh3::xxh3_64(member.id.as_bytes())));
+        let present = BTreeMap::from_iter(present);
+        let runs = Placement::chosen().runs();
+        for (partition, owners) in self.owners.chunks_mut(self.copies).enumerate() {
+            if owners.iter().all(|owner| present.contains_key(owner)) {
+                continue;
+            }
+            let weight = |ix: &&NodeIx| splitmix64(present[*ix] ^ (partition % runs) as u64);
+            let left = owners.iter().find(|owner| present.contains_key(owner));
+            let left = *left
+                .or_else(|| present.keys().max_by_key(weight))
+                .unwrap_or(&NOBODY);
+            owners.fill(VACANT);
+            owners[0] = left;
         }
     }
 
@@ -247,7 +306,10 @@ impl Shares {
     fn owners(&self, partition: PartitionId) -> &[NodeIx] {
         debug_assert_eq!(self.owners.len(), PARTITION_COUNT * self.copies);
         let start = partition.index() * self.copies;
-        &self.owners[start..start + self.copies]
+        match &self.owners[start..start + self.copies] {
+            [left, VACANT] => std::slice::from_ref(left),
+            owners => owners,
+        }
     }
 }
 
@@ -291,6 +353,8 @@ pub struct View {
     rosters_summand: Option<u64>,
     protocol: u8,
     solo: bool,
+    /// See [`Membership::lease_end`].
+    lease_end: AtomicU64,
 }
 
 impl View {
@@ -318,6 +382,7 @@ impl View {
             nodes,
             processes,
             solo,
+            lease_end: AtomicU64::new(u64::MAX),
         };
         let terms = view.terms();
         view.rosters_summand = (view.joined() && terms != Terms::default())
@@ -359,7 +424,10 @@ impl View {
         replication: usize,
         virtual_nodes: u32,
     ) -> Self {
-        let roster = Roster::founded(nodes.iter().map(|(_, node)| Arc::clone(&node.id)));
+        let roster = Roster::founded(
+            nodes.iter().map(|(_, node)| Arc::clone(&node.id)),
+            replication as u8,
+        );
         let number = |member: &Placed| {
             let node = nodes.iter().find(|(_, node)| node.id == member.id);
             node.map(|(ix, _)| *ix).unwrap_or_default()
@@ -371,6 +439,8 @@ impl View {
             me,
             nodes,
             replication,
+            founding: roster.id(),
+            has_predecessor: false,
             virtual_nodes,
             joined: true,
             epoch: 1,
@@ -478,6 +548,8 @@ impl View {
             nodes: _,
             marks,
             me,
+            founding,
+            has_predecessor,
             replication,
             virtual_nodes,
             joined,
@@ -500,8 +572,72 @@ impl View {
             && (new.replication, new.virtual_nodes) == (*replication, *virtual_nodes)
             && (new.copying, new.fenced, new.placed) == (*copying, *fenced, *placed)
             && (new.majority_lost, new.leavers_agreed) == (*majority_lost, *leavers_agreed)
+            && (new.founding, new.has_predecessor) == (*founding, *has_predecessor)
             && (new.cleared, new.outdated) == (*cleared, *outdated)
             && (&new.reading, &new.also) == (reading, also)
+    }
+
+    /// Whether no stand-in can have this node's keys yet.
+    #[inline]
+    pub fn has_lease(&self, now: UnixMs) -> bool {
+        now.0 < self.lease_end.load(Ordering::Relaxed)
+    }
+
+    /// Call it after each event of membership, on the newest view.
+    pub fn renew_lease(&self, membership: &Membership) {
+        let end = membership.lease_end().0;
+        // A store would take the cache line from all cores.
+        if self.rosters().reading == membership.reading().id()
+            && end != self.lease_end.load(Ordering::Relaxed)
+        {
+            self.lease_end.store(end, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a member keeps its places, but owns nothing for now.
+    pub fn is_away(&self, ix: NodeIx) -> bool {
+        let roster = &self.parts.reading.roster;
+        self.node(ix)
+            .is_some_and(|node| roster.absence(&node.id).is_some())
+    }
+
+    /// The ids of the members that are away.
+    pub fn away(&self) -> impl Iterator<Item = &str> {
+        let away = self.nodes().filter(|&(ix, _)| self.is_away(ix));
+        away.map(|(_, node)| &*node.id)
+    }
+
+    /// Whether stand-ins have taken over this node's only copies since the view `old`.
+    pub fn is_replaced_since(&self, old: &Self) -> bool {
+        let was_removed = || {
+            let me = self.node(self.me());
+            self.has_jumped_from(old)
+                && self.parts.founding == old.parts.founding
+                && me.is_some_and(|me| !self.parts.reading.roster.contains(&me.id))
+        };
+        self.replication() == 1
+            && (self.is_away(self.me()) && !old.is_away(self.me()) || was_removed())
+    }
+
+    /// Whether this node has missed a rebalance, or merged into a separately founded cluster.
+    pub fn has_jumped_from(&self, old: &Self) -> bool {
+        old.joined() && !self.rosters().writes_to(old.rosters().reading)
+    }
+
+    /// See [`Membership::has_predecessor`].
+    pub fn has_predecessor(&self) -> bool {
+        self.parts.has_predecessor
+    }
+
+    /// Whether a member may still use the roster before this one, and have no quorum without its owners.
+    pub fn needs_former_owners(&self) -> bool {
+        !self.parts.leavers_agreed && self.fewest_owners() < 3
+    }
+
+    /// How many owners every partition has at least.
+    pub fn fewest_owners(&self) -> usize {
+        let Shares { roster, copies, .. } = &self.parts.reading;
+        if roster.has_absences() { 1 } else { *copies }
     }
 
     /// Whether this node owns everything alone.
@@ -622,18 +758,19 @@ impl View {
     /// A future owner must, because other nodes may have changed target since it copied, so that
     /// their writes bypassed it. Until it has synced it does not report completion, but it still
     /// holds the partition: if another node switches meanwhile, all were Ready and none changed
-    /// target. An owner in both rosters must if a new quorum could consist only of old owners that
-    /// missed a write.
+    /// target. An owner in both rosters must if more of the old owners may have missed a write than
+    /// the new ones can spare.
     pub fn needs_refresh(&self, partition: PartitionId) -> bool {
         let Some(also) = self.owners_also(partition) else {
             return false;
         };
         let (old, new) = (self.owners(partition).len(), also.len());
-        let quorum = |owners| Consistency::Quorum.needed(owners);
+        let spare = |owners| owners - Consistency::Quorum.needed(owners);
         self.parts.stage.reads_old()
             && self.parts.copying != 0
             && also.contains(&self.parts.me)
-            && (!self.owns(partition) || quorum(new) + quorum(old) <= old)
+            && (!self.owns(partition)
+                || spare(old) > spare(new) && !planted(Mutation::ShrinkWithoutSync))
     }
 
     /// Whether an owner is no longer awaited: it has left, or is dead and not in the new roster.
@@ -729,8 +866,8 @@ impl View {
             .map(|(_, node)| &*node.id)
     }
 
-    /// The configured replication factor. The effective one is capped by the member count.
-    pub fn replication_wanted(&self) -> usize {
+    /// The cluster's replication factor. The effective one is capped by the member count.
+    pub fn replication(&self) -> usize {
         self.parts.replication
     }
 

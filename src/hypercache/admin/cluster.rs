@@ -45,6 +45,7 @@ pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bo
         // The owners that are read from, and the next ones, which already get writes.
         "owners": Vec::from_iter(view.roster()),
         "ownersAlso": Vec::from_iter(view.roster_also()),
+        "away": Vec::from_iter(view.away()),
         "draining": draining,
         "drainingMembers": Vec::from_iter(draining_members.map(|node| &*node.id)),
         "copyingMembers": Vec::from_iter(view.nodes_copying().map(|(_, node)| &*node.id)),

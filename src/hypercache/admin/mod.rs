@@ -249,6 +249,8 @@ impl Admin {
                 json!({
                     "node": node,
                     "unready": self.node.readiness.unready(self.is_draining()),
+                    "replication": self.node.settings.replication,
+                    "settings": self.node.settings.shared_digests(),
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),
@@ -267,8 +269,10 @@ impl Admin {
     async fn all_reports(&self, topic: Topic, session: &Session) -> Result<Value, ApiError> {
         let scopes = session.caller().identity().map(|caller| caller.scopes);
         let scopes = scopes.iter().flat_map(|it| it.iter()).map(Scope::name);
-        let own_id = &self.node.settings.node_id;
-        let mut all = self.reports.collect(&self.control, own_id, topic).await;
+        let mut all = self
+            .reports
+            .collect(&self.control, &self.node.settings, topic)
+            .await;
         all["scopes"] = scopes.collect();
         if topic == Topic::Stats {
             all["verdict"] = json!(Verdict::of(&status::Status::of(&all)?));
@@ -412,8 +416,9 @@ impl Admin {
                 "too many status requests are in progress; try again",
             ));
         }
-        let own_id = &self.node.settings.node_id;
-        let all = self.reports.collect(&self.control, own_id, Topic::Figures);
+        let all = self
+            .reports
+            .collect(&self.control, &self.node.settings, Topic::Figures);
         Ok(json!(status::Status::of(&all.await)?))
     }
 

@@ -24,6 +24,7 @@ use crate::node::control::Control;
 use crate::node::core::peer_links::address_of;
 use crate::node::figures::{KNOWS_FIGURES, Topic};
 use crate::runtime::{self, oneshot};
+use crate::settings::Settings;
 
 /// How long after a member was asked a response still waits for it.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -67,7 +68,8 @@ pub struct Collector {
 }
 
 impl Collector {
-    pub async fn collect(&self, control: &Rc<Control>, own_id: &str, topic: Topic) -> Value {
+    pub async fn collect(&self, control: &Rc<Control>, settings: &Settings, topic: Topic) -> Value {
+        let own_id = &*settings.node_id;
         let view = control.view();
         let members = view.members();
         let is_member = |id: &Arc<str>| members.iter().any(|node| node.id == *id);
@@ -108,7 +110,8 @@ impl Collector {
         });
         let mut cluster = json!({
             "node": own_id,
-            "replication": view.replication_wanted(),
+            "replication": view.replication(),
+            "members_min": settings.members_min(),
             "joining": !view.joined(),
             "fenced": view.fenced(),
             "majority_lost": view.majority_lost(),

@@ -211,7 +211,7 @@ pub struct Config<'a> {
     eviction_interval: &'static str,
     expiration_interval: &'static str,
     eviction_algorithm: &'static str,
-    replication: u32,
+    replication: usize,
     virtual_nodes_per_node: u32,
     node: &'a str,
     version: &'static str,
@@ -236,7 +236,7 @@ impl<'a> Config<'a> {
             eviction_interval: EVICTION_INTERVAL,
             expiration_interval: EXPIRATION_INTERVAL,
             eviction_algorithm: settings.eviction.name(),
-            replication: settings.replication,
+            replication: view.replication(),
             virtual_nodes_per_node: view.virtual_nodes(),
             node: &facts.node_id,
             version: facts.version,
@@ -275,7 +275,7 @@ pub fn partitions(view: &View, missing: u64) -> Value {
     }
     json!({
         "count": PARTITION_COUNT,
-        "replication": view.replication_wanted(),
+        "replication": view.replication(),
         "epoch": view.epoch(),
         "members": Vec::from_iter(nodes.iter().map(|(_, node)| &*node.id)),
         // These two are in the order of `members`.

@@ -12,6 +12,8 @@ pub struct Status {
     /// The node that answers. Everything but the members' figures is its view.
     pub node: String,
     pub replication: usize,
+    /// See [`Settings::members_min`](crate::settings::Settings::members_min).
+    pub members_min: usize,
     pub joining: bool,
     pub fenced: bool,
     pub majority_lost: bool,

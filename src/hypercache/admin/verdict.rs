@@ -4,6 +4,8 @@
 //! gets it in `/cluster/stats`. The command calls [`Verdict::of`], because nodes of earlier releases
 //! send none.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::Serialize;
 
 use super::status::{Member, Status};
@@ -36,6 +38,23 @@ pub enum Cause<'s> {
         condition: &'s str,
     },
     Rebalancing,
+    /// Members were removed, and those left are too few for all copies or for another failure.
+    MembersMissing {
+        count: usize,
+    },
+    /// So many members ask for another replication factor than the cluster has.
+    ReplicationPending {
+        asked: usize,
+        count: usize,
+    },
+    SettingDiffers {
+        setting: &'s str,
+    },
+    /// The members hold only what `usable` would. With `even`, each zone would have as many.
+    UnevenZones {
+        usable: usize,
+        even: usize,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -65,17 +84,73 @@ impl<'s> Verdict<'s> {
         ];
         let members = status.members.iter().map(reason_of);
         let moving = when(status.rebalancing, Cause::Rebalancing, Health::Rebalancing);
+        let count = status.members_min.saturating_sub(status.members.len());
+        let missing = when(
+            count > 0 && !status.joining,
+            Cause::MembersMissing { count },
+            Health::Degraded,
+        );
+        let advice = disagreements(status).chain(uneven_zones(status));
         let reasons = Vec::from_iter(
             blocking
                 .into_iter()
                 .chain(members)
-                .chain([moving])
+                .chain([moving, missing])
+                .chain(advice.map(|cause| when(true, cause, Health::Healthy)))
                 .flatten(),
         );
         let worst = reasons.iter().map(|reason| reason.health).max();
         let health = worst.unwrap_or(Health::Healthy);
         Self { health, reasons }
     }
+}
+
+fn disagreements(status: &Status) -> impl Iterator<Item = Cause<'_>> {
+    let mut factors = BTreeMap::<usize, usize>::new();
+    let mut values = BTreeMap::<&str, BTreeSet<u32>>::new();
+    for figures in status.members.iter().flat_map(|member| &member.figures) {
+        if let Some(asked) = figures.replication.filter(|&it| it != status.replication) {
+            *factors.entry(asked).or_default() += 1;
+        }
+        for (setting, &digest) in &figures.settings {
+            values.entry(setting).or_default().insert(digest);
+        }
+    }
+    values.retain(|_, digests| digests.len() > 1);
+    let pending = factors
+        .into_iter()
+        .map(|(asked, count)| Cause::ReplicationPending { asked, count });
+    pending.chain(
+        values
+            .into_keys()
+            .map(|setting| Cause::SettingDiffers { setting }),
+    )
+}
+
+/// A key's copies are spread over the zones, so the members of a small zone are full first.
+fn uneven_zones(status: &Status) -> Option<Cause<'_>> {
+    let mut zones = BTreeMap::<&str, usize>::new();
+    for member in &status.members {
+        *zones.entry(&member.zone).or_default() += 1;
+    }
+    let copies = status.replication;
+    let members = status.members.len();
+    if zones.contains_key("") || copies < 2 || members <= copies {
+        return None;
+    }
+    // How many of a key's copies one zone has at least, and at most.
+    let least = copies / zones.len();
+    let most = copies.div_ceil(zones.len());
+    // Whether the cluster holds as much as so many members would without zones.
+    let holds = |usable: &usize| {
+        let rooms = zones
+            .values()
+            .map(|size| (size * copies).min(most * usable));
+        rooms.clone().all(|room| room >= least * usable) && rooms.sum::<usize>() >= copies * usable
+    };
+    let usable = (copies..=members).rfind(holds).unwrap_or(copies);
+    let even = members.next_multiple_of(zones.len());
+    (usable < members).then_some(Cause::UnevenZones { usable, even })
 }
 
 fn reason_of(member: &Member) -> Option<Reason<'_>> {
@@ -124,6 +199,24 @@ mod tests {
         ] {
             member["state"] = member["state"].as_str().unwrap_or("alive").into();
             assert_eq!(health(&json!({"members": [member]})), expected, "{member}");
+        }
+    }
+
+    #[test]
+    fn uneven_zones_are_named_with_the_size_that_evens_them() {
+        for (zones, copies, expected) in [
+            ("abcab", 3, Some((3, 6))),
+            ("abcabca", 3, Some((6, 9))),
+            ("aab", 2, Some((2, 4))),
+            ("abcabc", 3, None),
+            ("abcab", 2, None),
+            ("aab", 1, None),
+            ("aaaaa", 3, None),
+        ] {
+            let members = Vec::from_iter(zones.chars().map(|zone| json!({"zone": zone})));
+            let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
+            let expected = expected.map(|(usable, even)| Cause::UnevenZones { usable, even });
+            assert_eq!(uneven_zones(&status), expected, "{zones} with {copies}");
         }
     }
 

@@ -40,22 +40,23 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     thread::sleep(SAMPLE_INTERVAL);
     let status = ask(&server)?;
     let verdict = Verdict::of(&status);
-    let (word, problems) = (word(verdict.health), problems(&status, &verdict));
+    let word = word(verdict.health);
+    let problems = explain(&status, &verdict, |health| health != Health::Healthy);
+    let notes = explain(&status, &verdict, |health| health == Health::Healthy);
     let rates = status.members.iter().map(|member| rate(&before, member));
     let members: Vec<(&Member, Option<f64>)> = status.members.iter().zip(rates).collect();
     let printed = if json {
         output::json(&json!({
             "verdict": word,
             "problems": problems,
+            "notes": notes,
             "node": status.node,
             "replication": status.replication,
             "members": Vec::from_iter(members.iter().map(member_json)),
         }))
     } else {
-        let reason = match &problems[..] {
-            [] => summary(&status),
-            _ => printable(problems.join("; ").as_bytes()),
-        };
+        let summary = Vec::from_iter(problems.is_empty().then(|| summary(&status)));
+        let reason = printable([summary, problems, notes].concat().join("; ").as_bytes());
         let rows = [HEADINGS.map(str::to_owned)]
             .into_iter()
             .chain(members.iter().map(row));
@@ -136,9 +137,10 @@ fn word(health: Health) -> &'static str {
     }
 }
 
-fn problems(status: &Status, verdict: &Verdict<'_>) -> Vec<String> {
+fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool) -> Vec<String> {
     let (node, partitions) = (&status.node, status.partitions_without_quorum);
-    let mut reasons = Vec::from_iter(&verdict.reasons);
+    let mut reasons = Vec::from_iter(verdict.reasons.iter().filter(|it| is_meant(it.health)));
+    let nodes = status.members.len();
     // The critical reasons come first and mostly have one origin, so one of them is enough.
     reasons.dedup_by(|next, _| next.health == Health::Critical);
     let words = reasons.iter().map(|reason| match reason.cause {
@@ -149,6 +151,10 @@ fn problems(status: &Status, verdict: &Verdict<'_>) -> Vec<String> {
         Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
         Cause::Member { id, condition } => format!("{id} is {condition}"),
         Cause::Rebalancing => "partitions are moving to new owners".to_owned(),
+        Cause::MembersMissing { count } => format!("only {nodes} of {} nodes are left", nodes + count),
+        Cause::ReplicationPending { asked, count } => format!("HYPERCACHE_REPLICATION={asked} is set on {count} of {nodes} nodes, and takes effect once all have it"),
+        Cause::SettingDiffers { setting } => format!("{setting} differs between nodes"),
+        Cause::UnevenZones { usable, even } => format!("zones are uneven, so {nodes} nodes hold what {usable} would: run {even}, as many in each zone"),
     });
     words.collect()
 }

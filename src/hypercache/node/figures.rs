@@ -1,5 +1,7 @@
 //! The figures of one node that any member can show: its load, memory and latency.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
@@ -54,6 +56,10 @@ pub struct Figures {
     /// Of single-key requests; `None` before the first.
     pub latency_p50_ns: Option<u64>,
     pub latency_p99_ns: Option<u64>,
+    /// The replication factor that it asks for.
+    pub replication: Option<usize>,
+    /// See [`Settings::shared_digests`](crate::settings::Settings::shared_digests).
+    pub settings: BTreeMap<String, u32>,
 }
 
 impl Figures {
@@ -80,6 +86,8 @@ impl Figures {
             hits: sum(|core| core.hits.get()),
             latency_p50_ns: quantile(0.5),
             latency_p99_ns: quantile(0.99),
+            replication: Some(node.settings.replication as usize),
+            settings: node.settings.shared_digests(),
         }
     }
 }

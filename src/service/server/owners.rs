@@ -96,7 +96,7 @@ impl<'a> Members<'a> {
             for_clients: None,
         });
         Self {
-            replication: view.replication_wanted(),
+            replication: view.replication(),
             virtual_nodes: view.virtual_nodes(),
             members: members.collect(),
         }

@@ -18,6 +18,7 @@ pub mod security;
 mod table;
 mod value;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -27,6 +28,7 @@ pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, Scri
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
+use crate::hash::KeyHash;
 use given::Given;
 
 /// What the command line asks for.
@@ -64,6 +66,29 @@ const TARGET_LIMIT_MIN: u64 = 8 << 10;
 const HINT_BYTES_MEAN: usize = 1 << 10;
 /// The least that `auto` gives for `HYPERCACHE_TOMBSTONE_TTL`.
 const TOMBSTONE_TTL_MIN: Duration = Duration::from_secs(300);
+
+/// The settings that `status` names if nodes differ in them.
+const SHARED: &[&str] = &[
+    "HYPERCACHE_TOMBSTONE_TTL",
+    "HYPERCACHE_DEAD_GRACE",
+    "HYPERCACHE_HEARTBEAT",
+    "HYPERCACHE_EVICTION",
+    "HYPERCACHE_CAPACITY",
+    "HYPERCACHE_VALUE_LIMIT",
+    "HYPERCACHE_COLLECTION_LIMIT",
+    "HYPERCACHE_NAMESPACE_TTL",
+    "HYPERCACHE_NAMESPACE_QUOTA",
+    "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
+    "HYPERCACHE_MARKS",
+    "HYPERCACHE_TAG_LOG",
+    "HYPERCACHE_SCRIPTS",
+    "HYPERCACHE_READ_CONSISTENCY",
+    "HYPERCACHE_WRITE_CONSISTENCY",
+    "HYPERCACHE_REDIS_CONSISTENCY",
+    "HYPERCACHE_MEMCACHED_CONSISTENCY",
+    "HYPERCACHE_REDIS_CLUSTER_SHARDS",
+    "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE",
+];
 
 impl Settings {
     /// Reads the command line (without the program's name) and the environment.
@@ -177,6 +202,26 @@ impl Settings {
             total,
             total_bytes,
         }
+    }
+
+    /// A digest of each setting that should be the same on all nodes. Values may name namespaces, which
+    /// not every reader of a report may see.
+    pub fn shared_digests(&self) -> BTreeMap<String, u32> {
+        let digest = |value: &str| KeyHash::of(value.to_lowercase().as_bytes()).0 as u32;
+        let shared = self
+            .effective
+            .iter()
+            .filter(|(name, _)| SHARED.contains(name));
+        shared
+            .map(|(name, value)| ((*name).to_owned(), digest(value)))
+            .collect()
+    }
+
+    /// How many members the cluster should have at least: a named seed for each copy, and for a majority
+    /// that outlives one failure.
+    pub fn members_min(&self) -> usize {
+        let named = self.seeds.iter().filter(|seed| seed.id.is_some());
+        named.count().min(self.replication.max(3) as usize)
     }
 
     /// Has `/config` show numbers in place of `auto` for the settings where readers expect them.

@@ -138,7 +138,7 @@ settings! {
     "Items" {
         pub replication: u32 = "HYPERCACHE_REPLICATION", "3",
             accepts("a whole number from 1 to 16", |v| number(v, 1..=16)),
-            "replicas per key";
+            "replicas per key; a change takes effect once every node has it";
         pub placement: Placement = "HYPERCACHE_PLACEMENT", "hash",
             accepts("hash or slots", |v| word(v, &[("hash", Placement::Hash), ("slots", Placement::Slots)])),
             "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";

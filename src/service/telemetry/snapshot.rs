@@ -30,6 +30,8 @@ pub struct ProcessFacts {
     /// Why a better driver could not be used; empty if this is the best.
     pub driver_reason: String,
     pub cores: usize,
+    /// How many members the cluster should have at least.
+    pub members_min: u64,
     /// Items the shards together may hold; 0 for no bound.
     pub capacity: u64,
     /// Bytes that requests and responses in flight on one client connection may take.

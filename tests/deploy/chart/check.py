@@ -567,6 +567,8 @@ class Chart(unittest.TestCase):
         self.assertEqual("PreferSameZone", distribution)
         self.assertEqual((None, None), of(self.rendered["no zones"]))
         self.assertIn("as many pods in each zone", self.defaults.notes)
+        self.assertIn("5 pods hold only what 3 hold: set replicaCount=6", self.defaults.notes)
+        self.assertNotIn("without a quorum", self.rendered["three nodes, two copies"].notes)
         self.assertNotIn("as many pods in each zone", self.rendered["no zones"].notes)
 
     def test_pods_come_and_go_by_load(self):

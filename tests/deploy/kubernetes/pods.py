@@ -199,6 +199,41 @@ def goes_from_the_last_release_and_back(site):
         return f"{of_last} of the last release; {of_this} of this one; {load.check()}"
 
 
+def keeps_two_copies_and_changes_them(site):
+    """With two copies, clients lose nothing when a pod is killed, in a rolling restart, and on the way to three and back."""
+
+    def options(copies):
+        return *TRIAL, *set_values(cluster__replicationFactor=copies, minReadySeconds=0)
+
+    def arrive_at(copies, replaced):
+        def is_whole():
+            metrics = metrics_of(site.pod(0))
+            return (metrics["hypercache_dist_replication"], metrics["hypercache_dist_members_away"]) == (copies, 0)
+
+        site.wait("the pods to be replaced", lambda: not replaced & site.uids())
+        site.await_rollout(3)
+        site.wait(f"{copies} copies", lambda: is_whole() and site.has_settled(3))
+
+    site.start(3, *options(2))
+    with site.load() as load:
+        # Stopped first, or the kubelet would restart it before the others go on without it.
+        kill(site.pod(2), signal.SIGSTOP)
+        site.wait("a failover", lambda: metrics_of(site.pod(0))["hypercache_dist_members_away"])
+        kill(site.pod(2), signal.SIGKILL)
+        site.await_restart(2)
+        arrive_at(2, set())
+        killed = load.check()
+    with site.load() as load:
+        before = site.uids()
+        site.restart()
+        arrive_at(2, before)
+        for copies in 3, 2:
+            before = site.uids()
+            site.upgrade(*options(copies))
+            arrive_at(copies, before)
+        return f"killed: {killed}; rolled: {load.check(PROMPT_S)}"
+
+
 def is_drained(site):
     """A drain takes one pod at a time, each ends by itself, and clients lose nothing."""
     site.start(3, *TRIAL, *set_values(minReadySeconds=0))
@@ -417,6 +452,7 @@ ONE_AT_A_TIME = [has_a_cpu_of_its_own, is_drained, survives_the_loss_of_a_zone]
 # These mostly wait for Kubernetes. The longest come first.
 SIDE_BY_SIDE = [
     is_autoscaled_one_by_one,
+    keeps_two_copies_and_changes_them,
     goes_from_the_last_release_and_back,
     is_replaced_with_cached_dns,
     is_replaced_with_uncached_dns,

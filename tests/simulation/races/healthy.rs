@@ -44,7 +44,7 @@ fn history(lists: &mut Lists, number: usize, transacts: bool) -> Result<(), Brok
 
 fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
     // Short turns end while their writes are on the way, as under load.
-    let turn_ms = [6, TURN_MS][seed as usize % 2 | usize::from(transacts)];
+    let turn_ms = [6, TURN_MS][(seed as usize % 2) | usize::from(transacts)];
     let mut lists = Lists::new(seed, turn_ms);
     (0..HISTORIES).try_for_each(|number| history(&mut lists, number, transacts))?;
     let nodes = lists.race.nodes.iter();

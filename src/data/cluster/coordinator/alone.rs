@@ -19,7 +19,9 @@ impl Coordinator {
         consistency: Consistency,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.replica.answers_alone(&self.env, hash, consistency) {
+        if !self.replica.answers_alone(&self.env, hash, consistency)
+            || !self.env.view.has_lease(now)
+        {
             return None;
         }
         Some(found(self.env.local.get(hash, key, now)))
@@ -35,6 +37,9 @@ impl Coordinator {
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
         let any_level = consistency != Consistency::One;
+        if !self.env.view.has_lease(now) {
+            return None;
+        }
         let item = self.copies.get(hash, key, any_level, now)?;
         self.env.local.shard_mut().count_copy_hit(key);
         Some(Outcome::Found(item.into()))

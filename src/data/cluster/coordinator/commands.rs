@@ -114,7 +114,15 @@ impl Coordinator {
         }
         let (partition, level) = (command.hash.partition(), command.consistency);
         let changes = matches!(command.action, Action::Change(..));
-        if self.env.view.fenced() && (changes || level != Consistency::One) {
+        let has_lease = self.env.view.has_lease(now);
+        if !has_lease
+            && level == Consistency::One
+            && matches!(command.action, Action::Get | Action::Query(_))
+        {
+            self.env.counters.ownerless_misses += 1;
+            return Some(Outcome::Missing);
+        }
+        if !has_lease || self.env.view.fenced() && (changes || level != Consistency::One) {
             self.env.counters.fenced += 1;
             let owners = self.env.view.owners(partition).len();
             let needed = level.needed(owners);

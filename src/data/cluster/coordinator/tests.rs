@@ -494,7 +494,8 @@ fn attributes_reach_every_owner() {
 
 #[test]
 fn a_write_that_loses_a_tie_is_stamped_again_until_it_is_taken_or_given_up() {
-    let mut cluster = coordinator("n0", &view(3));
+    // These owners answer no inquiries.
+    let mut cluster = coordinator("n0", &view_where(0, 3, 3, |node| node.protocol = 9));
     // Before it holds the partition its own copy does not count.
     let _ = start(&mut cluster, put(), Consistency::Quorum);
     let mut stamps = Vec::new();

@@ -26,6 +26,7 @@ pub struct Counters {
     pub write_apply_refused: u64,
     pub write_restamps: u64,
     pub writes_delayed: u64,
+    pub ownerless_misses: u64,
     pub versions_refused: u64,
     pub read_quorum_failures: u64,
     pub peer_operations_served: u64,

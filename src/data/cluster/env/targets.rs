@@ -101,10 +101,14 @@ impl Targets {
         if level == Consistency::One {
             return stored != 0;
         }
-        let enough = |have: u32, of: u32| have.count_ones() as usize >= level.needed(of as usize);
+        let enough = |owners: u32, counted: u32, of: u32| {
+            (owners & counted).count_ones() as usize >= level.needed(of as usize)
+                // Each of two owners has every acknowledged write, so the other may still be copying.
+                || of == 2 && owners & stored == owners && owners & counted != 0
+        };
         let also = if self.joint { stored } else { held };
-        enough(self.reading & held, self.reading.trailing_ones())
-            && (self.also == 0 || enough(self.also & also, self.also.count_ones()))
+        enough(self.reading, held, self.reading.trailing_ones())
+            && (self.also == 0 || enough(self.also, also, self.also.count_ones()))
     }
 
     /// The `TooFewOwners` outcome for the first roster that lacks a quorum.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::time::Clocks;
 use super::{
-    DEAD_HEARTBEATS, Identity, Kind, LEFT_MEMORY_MS, MEMBERS_MAX, Member, Membership, Message,
-    Peer, Rumor, SUSPECT_HEARTBEATS, Said, State, Update, later,
+    DEAD_HEARTBEATS, Grants, Identity, Kind, LEFT_MEMORY_MS, MEMBERS_MAX, Member, Membership,
+    Message, Peer, Rumor, SUSPECT_HEARTBEATS, Said, Standing, State, Update, later,
 };
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
@@ -105,14 +105,26 @@ impl Membership {
         if update.identity.process != peer.member.identity.process {
             return;
         }
-        if update.standing.is_newer_than(&peer.member.standing) {
-            peer.member.standing = update.standing;
+        let known = peer.member.standing;
+        // Older releases pass on a standing without the settings, which never change in one process.
+        let merged = Standing {
+            copies: known.copies.max(update.standing.copies),
+            dead_grace_ms: known.dead_grace_ms.max(update.standing.dead_grace_ms),
+            ..match update.standing.is_newer_than(&known) {
+                true => update.standing,
+                false => known,
+            }
+        };
+        if merged != known {
+            peer.member.standing = merged;
             self.spread(Arc::clone(&update.identity.id));
         }
     }
 
     /// Refutes a wrong update about this node by raising its incarnation.
     pub(super) fn answer_for_me(&mut self, update: Update) {
+        self.has_predecessor |=
+            update.incarnation > 0 && update.identity.process != self.me.identity.process;
         if !self.may_contradict(&update) {
             return;
         }
@@ -151,6 +163,7 @@ impl Membership {
             silent_since_ms: self.now_ms,
             clocks: None,
             said: Said::default(),
+            grants: Grants::new(self.now_ms),
             twin: None,
             refutable_until_ms: self.heartbeats_from_now(self.hearsay_heartbeats()),
         };
@@ -240,6 +253,11 @@ impl Membership {
         let mut verdicts = Vec::new();
         for (id, peer) in &self.others {
             let in_state_ms = now_ms.saturating_sub(peer.member.since_ms);
+            // A member with a longer grace period fences itself later.
+            let grace_ms = self
+                .config
+                .dead_grace_ms
+                .max(peer.member.standing.dead_grace_ms.into());
             let verdict = match peer.member.state {
                 State::Suspect
                     if now_ms >= peer.refutable_until_ms
@@ -247,9 +265,7 @@ impl Membership {
                 {
                     Some(State::Dead)
                 }
-                State::Dead if may_remove && in_state_ms >= self.config.dead_grace_ms => {
-                    Some(State::Left)
-                }
+                State::Dead if may_remove && in_state_ms >= grace_ms => Some(State::Left),
                 State::Left if in_state_ms >= LEFT_MEMORY_MS && !self.may_own(id) => None,
                 _ => continue,
             };

@@ -10,7 +10,7 @@
 //! - The first roster consists of the named seeds, up or not, and this node. So all founders have
 //!   the same roster.
 //! - A node founds when a majority of that roster is alive, knows this node and proposes the same
-//!   roster. A node that is not a seed finds no such majority, and joins later.
+//!   roster and replication factor. A node that is not a seed finds no such majority, and joins later.
 //! - It founds at once if all seeds are up. Otherwise it waits for the join timeout, which restarts
 //!   with each new seed: waiting is cheaper than a rebalance per arrival.
 //!
@@ -35,7 +35,10 @@ impl Membership {
     pub(super) fn founders(&self) -> Option<Roster> {
         let named: Option<Vec<_>> = self.seeds.iter().map(|seed| seed.id.clone()).collect();
         let me = Arc::clone(&self.me.identity.id);
-        Some(Roster::founded(named?.into_iter().chain([me])))
+        Some(Roster::founded(
+            named?.into_iter().chain([me]),
+            self.me.standing.copies,
+        ))
     }
 
     /// Returns (live seeds, total seeds).
@@ -63,15 +66,16 @@ impl Membership {
             let mut seeds = self.seeds.iter();
             seeds.all(|seed| self.is_met_for(seed, timeout_ms))
         };
-        let founds = match self.founders() {
-            Some(founders) => {
-                (met == seeds || waited) && self.most_would_found(&founders)
-                    || all_are_there_for_long()
-            }
+        let founders = self.founders();
+        let is_agreed = founders
+            .as_ref()
+            .is_some_and(|it| self.most_would_found(it));
+        let founds = match founders {
+            Some(_) => (met == seeds || waited) && is_agreed || all_are_there_for_long(),
             None => met == seeds || waited && self.met_most(),
         };
         if founds {
-            self.found();
+            self.found(is_agreed);
         }
     }
 
@@ -88,6 +92,7 @@ impl Membership {
     /// Marks this node as joined and claims its id.
     pub(super) fn become_member(&mut self) {
         self.joined = true;
+        self.next_question_ms = self.now_ms;
         self.me.incarnation = self.me.incarnation.max(self.born);
         self.ask_to_be_reached(usize::MAX);
     }
@@ -96,7 +101,10 @@ impl Membership {
         let would = |member: &&Placed| match self.others.get(&member.id) {
             Some(peer) => {
                 let is_there = peer.member.state == State::Alive && peer.said.knows_me;
-                is_there && peer.said.founding == founders.id()
+                let copies = usize::from(peer.member.standing.copies);
+                is_there
+                    && peer.said.founding == founders.id()
+                    && [0, founders.copies()].contains(&copies)
             }
             None => member.id == self.me.identity.id,
         };

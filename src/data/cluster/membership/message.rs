@@ -6,7 +6,7 @@ use std::sync::Arc;
 #[cfg(doc)]
 use super::placing::PROTOCOL;
 use super::placing::{MARKS, OLDEST_PROTOCOL, Places, Stage, Standing};
-use super::roster::RosterId;
+use super::roster::{Absence, Replication, RosterId};
 use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
     ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
@@ -77,6 +77,10 @@ pub struct Message {
     pub roster: RosterId,
     /// The sender's role in its own rosters.
     pub places: Places,
+    /// In a full state: that of the sender's old roster, and of its new one.
+    pub replication: [Replication; 2],
+    /// In the answer to a ping: for how long it supports the receiver's [lease](super::lease).
+    pub grant_ms: u64,
     /// The version up to which everything is cleared.
     pub cleared: Version,
     /// A digest of the marks that the sender knows.
@@ -176,6 +180,9 @@ pub enum Kind {
 /// | 12, 13 | positions in the tag log, and one batch ([`tag_log_fields`]); both may repeat |
 /// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
 /// | 15 | one member's [`ClusterPort`]: 0 for the sender or 1 + its update's index u16, seed u16, cores u16, host text; the field may repeat |
+/// | 16 | for the sender and each update: the replication factor that it asks for u8, its grace period in milliseconds u32 |
+/// | 17, 18 | of the old and the new roster: the replication factor u8, and for each member that is away an [`Absence`] u8 and its id text |
+/// | 19 | the milliseconds of a grant, u64 |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -231,12 +238,20 @@ impl Message {
             (REMEMBERED_FROM, self.remembered_from.0),
             (SNAPSHOT_FILES, self.snapshot_files),
             (STAND_INS, self.stand_ins),
+            (GRANT, self.grant_ms),
         ] {
             if number != 0 {
                 out.push(tag);
                 out.extend(8_u16.to_le_bytes());
                 out.extend(number.to_le_bytes());
             }
+        }
+        put_settings(out, &told);
+        for (tag, replication) in [BASE_REPLICATION, TARGET_REPLICATION]
+            .into_iter()
+            .zip(&self.replication)
+        {
+            put_replication(out, tag, replication);
         }
         let identities = updates.iter().map(|update| &update.identity);
         for (identity, index) in std::iter::once(&self.from).chain(identities).zip(0..) {
@@ -316,6 +331,8 @@ impl Message {
             updates: reader.updates()?,
             ip: None,
             // Tagged fields may set the rest.
+            replication: Default::default(),
+            grant_ms: 0,
             marks_digest: 0,
             marks: Vec::new(),
             stand_ins: 0,
@@ -344,6 +361,16 @@ impl Message {
                         standing.protocol = *protocol;
                     }
                 }
+                SETTINGS => {
+                    let told = updates.iter_mut().map(|update| &mut update.standing);
+                    for standing in std::iter::once(&mut message.standing).chain(told) {
+                        standing.copies = field.u8()?;
+                        standing.dead_grace_ms = field.u32()?;
+                    }
+                }
+                BASE_REPLICATION => message.replication[0] = field.replication()?,
+                TARGET_REPLICATION => message.replication[1] = field.replication()?,
+                GRANT => message.grant_ms = field.u64()?,
                 MARKS_DIGEST => message.marks_digest = field.u64()?,
                 RETIRED => message.retired = UnixMs(field.u64()?),
                 NEWEST => message.newest = field.version()?,
@@ -440,6 +467,13 @@ const SNAPSHOT_FILES: u8 = 11;
 const STAND_INS: u8 = 14;
 /// Field tag: a member's cluster port.
 const CLUSTER_PORT: u8 = 15;
+/// Field tag: the settings of each member that others have to know.
+const SETTINGS: u8 = 16;
+/// Field tags: a roster's [`Replication`].
+const BASE_REPLICATION: u8 = 17;
+const TARGET_REPLICATION: u8 = 18;
+/// Field tag: a grant for the receiver's lease.
+const GRANT: u8 = 19;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.
@@ -536,6 +570,35 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
+fn put_field(out: &mut Vec<u8>, tag: u8, payload: &[u8]) {
+    out.push(tag);
+    out.extend((payload.len() as u16).to_le_bytes());
+    out.extend(payload);
+}
+
+fn put_settings(out: &mut Vec<u8>, members: &[(&Standing, &Places)]) {
+    let mut payload = Vec::new();
+    for (standing, _) in members {
+        payload.push(standing.copies);
+        payload.extend(standing.dead_grace_ms.to_le_bytes());
+    }
+    if payload.iter().any(|&byte| byte != 0) {
+        put_field(out, SETTINGS, &payload);
+    }
+}
+
+fn put_replication(out: &mut Vec<u8>, tag: u8, replication: &Replication) {
+    if replication.copies == 0 {
+        return;
+    }
+    let mut payload = vec![replication.copies];
+    for (id, absence) in &replication.away {
+        payload.push(*absence as u8);
+        put_text(&mut payload, id);
+    }
+    put_field(out, tag, &payload);
+}
+
 fn put_cluster_port(out: &mut Vec<u8>, index: u16, port: &ClusterPort) {
     out.push(CLUSTER_PORT);
     let length = 4 * size_of::<u16>() + port.host.len();
@@ -611,6 +674,20 @@ impl<'a> Reader<'a> {
             cluster_port: None,
             process: ProcessId(self.u64()?),
         })
+    }
+
+    fn replication(&mut self) -> Result<Replication, Malformed> {
+        let copies = Some(self.u8()?).filter(|&it| it > 0).ok_or(Malformed)?;
+        let mut away = Vec::new();
+        while !self.0.is_empty() {
+            let code = self.u8()?;
+            let mut all = [Absence::Draining, Absence::Dead].into_iter();
+            away.push((
+                self.id()?,
+                all.find(|&it| it as u8 == code).ok_or(Malformed)?,
+            ));
+        }
+        Ok(Replication { copies, away })
     }
 
     fn cluster_port(&mut self) -> Result<ClusterPort, Malformed> {
@@ -689,6 +766,8 @@ impl<'a> Reader<'a> {
             life,
             // Set later from tagged fields, if present.
             protocol: 0,
+            copies: 0,
+            dead_grace_ms: 0,
             zone: Zone::NONE,
             sequence,
             epoch,

@@ -178,7 +178,10 @@ impl Membership {
             places: self.places(&member.identity.id),
             ..member.to_update()
         });
-        self.message(kind, updates.collect())
+        Message {
+            replication: [self.base(), self.target()].map(|it| it.replication.clone()),
+            ..self.message(kind, updates.collect())
+        }
     }
 
     pub(super) fn message(&self, kind: Kind, updates: Vec<Update>) -> Message {
@@ -192,6 +195,8 @@ impl Membership {
             epoch: self.placing.epoch,
             roster: self.base_id(),
             places: self.places(&self.me.identity.id),
+            replication: Default::default(),
+            grant_ms: 0,
             cleared: Version::ZERO,
             marks_digest: 0,
             marks: Vec::new(),

@@ -51,12 +51,13 @@
 //! **Places.** A dead member keeps its place for the grace period. A draining member keeps it too,
 //! since it is most likely restarting. But if the dead and draining members together would cost a
 //! key its quorum, the draining ones lose their places and wait until others hold their data. No
-//! member leaves until all agree on who is leaving.
+//! member leaves until all agree on who is leaving. With fewer than three copies, see [`super::away`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Kind, Member, Membership, Message, Roster, RosterId, State, Update};
+use super::copies::Probed;
+use super::{Kind, Member, Membership, Message, Replication, Roster, RosterId, State, Update};
 use crate::cluster::placement::Placed;
 use crate::cluster::rng::Rng;
 use crate::cluster::zone::Zone;
@@ -97,7 +98,7 @@ impl Stage {
 /// | 7 | conditional operations, attributes, marks, leases, zones, versions in key listings |
 /// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
 /// | 9 | queries; ropes |
-/// | 10 | inquiries; reservations; a slot map that keeps a majority |
+/// | 10 | inquiries; reservations; a slot map that keeps a majority; the replication factor and absences in rosters |
 pub const PROTOCOL: u8 = 10;
 
 /// The [`PROTOCOL`] of release 0.2.0, the oldest that can be a member.
@@ -110,6 +111,10 @@ pub struct Standing {
     pub life: u64,
     /// The [`PROTOCOL`] of its release.
     pub protocol: u8,
+    /// The replication factor that it asks for; 0 if it is not known.
+    pub copies: u8,
+    /// Its own grace period, by which it fences itself; 0 if it is not known.
+    pub dead_grace_ms: u32,
     /// Its zone; none while it is not known.
     pub zone: Zone,
     /// Increases with each change within one process; 0 before joining.
@@ -191,6 +196,8 @@ impl Terms {
 pub(super) struct Placing {
     /// See [`Standing::behind`].
     pub(super) is_behind: bool,
+    /// What members of an older release have shown of their replication factor.
+    pub(super) probed: Option<Probed>,
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
     /// Rosters settled so far, including `base`; 0 before joining.
@@ -260,6 +267,16 @@ impl Membership {
         &self.placing.base
     }
 
+    /// The next roster; the old one if no rebalance is running.
+    pub(super) fn target(&self) -> &Roster {
+        &self.placing.target
+    }
+
+    /// The first roster of this node's cluster, which identifies it.
+    pub fn founding(&self) -> RosterId {
+        self.placing.founding
+    }
+
     /// The id of the old roster.
     pub(super) fn base_id(&self) -> RosterId {
         self.placing.base.id
@@ -272,7 +289,7 @@ impl Membership {
 
     /// Whether no rebalance is running or needed.
     pub fn placed(&self) -> bool {
-        self.placing.stage == Stage::Settled && self.wanted() == *self.placing.base.members
+        self.placing.stage == Stage::Settled && self.wanted().is_like(self.base())
     }
 
     /// Whether the others may have removed this node: for half the grace period, most of its roster
@@ -342,12 +359,21 @@ impl Membership {
     }
 
     /// Founds a cluster from the seeds if all have ids, otherwise from the live members.
-    pub(super) fn found(&mut self) {
+    pub(super) fn found(&mut self, is_agreed: bool) {
         let here = self.members().filter(|member| {
             member.state == State::Alive || member.identity.id == self.me.identity.id
         });
         let here = here.map(|member| Arc::clone(&member.identity.id));
-        let roster = self.founders().unwrap_or_else(|| Roster::founded(here));
+        let own = self.me.standing.copies;
+        let mut roster = self
+            .founders()
+            .unwrap_or_else(|| Roster::founded(here, own));
+        let asked = || self.members().map(|member| member.standing.copies);
+        if !is_agreed && asked().any(|copies| copies != own && copies != 0) {
+            // The id then depends on the factor, so founders who choose differently found two clusters.
+            roster.replication.copies = asked().fold(own, u8::max);
+            roster = roster.after(&Roster::default());
+        }
         for seed in self.seeds.clone() {
             if let Some(id) = seed.id.filter(|id| !self.others.contains_key(id)) {
                 self.admit(Update::of_nobody(id, seed.address, Places::IN_BASE));
@@ -362,7 +388,21 @@ impl Membership {
     pub(super) fn force_roster(&mut self, epoch: u64, members: Vec<Placed>) {
         // No majority of the old roster is left to end a stall's fence.
         self.placing.stalled = None;
-        self.settle(epoch, Roster::after(self.placing.base.id, members));
+        let replication = Replication {
+            copies: self.reading().replication.copies,
+            away: Vec::new(),
+        };
+        self.settle(epoch, Roster::new(members, replication).after(self.base()));
+    }
+
+    /// Takes the factor that a probe has found. It gives the present rosters the same owners.
+    pub(super) fn correct_copies(&mut self, probed: Probed) {
+        self.placing.probed = Some(probed);
+        if self.joined {
+            self.placing.base.replication.copies = probed.copies;
+            self.placing.target.replication.copies = probed.copies;
+            self.changed_here();
+        }
     }
 
     fn settle(&mut self, epoch: u64, roster: Roster) {
@@ -401,11 +441,24 @@ impl Membership {
             })
         };
         let base = marked(BASE, |places| places.base_zone);
-        let base = Roster::named(message.roster, base);
+        let replication = |index: usize| {
+            let mut told = message.replication[index].clone();
+            if told.copies == 0 {
+                told.copies = self.assumed_copies();
+            }
+            told
+        };
+        let base = Roster {
+            id: message.roster,
+            ..Roster::new(base, replication(0))
+        };
         let target = marked(TARGET, |places| places.target_zone);
-        let target = Roster::after(base.id, target);
-        let changes = target.members != base.members;
-        if base.members.is_empty() || target.members.is_empty() {
+        let target = Roster::new(target, replication(1)).after(&base);
+        let changes = !target.is_like(&base);
+        if base.members.is_empty()
+            || target.members.is_empty()
+            || self.probe_copies(message, &base, &target)
+        {
             return;
         }
         let stage = match changes {
@@ -469,6 +522,7 @@ impl Membership {
             && self.placing.reviewed == self.version
             && self.placing.majority_dead_since_ms.is_none()
             && !self.placing.fenced
+            && self.has_lease_for(2)
     }
 
     /// Advances the rebalance as far as possible and publishes the standing.
@@ -477,6 +531,10 @@ impl Membership {
             return;
         }
         self.mind_the_fence();
+        if self.stage().reads_old() && self.target().copies() == 1 {
+            // Leases begin and end without a new version.
+            self.placing.reviewed = 0;
+        }
         while self.placing.reviewed != self.version {
             self.placing.reviewed = self.version;
             self.publish(rng);
@@ -488,15 +546,17 @@ impl Membership {
     fn go_on(&mut self) -> bool {
         let wanted = self.wanted();
         let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
-        let (base, target) = (self.placing.base.id, self.placing.target.id);
+        let target = self.placing.target.id;
         match stage {
-            Stage::Settled if wanted == *self.placing.base.members => return false,
+            Stage::Settled if wanted.is_like(self.base()) || !self.may_place(&wanted) => {
+                return false;
+            }
             Stage::Settled if planted(Mutation::SkipJointStage) => {
-                self.settle(epoch + 1, Roster::after(base, wanted));
+                self.settle(epoch + 1, wanted.after(self.base()));
             }
             Stage::Settled => self.turn(wanted),
             Stage::Joint | Stage::Ready
-                if wanted != *self.placing.target.members && self.may_turn() =>
+                if !wanted.is_like(self.target()) && self.may_place(&wanted) && self.may_turn() =>
             {
                 self.turn(wanted);
             }
@@ -512,6 +572,7 @@ impl Membership {
                 let newcomers_are_there = stage == Stage::Ready || self.newcomers_have_copied();
                 if copying == 0
                     || !newcomers_are_there
+                    || self.may_have_missed_failover()
                     || !self.all_needed(may_go_on)
                     || !self.sees_majority()
                 {
@@ -534,14 +595,14 @@ impl Membership {
     }
 
     /// Starts a rebalance to `wanted`, or aborts if that is the old roster.
-    fn turn(&mut self, wanted: Vec<Placed>) {
+    fn turn(&mut self, wanted: Roster) {
         let base = self.placing.base.clone();
-        if wanted == *base.members {
+        if wanted.is_like(&base) {
             self.enter(Stage::Settled, base);
             return;
         }
         self.placing.attempt += 1;
-        self.enter(Stage::Joint, Roster::after(base.id, wanted));
+        self.enter(Stage::Joint, wanted.after(&base));
         self.placing.turned_here = true;
     }
 
@@ -557,7 +618,8 @@ impl Membership {
             standing.target = own.target.id;
             standing.stage = own.stage;
             standing.attempt = own.attempt;
-            standing.holding = own.followed.1 && (own.copying != 0 || !own.stage.reads_old());
+            standing.holding = own.followed.1
+                && (own.copying != 0 && self.leases_allow_change() || !own.stage.reads_old());
             standing.copying = own.copying;
         }
         if standing == said && said.serves() || !said.serves() && !self.is_followed() {
@@ -571,6 +633,14 @@ impl Membership {
         for id in told.into_iter().take(TOLD_AT_ONCE) {
             self.send(&id, Kind::News, None);
         }
+    }
+
+    /// Whether a participant has settled a roster without this node. It need not be this node's target,
+    /// so that counts as no vote for it.
+    fn may_have_missed_failover(&self) -> bool {
+        self.has_failover()
+            && !self.all_needed(|standing| standing.epoch <= self.epoch())
+            && !planted(Mutation::LaterEpochIsConsent)
     }
 
     /// Whether `has` is true for every participant, including this node.
@@ -588,7 +658,7 @@ impl Membership {
             let serves =
                 member.standing.serves() || self.placing.base.contains(&member.identity.id);
             let is_there = member.state != State::Left && !member.said_goodbye();
-            serves && is_there
+            serves && is_there && !self.is_passed_over(&member.identity.id)
         })
     }
 
@@ -620,7 +690,8 @@ impl Membership {
             None => member.id == self.me.identity.id,
         };
         let members = target.members.iter();
-        let mut newcomers = members.filter(|member| !base.contains(&member.id));
+        let mut newcomers =
+            members.filter(|it| target.is_present(&it.id) && !base.is_present(&it.id));
         newcomers.all(has_copied)
     }
 
@@ -724,21 +795,53 @@ impl Membership {
         }
     }
 
-    /// The roster that the current membership calls for.
-    fn wanted(&self) -> Vec<Placed> {
-        let base = &self.placing.base;
-        let has_place = |member: &Member| base.contains(&member.identity.id);
-        let is_me = |member: &Member| member.identity.id == self.me.identity.id;
-        let drains = |member: &Member| match is_me(member) {
+    pub(super) fn drains(&self, member: &Member) -> bool {
+        match member.identity.id == self.me.identity.id {
             true => self.placing.draining,
             false => member.standing.draining,
+        }
+    }
+
+    pub(super) fn serves(&self, member: &Member) -> bool {
+        member.standing.serves() || member.identity.id == self.me.identity.id
+    }
+
+    /// The roster that the current membership calls for, without its id.
+    fn wanted(&self) -> Roster {
+        if let Some(roster) = self.failover() {
+            return roster;
+        }
+        let members = self.wanted_members();
+        let mut replication = self.base().replication.clone();
+        replication.away.retain(|(id, _)| {
+            let is_back = |it: &Member| it.identity.id == *id && self.has_returned(it);
+            members.iter().any(|it| it.id == *id) && !self.members().any(is_back)
+        });
+        if replication.away.is_empty()
+            && let Some(copies) = self.agreed_copies()
+        {
+            replication.copies = copies;
+        }
+        Roster::new(members, replication)
+    }
+
+    fn wanted_members(&self) -> Vec<Placed> {
+        let base = &self.placing.base;
+        let has_place = |member: &Member| base.contains(&member.identity.id);
+        let drains = |member: &Member| self.drains(member);
+        let serves = |member: &Member| self.serves(member);
+        let copies = base.copies().clamp(1, base.members.len().max(1));
+        let spare = match self.has_failover() {
+            true => copies - 1,
+            false => copies - Consistency::Quorum.needed(copies),
         };
-        let serves = |member: &Member| member.standing.serves() || is_me(member);
-        let copies = self.config.replication.clamp(1, base.members.len().max(1));
-        let spare = copies - Consistency::Quorum.needed(copies);
         let away =
             |member: &&Member| has_place(member) && (member.state == State::Dead || drains(member));
-        let leaves = |member: &Member| member.state.is_probed() && drains(member);
+        let leaves = |member: &Member| {
+            member.state.is_probed()
+                && drains(member)
+                && base.absence(&member.identity.id).is_none()
+        };
         let takes_over =
             |member: &Member| member.state == State::Alive && serves(member) && !drains(member);
         let too_many_away = self.members().filter(away).count() > spare

@@ -90,6 +90,11 @@ impl Membership {
         self.reached || self.joined && self.unreached().next().is_none()
     }
 
+    /// Whether this node has its places back after it was away, and the lease to serve them.
+    pub fn is_in_service(&self) -> bool {
+        self.base().absence(&self.me.identity.id).is_none() && self.has_lease_for(0)
+    }
+
     /// The live owners that have not connected to this process.
     pub fn unreached(&self) -> impl Iterator<Item = &Arc<str>> {
         let others = self.others.iter().filter(|(id, peer)| {

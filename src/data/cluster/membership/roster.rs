@@ -9,52 +9,105 @@ use crate::cluster::zone::Zone;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RosterId(pub u64);
 
+/// Why a member is away ([`super::away`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Absence {
+    Draining = 1,
+    Dead = 2,
+}
+
+/// What a roster says beside its members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replication {
+    /// The replication factor; 0 in a message that does not tell it.
+    pub copies: u8,
+    /// The members that keep their places but own nothing, sorted by id.
+    pub away: Vec<(Arc<str>, Absence)>,
+}
+
 /// The members that own partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// Sorted by id.
     pub(super) members: Arc<[Placed]>,
+    pub(super) replication: Replication,
     pub(super) id: RosterId,
 }
 
 impl Roster {
     /// The first roster of a cluster. It has no zones: founders may not know each other's.
-    pub fn founded(members: impl IntoIterator<Item = Arc<str>>) -> Self {
+    pub fn founded(members: impl IntoIterator<Item = Arc<str>>, copies: u8) -> Self {
         let zone = Zone::NONE;
         let members = members.into_iter().map(|id| Placed { id, zone });
-        Self::after(RosterId::default(), members)
+        let away = Vec::new();
+        let roster = Self::new(members, Replication { copies, away });
+        roster.clone().after(&roster)
     }
 
-    /// The successor of `previous`. Its id differs from that of any roster with the same members
-    /// but a different history.
-    pub(super) fn after(previous: RosterId, members: impl IntoIterator<Item = Placed>) -> Self {
-        let roster = Self::named(previous, members);
-        let mut named = previous.0.to_le_bytes().to_vec();
+    /// Makes this the successor of `previous`. Its id differs from that of any roster with the same
+    /// members but a different history.
+    pub(super) fn after(self, previous: &Self) -> Self {
+        let mut named = previous.id.0.to_le_bytes().to_vec();
         let mut name = |text: &str| {
             named.extend((text.len() as u64).to_le_bytes());
             named.extend(text.as_bytes());
         };
-        roster.members.iter().for_each(|member| name(&member.id));
-        if roster.has_zones() {
+        self.members.iter().for_each(|member| name(&member.id));
+        if self.has_zones() {
             // An unambiguous separator, since no id is empty.
             name("");
-            let zones = roster.members.iter().map(|member| &member.zone);
+            let zones = self.members.iter().map(|member| &member.zone);
             zones.for_each(|zone| name(zone.name()));
+        }
+        // Without these the id is the one that older releases compute.
+        for (id, absence) in &self.replication.away {
+            name(&format!("{} {id}", *absence as u8));
+        }
+        if self.copies() != previous.copies() {
+            named.push(self.replication.copies);
         }
         Self {
             // 0 stands for none.
             id: RosterId(xxhash_rust::xxh3::xxh3_64(&named).max(1)),
-            ..roster
+            ..self
         }
     }
 
-    /// A roster with a given id, as received from a peer.
-    pub(super) fn named(id: RosterId, members: impl IntoIterator<Item = Placed>) -> Self {
+    /// A roster that has no id yet.
+    pub(super) fn new(members: impl IntoIterator<Item = Placed>, replication: Replication) -> Self {
         let mut members: Vec<_> = members.into_iter().collect();
         members.sort_by(|one, other| one.id.cmp(&other.id));
         members.dedup_by(|one, other| one.id == other.id);
-        let members = members.into();
-        Self { members, id }
+        Self {
+            members: members.into(),
+            replication,
+            id: RosterId::default(),
+        }
+    }
+
+    /// Whether the two differ at most in their ids.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.members == other.members && self.replication == other.replication
+    }
+
+    /// The replication factor. A key has fewer copies if there are fewer members, or some are away.
+    pub fn copies(&self) -> usize {
+        self.replication.copies.into()
+    }
+
+    pub fn has_absences(&self) -> bool {
+        !self.replication.away.is_empty()
+    }
+
+    pub fn absence(&self, id: &str) -> Option<Absence> {
+        let mut away = self.replication.away.iter();
+        away.find(|(of, _)| **of == *id)
+            .map(|&(_, absence)| absence)
+    }
+
+    /// Whether `id` is in the roster, and not away.
+    pub fn is_present(&self, id: &str) -> bool {
+        self.contains(id) && self.absence(id).is_none()
     }
 
     /// The members, sorted by id.

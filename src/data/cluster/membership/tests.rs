@@ -243,7 +243,7 @@ impl Net {
                         message: *message,
                     }),
                     Action::GiveWay { .. } | Action::StartOver => ended.push(Arc::clone(address)),
-                    Action::Changed | Action::Twin { .. } => {}
+                    Action::Changed | Action::Twin { .. } | Action::ProbeCopies(_) => {}
                 }
             }
         }
@@ -326,6 +326,8 @@ fn ping(from: Identity, incarnation: u64) -> Message {
         epoch: 0,
         roster: RosterId(0),
         places: Places::default(),
+        replication: Default::default(),
+        grant_ms: 0,
         cleared: Version::ZERO,
         marks_digest: 0,
         marks: Vec::new(),
@@ -1445,6 +1447,8 @@ fn any_standing() -> impl Strategy<Value = Standing> {
                 life,
                 zone,
                 protocol: sequence as u8,
+                copies: 0,
+                dead_grace_ms: 0,
                 sequence,
                 epoch,
                 target: RosterId(target),
@@ -1496,6 +1500,8 @@ fn any_message() -> impl Strategy<Value = Message> {
             epoch: said.0.2,
             roster: RosterId(said.0.2),
             places: said.2,
+            replication: Default::default(),
+            grant_ms: 0,
             cleared: Version::new(said.0.2 >> 11).unwrap(),
             marks_digest: 0,
             marks: Vec::new(),

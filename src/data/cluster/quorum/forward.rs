@@ -73,8 +73,7 @@ impl Quorum {
         if knows(env, replica, command, &work) {
             return Some(found(env.local.get(command.hash, command.key, now)));
         }
-        env.counters.read_quorum_failures += 1;
-        Some(NOBODY)
+        Some(unanswered(env))
     }
 
     /// Asks the next owner: same zone first, then slow ones; stalled, suspect or draining last. False if none is left.
@@ -201,9 +200,20 @@ impl Quorum {
         } else if knows {
             self.finish_from_local(env, replica, slot, now);
         } else {
-            self.unreached(env, replica, slot, 0, 1);
+            let outcome = unanswered(env);
+            self.finish(env, replica, slot, outcome);
         }
     }
+}
+
+/// The outcome of a read that no owner has answered. An only copy counts as lost with its owner.
+fn unanswered(env: &mut Env) -> Outcome<ValueView<'static>> {
+    if env.view.replication() == 1 {
+        env.counters.ownerless_misses += 1;
+        return Outcome::Missing;
+    }
+    env.counters.read_quorum_failures += 1;
+    NOBODY
 }
 
 /// Whether the local store can answer once all owners were tried: either this node is an owner

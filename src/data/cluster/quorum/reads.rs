@@ -31,6 +31,8 @@ pub(super) struct CollectWork {
     needed: usize,
     /// Owners that answered and hold the partition's data.
     got: usize,
+    /// Whether one owner may yet count without the data: see [`Targets::suffice`].
+    spares_holder: bool,
     /// Owners that have yet to answer.
     open: usize,
     best: Option<Best>,
@@ -49,6 +51,11 @@ pub(super) struct CollectWork {
 }
 
 impl CollectWork {
+    fn count(&mut self, holding: bool) {
+        let counts = holding || std::mem::take(&mut self.spares_holder);
+        self.got += usize::from(counts || planted(Mutation::TrustEmptyReplicas));
+    }
+
     /// Size of the buffered value.
     pub(super) fn best_bytes(&self) -> usize {
         self.best.as_ref().map_or(0, Best::bytes)
@@ -212,8 +219,8 @@ impl Quorum {
             }
             Work::Collect(work) => {
                 work.open -= 1;
-                if holding || planted(Mutation::TrustEmptyReplicas) {
-                    work.got += 1;
+                if agrees {
+                    work.count(holding);
                 }
                 work.seen.push((node, held.as_ref().map(Held::stamp)));
                 work.has_kept |= held.is_some_and(|held| held.is_kept_value(now));
@@ -401,13 +408,14 @@ fn collect(
     };
     let mut work = CollectWork {
         needed: level.needed(owners.len()),
+        spares_holder: owners.len() == 2,
         is_lenient,
         patience,
         ..CollectWork::default()
     };
     if owners.contains(&me) {
         let (held, holding) = replica.report(env, command.hash, command.key, now);
-        work.got += usize::from(holding || planted(Mutation::TrustEmptyReplicas));
+        work.count(holding);
         work.seen.push((me, held.as_ref().map(Held::stamp)));
         work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
         work.best = held.map(|held| Best::local(&held, me));

@@ -16,7 +16,7 @@ use crate::cluster::env::Env;
 use crate::cluster::message::{WriteOp, leaf_of};
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::disputes::is_claim;
-use crate::cluster::view::NodeIx;
+use crate::cluster::view::{NodeIx, View};
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Digest, Resident, Span};
@@ -83,6 +83,22 @@ impl Repair {
         if self.missing_count == 0 {
             shard.reset_presumed();
         }
+    }
+}
+
+/// Prepares the only owner of a partition that it has not copied, as a stand-in or after a restart. Any
+/// earlier write may have been superseded, so its floor denies those that others still have.
+pub(super) fn begin_alone(env: &mut Env, partition: PartitionId, old: &View) {
+    if planted(Mutation::EmptyOwnerWithoutFloor) {
+        return;
+    }
+    let stands_in = old.joined();
+    if stands_in {
+        env.local.shard_mut().drop_step(partition, usize::MAX);
+    }
+    if (stands_in || env.view.has_predecessor()) && env.view.has_floors() {
+        let floor = env.local.newest().max(Version::at(env.steady.told()));
+        env.local.raise_floor(partition, floor);
     }
 }
 

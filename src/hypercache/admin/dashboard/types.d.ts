@@ -26,7 +26,8 @@ interface Cluster<R> {
 
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
 /** `id` and `condition` are there if the cause is a member. */
-type NodeReason = { cause: string; health: Health; id?: string; condition?: string };
+type NodeReason = { cause: string; health: Health; id?: string; condition?: string; setting?: string }
+  & Partial<Record<"count" | "asked" | "usable" | "even", number>>;
 
 interface Member<R = StatsReport> {
   id: string;

@@ -63,6 +63,16 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
   say("incompatible peer", "not ready, because of an incompatible peer");
   say("draining", "draining");
   say("bootstrapping", "bootstrapping, and not ready yet");
+  say("members_missing", "Members are gone, and those left cannot outlive another failure.", "Replica loss");
+  for (const { cause, setting, count: asking, asked, usable, even } of verdict.reasons) {
+    const text = {
+      replication_pending: `HYPERCACHE_REPLICATION=${asked} is set on ${asking} of ${members.length} members, ` +
+        "and takes effect once all have it.",
+      setting_differs: `${setting} differs between members.`,
+      uneven_zones: `Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`,
+    }[cause];
+    if (text) because(text, "info", text);
+  }
 }
 
 /** @param {string[]} ids @param {string} text */

@@ -26,7 +26,7 @@ impl Control {
                 failures,
                 "waiting for seeds: this node has not joined a cluster yet"
             );
-        } else if !self.node.readiness.is_reached() {
+        } else if !self.node.readiness.is_reached() && !membership.is_reached() {
             let members = listed(membership.unreached().map(|id| &**id));
             tracing::warn!(
                 members,
@@ -75,7 +75,14 @@ pub(super) fn changes(old: &View, new: &View) {
     }
     if is == Stage::Settled && (new.epoch() != old.epoch() || was != Stage::Settled) {
         let owners = listed(new.roster());
-        tracing::info!(epoch = new.epoch(), owners, "partition ownership settled");
+        let away = listed(new.away());
+        tracing::info!(
+            epoch = new.epoch(),
+            owners,
+            away,
+            replication = new.replication(),
+            "partition ownership settled"
+        );
     }
     let members = without_zone(new);
     if !members.is_empty() && members != without_zone(old) {

@@ -433,6 +433,7 @@ impl Control {
             self.renew_view();
         }
         let view = self.view();
+        view.renew_lease(&self.membership.borrow());
         // A working cluster stays ready, or one stray node could take it out of service.
         let is_blocked = (!joined || view.solo())
             && self
@@ -478,6 +479,7 @@ impl Control {
     fn run_member_action(self: &Rc<Self>, action: Action) {
         match action {
             Action::Send { to, ip, message } => self.send(to, ip, &message, None),
+            Action::ProbeCopies(probe) => self.probe_copies(probe),
             Action::Changed => self.renew_view_soon(),
             Action::Twin { member, other } => tracing::warn!(
                 id = %member.id,
@@ -507,7 +509,9 @@ impl Control {
         }
         let joined = self.joined.get().unwrap_or_else(Instant::now);
         self.joined.set(Some(joined));
-        if membership.is_reached() || joined.elapsed() >= self.node.settings.bootstrap_timeout {
+        if membership.is_reached() && membership.is_in_service()
+            || joined.elapsed() >= self.node.settings.bootstrap_timeout
+        {
             self.node.readiness.reached();
         }
     }

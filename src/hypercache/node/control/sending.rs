@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::Control;
 use crate::cluster::View;
 use crate::cluster::invalidation::RoundId;
-use crate::cluster::membership::{Kind, Message as Gossip};
-use crate::peers::MEMBERSHIP_PATH;
+use crate::cluster::membership::{CopiesProbe, Kind, Message as Gossip};
 use crate::peers::address::PeerAddress;
 use crate::peers::answer::Unreadable;
+use crate::peers::{MEMBERSHIP_PATH, OPERATIONS_PATH};
 use crate::runtime;
 
 /// Messages in flight to one address.
@@ -82,6 +82,33 @@ impl Control {
             control.note_failure(&to, answered.as_ref().err());
             if let Some(reply) = reply {
                 control.receive(&reply);
+            }
+        });
+    }
+
+    pub(super) fn probe_copies(self: &Rc<Self>, probe: Box<CopiesProbe>) {
+        let (advertised, observed) = probe.address();
+        let address = PeerAddress {
+            advertised,
+            observed,
+        };
+        let Some(mut call) = self.report_calls.try_begin(&address, 1) else {
+            return;
+        };
+        let control = Rc::clone(self);
+        runtime::spawn(async move {
+            let frame = probe.frame(control.view().virtual_nodes());
+            // Without a sender, because the peer may not know this process yet.
+            let answer = call
+                .send("POST", &format!("{OPERATIONS_PATH}0/1"), &frame)
+                .await;
+            call.close_all();
+            if let Ok(answer) = answer {
+                control
+                    .membership
+                    .borrow_mut()
+                    .probe_answered(&probe, &answer);
+                control.follow_membership();
             }
         });
     }

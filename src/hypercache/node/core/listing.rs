@@ -76,7 +76,7 @@ impl Core {
         });
         let others = view
             .nodes()
-            .filter(|(ix, node)| *ix != view.me() && node.placed);
+            .filter(|(ix, node)| *ix != view.me() && node.placed && !view.is_away(*ix));
         // Requests would pile up at a slow node, so it is asked only if it is needed.
         let mut unasked = Vec::new();
         for (ix, node) in others {
@@ -165,7 +165,7 @@ async fn keys_of(mut call: Call, receiver: Option<NodeHash>, request: &Request) 
 
 /// How many nodes a listing can do without: none while owners change.
 fn spare_nodes(view: &View) -> usize {
-    let owners = view.owners(PartitionId::FIRST).len();
+    let owners = view.fewest_owners();
     match view.owners_also(PartitionId::FIRST).is_none() {
         true => owners.saturating_sub(Consistency::Quorum.needed(owners)),
         false => 0,

@@ -108,8 +108,7 @@ impl Request {
     pub fn respond(&self, scans: Vec<KeyScan>, silent: &[String], writer: &mut ResponseWriter<'_>) {
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
         let view = writer.context.view;
-        let has_quorum =
-            silent.len() < Consistency::Quorum.needed(view.owners(PartitionId::FIRST).len());
+        let has_quorum = silent.len() < Consistency::Quorum.needed(view.fewest_owners());
         if !has_quorum && self.needs_quorum {
             let message = format!("cannot list all keys: {} did not answer", silent.join(", "));
             return writer.error(&ApiError::unavailable(message));

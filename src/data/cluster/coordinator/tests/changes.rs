@@ -209,10 +209,8 @@ fn a_change_that_comes_twice_is_not_taken_for_refused_and_done_again() {
         .unwrap();
     pair.nodes[asking].answered_again(owner, Lane::Data, sequence, &reply, pair.now);
     pair.pass(20);
-    assert_eq!(
-        outcome_of(&mut pair.nodes[asking], started).as_deref(),
-        Some("Unknown")
-    );
+    let outcome = outcome_of(&mut pair.nodes[asking], started).unwrap();
+    assert!(outcome.ends_with("number: 1 }"), "{outcome}");
     let item = pair.nodes[asked]
         .local()
         .shard()
@@ -296,9 +294,15 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
         assert_eq!(Answer::decode(last), Ok(known));
         assert_eq!(node.promises().len(), 1);
     }
-    let written = trio.ask(0, put(), Consistency::Quorum);
+    let started = start_at(&mut trio.nodes[0], put(), Consistency::Quorum, trio.now);
+    // The change might build on the write, so that waits for the end of its turn.
+    (0..8).for_each(|_| trio.pass(20));
+    let written = outcome_of(&mut trio.nodes[0], started).unwrap();
     let item = trio.nodes[1].local().resident(hash, b"k").unwrap();
-    assert!(item.version > ballot, "{written}");
+    assert!(
+        written.starts_with("Stored") && item.version > ballot,
+        "{written}"
+    );
 }
 
 /// Or it would be stamped like that, and count itself as overtaken by what was there before it began.

@@ -9,7 +9,6 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::time::ExpiryUnit;
 use crate::cluster::View;
 use crate::commands::Consistency;
-use crate::hash::PartitionId;
 use crate::server::Context;
 use crate::settings::Settings;
 
@@ -32,7 +31,7 @@ struct Counts {
 
 impl Counts {
     fn of(level: Consistency, view: &View) -> Self {
-        let owners = level.needed(view.owners(PartitionId::FIRST).len()) as u16;
+        let owners = level.needed(view.fewest_owners()) as u16;
         let with_losses = losses(view).map(|lost| lost.saturating_add(owners));
         Self {
             owners,

@@ -286,7 +286,7 @@ impl Listing {
         let request = self.request();
         let (scans, silent) = steps.list(&request, Awaited::Quorum).await;
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
-        let owners = steps.core.context().view.owners(PartitionId::FIRST).len();
+        let owners = steps.core.context().view.fewest_owners();
         if silent.len() >= Consistency::Quorum.needed(owners) {
             return Err(Error::coded(
                 "NOREPLICAS",

@@ -1,0 +1,133 @@
+//! The lease under which a node serves keys that have one copy.
+//!
+//! Such a node needs nobody to answer a client, so nothing else would stop it once a stand-in has its
+//! keys ([`super::away`]). Each answer to its pings *grants* it a few heartbeats. The grantor does not
+//! let a failover go on before they have passed. A lease takes as many grants as members can go away in
+//! one failover, so one of the grantors always takes part.
+//!
+//! The cores compare its end with the time of each request, so it also holds after the process was paused.
+
+use std::sync::Arc;
+
+use super::roster::Roster;
+use super::{DEAD_HEARTBEATS, Kind, Membership, Message, Peer, State};
+use crate::clock::UnixMs;
+use crate::cluster::rng::Rng;
+use crate::mutation::{Mutation, planted};
+
+/// How long a grant lasts. Its grantor waits [`DEAD_HEARTBEATS`], in case cluster times differ.
+const GRANT_HEARTBEATS: u64 = 4;
+/// The most grants that a lease takes.
+const GRANTS_MAX: usize = 3;
+
+const FOREVER: UnixMs = UnixMs(u64::MAX);
+
+/// The grants between this node and one peer.
+#[derive(Debug)]
+pub(super) struct Grants {
+    /// When this node last gave one, or its former process may have.
+    given_ms: u64,
+    /// When the last one that it received ends.
+    received_until: UnixMs,
+}
+
+impl Grants {
+    pub(super) fn new(now_ms: u64) -> Self {
+        Self {
+            given_ms: now_ms,
+            received_until: UnixMs(0),
+        }
+    }
+}
+
+impl Roster {
+    pub(super) fn grants_needed(&self) -> usize {
+        let present = self
+            .members
+            .len()
+            .saturating_sub(self.replication.away.len());
+        (present.saturating_sub(1) / 2).min(GRANTS_MAX)
+    }
+}
+
+impl Membership {
+    /// The cluster time until which this node may serve under the roster that it reads from.
+    pub fn lease_end(&self) -> UnixMs {
+        self.lease_end_in(self.reading())
+    }
+
+    fn lease_end_in(&self, roster: &Roster) -> UnixMs {
+        let needs_lease = roster.copies() == 1
+            && roster.grants_needed() > 0
+            && roster.is_present(&self.me.identity.id)
+            && self.is_upgraded();
+        if !needs_lease || planted(Mutation::ServeWithoutLease) {
+            return FOREVER;
+        }
+        let grantors = self.others.iter().filter(|(id, _)| roster.is_present(id));
+        let mut ends = Vec::from_iter(grantors.map(|(_, peer)| peer.grants.received_until));
+        ends.sort_unstable();
+        let last = ends.into_iter().nth_back(roster.grants_needed() - 1);
+        last.unwrap_or(UnixMs(0))
+    }
+
+    /// Whether this node's lease lasts so many heartbeats more, also under the next roster.
+    pub(super) fn has_lease_for(&self, heartbeats: u64) -> bool {
+        let end = self.lease_end().min(self.lease_end_in(self.target()));
+        end.0.saturating_sub(self.cluster_time().0) > heartbeats * self.config.heartbeat_ms
+    }
+
+    /// Pings further members if the probes have not brought enough grants.
+    pub(super) fn renew_lease(&mut self, rng: &mut Rng) {
+        if self.has_lease_for(GRANT_HEARTBEATS - 1) || self.now_ms < self.next_question_ms {
+            return;
+        }
+        self.next_question_ms = self.now_ms.saturating_add(self.config.heartbeat_ms / 4);
+        let mut grantors = self.ids_where(|state| state == State::Alive);
+        grantors.retain(|id| self.may_own(id));
+        rng.shuffle(&mut grantors);
+        for id in grantors.into_iter().take(GRANTS_MAX + 1) {
+            self.send(&id, Kind::Ping, None);
+        }
+    }
+
+    /// The milliseconds that the answer to a ping grants; 0 for none.
+    pub(super) fn grant(&mut self, to: &Arc<str>) -> u64 {
+        let is_due = self.base().copies().min(self.target().copies()) == 1
+            && (!self.is_passed_over(to) || planted(Mutation::GrantDuringFailover));
+        match self.others.get_mut(to) {
+            Some(peer) if is_due && peer.member.state.is_probed() => {
+                peer.grants.given_ms = self.now_ms;
+                GRANT_HEARTBEATS * self.config.heartbeat_ms
+            }
+            _ => 0,
+        }
+    }
+
+    pub(super) fn take_grant(&mut self, message: &Message) {
+        // In a later epoch this node may be away already.
+        let is_valid = message.founding == self.placing.founding
+            && (message.epoch <= self.epoch() || planted(Mutation::GrantFromLaterEpoch));
+        let from = message.time.min(self.cluster_time());
+        if let Some(peer) = self.others.get_mut(&message.from.id)
+            && message.grant_ms > 0
+            && is_valid
+        {
+            let until = UnixMs(from.0.saturating_add(message.grant_ms));
+            peer.grants.received_until = until.max(peer.grants.received_until);
+        }
+    }
+
+    /// Whether the running change may go on: this node could serve after it, and has no grant out to a
+    /// member that it replaces.
+    pub(super) fn leases_allow_change(&self) -> bool {
+        let is_over = |(id, peer): (&Arc<str>, &Peer)| {
+            !(self.is_passed_over(id) && self.base().is_present(id))
+                || self.heartbeats_passed(DEAD_HEARTBEATS, peer.grants.given_ms)
+                || planted(Mutation::IgnoreGrants)
+        };
+        self.target().copies() != 1
+            || self.lease_end_in(self.target()) > self.cluster_time()
+                && self.others.iter().all(is_over)
+    }
+}
