@@ -422,6 +422,9 @@ fn both_owners_cut_off(seed: u64) -> Result<(), Broken> {
     let other = (0..5).find(|it| !owners.contains(it)).unwrap();
     trial.isolate(&owners);
     trial.pass(20 * HEARTBEAT_MS);
+    if trial.world.nodes[other].membership.is_failing_over() {
+        return Err("a failover has begun that cannot end".into());
+    }
     match trial
         .ask_all(other, &Kind::Get, Consistency::Quorum)
         .contains(&Done::Missing)
@@ -466,6 +469,63 @@ fn a_node_that_returns_during_its_failover_gets_no_lease() {
     for_seeds(10, return_during_failover);
 }
 
+/// A node that was cut off spreads that another is dead, whose grants are still fresh.
+fn death_by_rumour(seed: u64) -> Result<(), Broken> {
+    let mut trial = Trial::new(
+        seed,
+        WorldSettings {
+            replication: 1,
+            ..SETTINGS
+        },
+        false,
+    )?;
+    trial.isolate(&[0]);
+    trial.pass(4 * HEARTBEAT_MS + seed % 10 * 20);
+    trial.world.cut.clear();
+    trial.isolate(&[2]);
+    for _ in 0..100 {
+        trial.pass(10);
+        let nodes = &trial.world.nodes;
+        if nodes[1].view.away().any(|id| *id == *nodes[2].id)
+            && nodes[2].view.has_lease(trial.world.time_of(2))
+        {
+            return Err("it serves beside its stand-in".into());
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stand_in_waits_for_the_end_of_the_lease() {
+    for_seeds(30, death_by_rumour);
+}
+
+fn hint_after_restart(seed: u64) -> Result<(), Broken> {
+    let mut trial = Trial::new(
+        seed,
+        WorldSettings {
+            replication: 1,
+            ..SETTINGS
+        },
+        false,
+    )?;
+    trial.world.cut.insert((2, 0));
+    trial.write_all(0, "old");
+    trial.write_all(1, "new");
+    trial.world.restart(2);
+    trial.world.cut.clear();
+    trial.pass(3_000);
+    match trial.count_found(1, "old") {
+        0 => Ok(()),
+        keys => Err(format!("{keys} superseded values have returned")),
+    }
+}
+
+#[test]
+fn a_hint_revives_nothing_on_an_empty_owner() {
+    for_seeds(10, hint_after_restart);
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn faults_with_fewer_copies_are_found() {
@@ -475,10 +535,10 @@ fn faults_with_fewer_copies_are_found() {
     let one: Check = |seed| run(seed, 1, 1);
     let mut missed = vec![
         (Mutation::ServeWithoutLease, one),
-        (Mutation::IgnoreGrants, one),
+        (Mutation::IgnoreGrants, death_by_rumour),
         (Mutation::GrantDuringFailover, return_during_failover),
         (Mutation::GrantFromLaterEpoch, one),
-        (Mutation::EmptyOwnerWithoutFloor, one),
+        (Mutation::EmptyOwnerWithoutFloor, hint_after_restart),
         (Mutation::BothOwnersAway, both_owners_cut_off),
         (Mutation::LaterEpochIsConsent, |seed| run(seed, 2, 2)),
         (Mutation::OwnReplicationFactor, change),

@@ -8,10 +8,12 @@ use crate::history::Broken;
 /// `./perf/simulate found --nocapture` prints the current ones.
 fn first_seed(fault: Mutation) -> u64 {
     match fault {
+        Mutation::AdoptUnreserved => 12,
         Mutation::AnswerUnproven | Mutation::NewerIsStored => 36,
         Mutation::FollowWall => 10,
         Mutation::ForgetFirstRound => 24,
         Mutation::ForgetUnsettled => 6,
+        Mutation::GrantFromLaterEpoch => 2,
         Mutation::KeepCopyPermits => 9,
         Mutation::LaterEpochIsConsent => 57,
         Mutation::PatchUnproven => 4,
