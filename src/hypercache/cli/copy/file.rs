@@ -15,7 +15,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
-use flate2::bufread::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -52,6 +52,8 @@ enum Flaw {
         "has format version {0}, and this release reads version {VERSION}; use a later release"
     )]
     Newer(u32),
+    #[error("is empty")]
+    Empty,
     #[error("is torn: it ends before its last block")]
     Torn,
     #[error("is damaged: the block at byte {0} fails its check")]
@@ -90,7 +92,9 @@ impl<R: Read> Blocks<R> {
             .by_ref()
             .take(MAGIC.len() as u64)
             .read_to_end(&mut magic)?;
-        if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
+        if magic.is_empty() {
+            return Err(Flaw::Empty);
+        } else if magic.starts_with(b"REDIS") || magic.starts_with(b"VALKEY") {
             return Err(Flaw::RedisDump);
         } else if let Some((name, _)) = COMPRESSORS.iter().find(|(_, own)| magic.starts_with(own)) {
             return Err(Flaw::Compressed(name));
@@ -142,6 +146,26 @@ fn array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
     input.read_exact(&mut bytes).map(|()| bytes)
 }
 
+/// Reads the members of a gzip file. Like gzip, it ignores zeros after them, as from a block device.
+struct Gunzip<R>(Option<GzDecoder<R>>);
+
+impl<R: io::BufRead> Read for Gunzip<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let read = member.read(buffer)?;
+            if read > 0 || buffer.is_empty() {
+                return Ok(read);
+            }
+            match member.get_mut().fill_buf()?.first() {
+                None => break,
+                Some(0) => member.get_mut().consume(1),
+                Some(_) => self.0 = self.0.take().map(|it| GzDecoder::new(it.into_inner())),
+            }
+        }
+        Ok(0)
+    }
+}
+
 /// The contents decide, not the name: a pipe has none.
 fn decompressed(mut file: File) -> io::Result<Box<dyn Read>> {
     let mut magic = Vec::new();
@@ -151,7 +175,7 @@ fn decompressed(mut file: File) -> io::Result<Box<dyn Read>> {
     let is_gzip = magic == GZIP_MAGIC;
     let input = BufReader::new(io::Cursor::new(magic).chain(file));
     Ok(match is_gzip {
-        true => Box::new(MultiGzDecoder::new(input)),
+        true => Box::new(Gunzip(Some(GzDecoder::new(input)))),
         false => Box::new(input),
     })
 }
@@ -436,7 +460,8 @@ mod tests {
 
     #[test]
     fn a_file_cut_anywhere_is_torn() {
-        for length in 0..EXAMPLE.len() {
+        assert!(matches!(items_of(b""), Err(Flaw::Empty)));
+        for length in 1..EXAMPLE.len() {
             assert!(
                 matches!(items_of(&EXAMPLE[..length]), Err(Flaw::Torn)),
                 "{length}"
@@ -455,6 +480,26 @@ mod tests {
             items_of(&[EXAMPLE, b"x"].concat()),
             Err(Flaw::Overlong)
         ));
+    }
+
+    #[test]
+    fn gzip_may_have_several_members_and_padding() {
+        let mut file = Vec::new();
+        for part in EXAMPLE.chunks(20) {
+            GzEncoder::new(&mut file, Compression::fast())
+                .write_all(part)
+                .unwrap();
+        }
+        file.resize(1 << 10, 0);
+        let read = |file: &[u8]| {
+            let mut plain = Vec::new();
+            Gunzip(Some(GzDecoder::new(file)))
+                .read_to_end(&mut plain)
+                .map(|_| plain)
+        };
+        assert_eq!(read(&file).unwrap(), EXAMPLE);
+        file.push(1);
+        assert!(read(&file).is_err());
     }
 
     #[test]
