@@ -424,3 +424,13 @@ fn the_ports_of_the_cores_must_exist() {
     let refusal = Node::try_spawn(command(&[SLOTS, last])).err().unwrap();
     assert!(refusal.contains("one for each core"), "{refusal}");
 }
+
+#[test]
+fn the_state_is_fail_without_a_majority() {
+    let mut cluster = start(3, &short_timers(&[]));
+    let mut client = seed(cluster.node(0));
+    (1..3).for_each(|node| cluster.kill(node));
+    until("it says so", || {
+        client.ask("CLUSTER INFO").starts_with("cluster_state:fail")
+    });
+}

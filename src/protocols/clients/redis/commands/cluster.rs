@@ -32,7 +32,10 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
             (b"SLOTS", 2) => push_slots(out, map),
             (b"SHARDS", 2) => push_shards(out, map, resp),
             (b"NODES", 2) => push_bulk(out, nodes(map, own, view.epoch()).as_bytes()),
-            (b"INFO", 2) => push_bulk(out, info(map, view.joined(), view.epoch()).as_bytes()),
+            (b"INFO", 2) => push_bulk(
+                out,
+                info(map, view.joined() && !view.majority_lost(), view.epoch()).as_bytes(),
+            ),
             (b"MYID" | b"MYSHARDID", 2) => push_bulk(out, own.map_or("", |it| &it.id).as_bytes()),
             (b"KEYSLOT", 3) => push_integer(out, slot_of(args.get(2)).into()),
             _ => {
@@ -123,8 +126,8 @@ fn nodes(map: &SlotMap, own: Option<&Shard>, epoch: u64) -> String {
     shards.iter().map(line).collect()
 }
 
-fn info(map: &SlotMap, is_joined: bool, epoch: u64) -> String {
-    let state = if is_joined { "ok" } else { "fail" };
+fn info(map: &SlotMap, has_majority: bool, epoch: u64) -> String {
+    let state = if has_majority { "ok" } else { "fail" };
     let shards = by_shard(map);
     let size = shards.iter().filter(|(_, slots)| !slots.is_empty()).count();
     format!(
