@@ -232,3 +232,13 @@ fn a_received_rope_evicts_the_one_that_it_replaces_first() {
     assert!(peek(&shard, KEY, NOW).is_none());
     assert_eq!(shard.len(), 1_000);
 }
+
+#[test]
+fn a_rope_that_fits_only_flat_is_received() {
+    let mut shard = shard(4 << 20);
+    let value = flat(100_000);
+    assert_eq!(shard.receive(KEY, Kind::Set, &value), Ok(100_000));
+    shard.drop_received();
+    store(&mut shard, 1, &value).unwrap();
+    assert!(peek(&shard, KEY, NOW).unwrap().value.rope().is_none());
+}

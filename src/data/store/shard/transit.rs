@@ -184,7 +184,13 @@ impl Shard {
             }
         };
         let bytes = self.transit.received.as_ref().map_or(0, Rope::charge);
-        let bytes_max = self.rope_charge_max(key);
+        let size = self.transit.received.as_ref().map_or(0, Rope::size);
+        let stored_max = self.rope_charge_max(key);
+        // One that fits only without its index is stored flat.
+        let bytes_max = match size <= stored_max.min(self.value_bytes_max) {
+            true => stored_max.max(self.bytes_max / 4 * 3),
+            false => stored_max,
+        };
         if !is_added || bytes > bytes_max {
             self.drop_received();
         }
