@@ -473,3 +473,14 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     assert_eq!(client.transaction(&[flush]), format!("[{refusal}]"));
     assert_eq!(client.ask("GET a"), "2");
 }
+
+#[test]
+fn deleted_keys_are_not_listed_after_a_join() {
+    let mut cluster = Cluster::start_with_spares(3, 1, &[LISTENS, PATIENT]);
+    let mut client = Client::of(cluster.node(0));
+    fill(&mut client, "posts:", 8000);
+    cluster.launch(3);
+    cluster.settle();
+    assert_eq!(flush(&mut client, BY_KEYS, "*"), "8000");
+    assert_eq!(client.ask("KEYS *"), "[]");
+}

@@ -60,7 +60,7 @@ impl Retired {
         self.dropped
     }
 
-    pub(in crate::cluster) fn contains(&self, partition: PartitionId) -> bool {
+    pub fn contains(&self, partition: PartitionId) -> bool {
         self.partitions[partition.index()].is_some()
     }
 

@@ -526,6 +526,10 @@ impl Core {
     }
 
     async fn scan(&self, scan: &mut KeyScan) {
+        if !self.cluster.borrow().retired().is_empty() {
+            // Deletes no longer reach these partitions.
+            scan.omit(|partition| self.cluster.borrow().retired().contains(partition));
+        }
         loop {
             let piece = self.meter.begin(Work::Scan);
             let more = {

@@ -211,6 +211,12 @@ impl KeyScan {
         !self.is_done()
     }
 
+    /// Leaves out some partitions.
+    pub fn omit(&mut self, is_omitted: impl Fn(PartitionId) -> bool) {
+        let left = PartitionId::all().filter(|&it| is_in(&self.scope, it) && !is_omitted(it));
+        self.scope = Some(Arc::new(left.collect()));
+    }
+
     fn is_done(&self) -> bool {
         self.positions.is_empty()
             || matches!(self.goal, Goal::Page(keys)
