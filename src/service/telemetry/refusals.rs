@@ -29,6 +29,7 @@ named_enum! {
         BufferLimit = "buffer_limit",
         ForbiddenWrite = "forbidden_write",
         CollectionLimit = "collection_limit",
+        ScriptPartial = "script_partial",
     }
 }
 
@@ -52,6 +53,7 @@ impl Refusal {
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS=multi-key")),
             Self::ScriptUnsupported => ("a command or key that scripts cannot use", None),
+            Self::ScriptPartial => ("the rest of a script, after a conflict on keys that share no hash tag", None),
             Self::ScriptCpu => ("a script that takes too much CPU time", Some("HYPERCACHE_SCRIPT_CPU_LIMIT")),
             Self::WorkLimit => ("a script or transaction that needs too much work or memory", Some("HYPERCACHE_VALUE_LIMIT")),
             Self::ValueLimit => ("a value that is too large", Some("HYPERCACHE_VALUE_LIMIT")),

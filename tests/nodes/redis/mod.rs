@@ -15,6 +15,7 @@ mod pipelines;
 mod pubsub;
 mod refusals;
 mod replication;
+mod script_rules;
 mod scripts;
 mod scripts_on_several_keys;
 mod scripts_that_clean_up;

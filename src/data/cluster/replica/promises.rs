@@ -478,6 +478,10 @@ impl Replica {
         if is_repeated {
             return told;
         }
+        if op.in_transaction {
+            // It may only read the key.
+            env.local.shard_mut().touch(hash);
+        }
         match self.give_promise(env, hash, op, ballot, item, now) {
             Ok(()) => told,
             Err(refusal) => refusal,

@@ -11,13 +11,13 @@ const ON_DATA: &str = "bf.* bitcount bitfield bitfield_ro bitop bitpos blmove bl
     geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
     geosearchstore getbit hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire \
     hpexpireat hpexpiretime hpttl hsetex httl json.* lcs migrate move msetex pfadd pfcount pfmerge \
-    restore setbit sort sort_ro swapdb tdigest.* topk.* ts.* vadd vsim waitaof xack xackdel xadd \
+    restore setbit sort sort_ro swapdb tdigest.* topk.* ts.* vadd vsim xack xackdel xadd \
     xautoclaim xclaim xdel xdelex xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
     xsetid xtrim";
 
 /// Commands on the server. Clients and exporters try them, and carry on without.
 const ON_SERVER: &str = "bgrewriteaof bgsave debug failover lastsave latency lolwut module monitor \
-    psync replconf replicaof save shutdown slaveof sync";
+    psync replconf replicaof save shutdown slaveof sync waitaof";
 
 /// All of them, with their counters.
 pub(super) fn all() -> impl Iterator<Item = (CommandIndex, &'static str)> {

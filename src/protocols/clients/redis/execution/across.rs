@@ -269,12 +269,21 @@ pub trait Drafts<'a> {
     ///
     /// If the key is not among them.
     fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'a>, Error>;
+
+    /// Whether each key of a request has a draft of its own.
+    fn has_keys_of(&self, _: &Row, _: Args<'_>) -> bool {
+        true
+    }
 }
 
 /// For a request that names no other key.
 impl<'a> Drafts<'a> for Draft<'a> {
     fn draft(&mut self, _: &[u8]) -> Result<&mut Self, Error> {
         Ok(self)
+    }
+
+    fn has_keys_of(&self, command: &Row, args: Args<'_>) -> bool {
+        command.repeats_one_key(args)
     }
 }
 

@@ -57,7 +57,25 @@ pub struct Command {
     changes_session: bool,
     /// Whether clients release locks with it. It must not overtake the writes that a lock guards.
     pub releases_locks: bool,
+    pub in_scripts: InScripts,
     pub run: Run,
+}
+
+/// What a script needs of the keys of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InScripts {
+    /// Their values.
+    Reads,
+    /// Only whether they exist.
+    Deletes,
+    /// Nothing: the command can be sent to an index that the script has not read.
+    AddsMembers,
+    /// The same.
+    RemovesMembers,
+    /// A listing, for which it pauses.
+    Lists,
+    /// It has none, and works without a connection too.
+    Keyless,
 }
 
 /// A family of commands.
@@ -212,6 +230,7 @@ impl Command {
             may_log_in: false,
             changes_session: false,
             releases_locks: false,
+            in_scripts: InScripts::Reads,
             run,
         }
     }
@@ -251,6 +270,17 @@ impl Command {
     pub const fn releases_locks(mut self) -> Self {
         self.releases_locks = true;
         self
+    }
+
+    pub const fn in_scripts(mut self, needs: InScripts) -> Self {
+        self.in_scripts = needs;
+        self
+    }
+
+    /// Whether the request sets several keys under one condition, as MSETNX does.
+    #[inline]
+    pub fn is_all_or_none(&self, args: Args<'_>) -> bool {
+        matches!((self.keys, self.run), (Keys::Pairs, Run::OnKey(_))) && args.len() > 3
     }
 
     /// Whether the command reads or writes stored data.
@@ -380,7 +410,7 @@ impl Command {
     }
 
     #[inline(never)]
-    fn repeats_one_key(&self, args: Args<'_>) -> bool {
+    pub fn repeats_one_key(&self, args: Args<'_>) -> bool {
         let mut keys = self.concerns(args).peekable();
         keys.peek().is_some() && keys.all(|key| key == self.key(args))
     }

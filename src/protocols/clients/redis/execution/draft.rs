@@ -49,6 +49,8 @@ pub struct Draft<'a> {
     bad_key: Option<Error>,
     /// How many bytes may still be copied.
     bytes_left: usize,
+    /// For commands that pick at random. Each request advances it.
+    seed: u64,
     moment: Moment,
     resp: Resp,
 }
@@ -93,6 +95,7 @@ impl<'a> Draft<'a> {
             flat_bytes: 0,
             bad_key: None,
             bytes_left: moment.work_bytes_max(),
+            seed: moment.now.0 ^ splitmix64(present.map_or(0, |it| it.version.get())),
             moment,
             resp,
         }
@@ -102,6 +105,12 @@ impl<'a> Draft<'a> {
     #[must_use]
     pub fn with_bad_key(self, bad_key: Option<Error>) -> Self {
         Self { bad_key, ..self }
+    }
+
+    /// Makes every run of a script pick the same members, so that it finds the same keys.
+    #[must_use]
+    pub fn with_seed(self, seed: u64) -> Self {
+        Self { seed, ..self }
     }
 
     pub fn set_bad_key(&mut self, bad_key: Option<Error>) {
@@ -342,6 +351,7 @@ impl<'a> Draft<'a> {
         let searched = self.flat_collection_bytes() / SEARCH_DIVISOR;
         self.charge(REQUEST_BYTES + searched)?;
         self.flat_bytes += searched;
+        self.seed = splitmix64(self.seed);
         let before = reply.len();
         let made = match command.part(args, &self.moment)? {
             Effect::Action(action, returns) => {
@@ -410,15 +420,13 @@ impl<'a> Draft<'a> {
     }
 
     fn lookup<'d>(&'d self, args: Args<'d>) -> Lookup<'d> {
-        let version = self.present.map_or(0, |stored| stored.version.get());
         Lookup {
             args,
             present: self.present(),
 
             moment: self.moment,
             resp: self.resp,
-            // The version differs after each write, and the budget after each request.
-            seed: self.moment.now.0 ^ splitmix64(version) ^ (self.bytes_left as u64) << 32,
+            seed: self.seed,
         }
     }
 

@@ -7,6 +7,7 @@
 //! | [`call`], [`session`] | a request, and the state of its connection |
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`draft`], [`plan`] | atomic execution on one key |
+//! | [`dispatch`] | a request on the drafts of a transaction or script |
 //! | [`query`] | reads of a part of a value, here or at an owner |
 //! | [`delegation`] | changes of a large collection that an owner computes for this node |
 //! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
@@ -23,6 +24,7 @@ pub mod call;
 pub mod combined;
 pub mod command;
 pub mod delegation;
+pub mod dispatch;
 pub mod draft;
 pub mod effect;
 pub mod flush;

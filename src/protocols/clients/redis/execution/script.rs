@@ -7,6 +7,8 @@
 //! | [`several_keys`] | commits a script key by key, if it uses more than its first |
 //! | [`stream`] | runs a script that lists keys, in steps |
 //! | [`known`] | the keys that these two have read, and their deletes |
+//! | [`index`] | their changes of collections that they have not read |
+//! | [`read_ahead`] | predicts the keys of a script in a slot |
 //! | [`recent`] | the scripts that a connection need not look up again |
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
@@ -19,8 +21,10 @@
 //! ```
 
 mod host;
+mod index;
 mod invocation;
 mod known;
+mod read_ahead;
 mod recent;
 mod several_keys;
 mod stream;

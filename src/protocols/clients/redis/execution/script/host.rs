@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::index::{self, IndexUpdate};
 use super::known::{DELETES_AT_ONCE, Known, Name, STAND_IN};
+use super::read_ahead;
 use crate::auth::Scope;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::across::{self, Drafts, Procedure};
-use crate::clients::redis::execution::combined::Combined;
-use crate::clients::redis::execution::command::{Combine, Run};
+use crate::clients::redis::execution::across::Drafts;
+use crate::clients::redis::execution::command::InScripts;
+use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::transaction::slot;
@@ -33,6 +35,9 @@ const DELETE_BYTES: usize = 64;
 /// A script that deletes more keys without reading them runs as a stream.
 const DELETES_MAX: usize = 5000;
 
+/// A script in a slot reads ahead once it has so many keys, and then as many again.
+const READ_AHEAD_FROM: usize = 8;
+
 /// A stream pauses at its next command once it has used this part of a run's CPU time or work.
 const STEP_DIVISOR: u32 = 4;
 
@@ -48,7 +53,7 @@ pub enum Reach<'a> {
     Slot(&'a Known, u16),
     /// It takes other keys for missing, and for present if it only deletes them.
     Guessing(&'a Known),
-    /// It pauses for other keys. The reply is that of the listing for which it has paused.
+    /// It pauses for other keys. The reply is that of the request for which it has paused.
     Stream(&'a Known, Option<&'a [u8]>),
 }
 
@@ -71,6 +76,18 @@ impl Restart {
     }
 }
 
+/// What a run with [`Reach::Guessing`] is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// To be committed. Index updates that are not sent yet reply 1.
+    #[default]
+    Commit,
+    /// To see what the script would do if they replied 0.
+    Counterfactual,
+    /// To find the keys that a stream will delete.
+    Preview,
+}
+
 /// What a run did besides changing its drafts.
 #[derive(Debug, Default)]
 pub struct Effects {
@@ -84,8 +101,10 @@ pub struct Effects {
     pub to_read: BTreeSet<Name>,
     /// The same for keys of which it only needs to know whether they exist.
     pub to_look_for: Vec<Name>,
-    /// The SCAN or KEYS that it waits for.
-    pub to_list: Option<OwnedArgs>,
+    pub index_updates: Vec<IndexUpdate>,
+    pub purpose: Purpose,
+    /// The SCAN, KEYS or index update that it waits for.
+    pub awaited: Option<OwnedArgs>,
     /// What TIME replies. The first one sets it.
     pub time: Option<u64>,
     /// What it replied in an earlier run, or 0.
@@ -110,6 +129,8 @@ pub struct Commands<'a, 'd> {
     effects: &'a mut Effects,
     /// In a slot: the drafts that it has used, each with its position.
     entered: Vec<(usize, BeforeScript)>,
+    /// In a slot: its longest reply that is an array, for [`read_ahead`].
+    names: Vec<u8>,
 }
 
 enum Failure {
@@ -127,19 +148,16 @@ impl From<Error> for Failure {
 
 /// Whether scripts can call a command that otherwise needs a connection.
 pub fn runs_without_key(command: &Command) -> bool {
-    matches!(
-        command.name,
-        "time" | "ping" | "echo" | "publish" | "spublish"
-    )
+    command.in_scripts == InScripts::Keyless
 }
 
 /// Whether a script that calls the command runs as a stream.
 pub fn lists_keys(command: &Command) -> bool {
-    matches!(command.name, "scan" | "keys")
+    command.in_scripts == InScripts::Lists
 }
 
 fn only_deletes(command: &Command) -> bool {
-    matches!(command.name, "del" | "unlink")
+    command.in_scripts == InScripts::Deletes
 }
 
 /// What TIME replies in a script, in Unix microseconds: the wall clock, but later than `stored`, the
@@ -179,11 +197,24 @@ impl<'a, 'd> Commands<'a, 'd> {
             publisher,
             effects,
             entered: Vec::new(),
+            names: Vec::new(),
         }
     }
 
     /// Ends a run in a slot, and undoes it if it `has_failed`. The stand-in gets the budget back.
     pub fn leave_slot(self, has_failed: bool) {
+        if has_failed
+            && let Reach::Slot(known, slot) = self.reach
+            && let Some(key) = self.effects.to_read.first()
+        {
+            let room = slot::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
+            let next = read_ahead::following(key, &self.names, known.count().min(room / 2));
+            let is_valid =
+                |key: &Name| slot_of(key) == slot && keys::check(&known.database, key).is_ok();
+            self.effects
+                .to_read
+                .extend(next.into_iter().filter(is_valid));
+        }
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, STAND_IN]) {
             to.take_budget_of(from);
         }
@@ -237,21 +268,42 @@ impl<'a, 'd> Commands<'a, 'd> {
                 .refused(Refusal::ForbiddenWrite),
             ));
         }
-        match command.run {
-            Run::OnEachKey(_, combine) => self.run_on_each(command, args, combine, resp, reply),
-            Run::Across(procedure) => self.run_across(command, procedure, args, resp, reply),
-            _ if slot::is_all_or_none(command, args)
-                && command.concerns(args).all(|key| self.is_in_slot(key)) =>
-            {
-                command
-                    .concerns(args)
-                    .try_for_each(|key| self.draft_of(key).map(drop))?;
-                self.effects.first_written.get_or_insert(self.current);
-                let table = self.table;
-                Ok(slot::set_all_or_none(self, table, command, args, reply)?)
-            }
-            _ => self.run_on_key(command, args, resp, |it| it.request(command, args, reply)),
+        if only_deletes(command) && self.scripts() != Scripts::SingleKey {
+            return self.delete(command, args, reply);
         }
+        if self.is_index_update(command, args) {
+            return self.update_index(command, args, reply);
+        }
+        let table = self.table;
+        // On one draft, the dispatcher refuses an MSETNX whose keys do not commit together.
+        if command.has_one_key(args)
+            || command.is_all_or_none(args)
+                && !command
+                    .concerns(args)
+                    .all(|key| self.commits_with_first(key))
+        {
+            dispatch::run(
+                self.draft_of(command.key(args))?,
+                table,
+                (command, args),
+                resp,
+                reply,
+            )?;
+            self.note_write(command);
+            return Ok(());
+        }
+        self.charge(KEYLESS_BYTES)?;
+        // A key that the script must not use ends it before the first step.
+        command
+            .concerns(args)
+            .try_for_each(|key| self.draft_of(key).map(drop))?;
+        let result = dispatch::run(self, table, (command, args), resp, reply);
+        // A move that has failed may have written its source too, to restore it.
+        for key in command.concerns(args) {
+            self.draft_of(key)?;
+            self.note_write(command);
+        }
+        Ok(result?)
     }
 
     fn run_without_key(
@@ -318,6 +370,11 @@ impl<'a, 'd> Commands<'a, 'd> {
                 "This Redis command is not allowed from script; HYPERCACHE_SCRIPTS=auto allows it",
             ).refused(Refusal::ScriptKeys)));
         }
+        self.take_awaited(reply)
+    }
+
+    /// Appends the reply for which a stream has paused.
+    fn take_awaited(&mut self, reply: &mut Vec<u8>) -> Result<(), Failure> {
         match &mut self.reach {
             Reach::Stream(_, listed) => {
                 reply.extend_from_slice(listed.take().ok_or_else(cannot_pause)?)
@@ -327,6 +384,21 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
+    /// Whether one more key makes the script a stream.
+    fn has_too_many_deletes(&self) -> bool {
+        let deletes = self.effects.deletes.len();
+        match self.reach {
+            Reach::Slot(known, _) => {
+                deletes > 0
+                    && known.count() + deletes + self.effects.to_read.len() >= slot::KEYS_MAX
+            }
+            Reach::Guessing(_) => {
+                deletes == DELETES_MAX && self.effects.purpose != Purpose::Preview
+            }
+            Reach::FirstKey | Reach::Stream(..) => false,
+        }
+    }
+
     /// Deletes a key that has no draft, and returns whether it existed.
     fn delete_unread(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.charge(DELETE_BYTES + key.len())?;
@@ -334,16 +406,18 @@ impl<'a, 'd> Commands<'a, 'd> {
             return Ok(false);
         }
         let existed = match self.reach {
-            Reach::FirstKey if self.is_in_slot(key) => return Err(self.restart(Restart::InSlot)),
+            Reach::FirstKey if self.commits_with_first(key) => {
+                return Err(self.restart(Restart::InSlot));
+            }
             Reach::Slot(known, _)
-                if self.is_in_slot(key) && keys::check(&known.database, key).is_err() =>
+                if self.commits_with_first(key) && keys::check(&known.database, key).is_err() =>
             {
                 return Ok(false);
             }
-            Reach::Guessing(_) | Reach::Slot(..) if self.effects.deletes.len() == DELETES_MAX => {
+            _ if self.has_too_many_deletes() => {
                 return Err(self.restart(Restart::AsStream));
             }
-            Reach::Slot(..) if self.is_in_slot(key) => {
+            Reach::Slot(..) if self.commits_with_first(key) => {
                 self.effects.to_look_for.push(key.into());
                 true
             }
@@ -373,67 +447,72 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
-    fn run_on_each(
+    /// DEL and UNLINK
+    fn delete(
         &mut self,
         command: &Command,
         args: Args<'_>,
-        combine: Combine,
-        resp: Resp,
         reply: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        let keys = command.key_count(args)?;
-        let mut combined = Combined::begin(combine, keys, reply);
-        for args in (0..keys).map(|index| command.for_key(args, index)) {
-            let is_unread = only_deletes(command) && self.position(args.get(1)).is_none();
-            if is_unread && self.scripts() != Scripts::SingleKey {
-                combined.add(self.delete_unread(args.get(1))?);
+        let mut count = 0;
+        for args in (0..command.key_count(args)?).map(|index| command.for_key(args, index)) {
+            if self.position(args.get(1)).is_none() {
+                count += i64::from(self.delete_unread(args.get(1))?);
                 continue;
             }
-            let apply = |draft: &mut Draft<'d>| draft.request_for_key(command, args, reply);
-            combined.add(self.run_on_key(command, args, resp, apply)?);
+            let draft = self.draft_for(args.get(1), false)?;
+            count += i64::from(draft.request_for_key(command, args, reply)?);
+            self.note_write(command);
         }
-        Ok(combined.end(command, args, reply)?)
-    }
-
-    fn run_across(
-        &mut self,
-        command: &Command,
-        procedure: Procedure,
-        args: Args<'_>,
-        resp: Resp,
-        reply: &mut Vec<u8>,
-    ) -> Result<(), Failure> {
-        self.charge(KEYLESS_BYTES + args.size())?;
-        // A key that the script must not use ends it before the first step.
-        for key in command.concerns(args) {
-            self.draft_of(key)?;
-        }
-        let moment = self.drafts[0].moment();
-        let result = across::run_on(self, procedure, args, moment, resp);
-        // A move that has failed may have written its source too, to restore it.
-        for key in command.concerns(args) {
-            if self.draft_of(key)?.is_changed() && command.writes() {
-                self.effects.first_written.get_or_insert(self.current);
-            }
-        }
-        reply.extend_from_slice(&result?);
+        push_integer(reply, count);
         Ok(())
     }
 
-    fn run_on_key<T>(
+    fn is_index_update(&self, command: &Command, args: Args<'_>) -> bool {
+        index::is_update(command, args)
+            && self.scripts() == Scripts::Auto
+            && !self.may_access(args.get(1))
+    }
+
+    fn update_index(
         &mut self,
         command: &Command,
         args: Args<'_>,
-        resp: Resp,
-        apply: impl FnOnce(&mut Draft<'d>) -> Result<T, Error>,
-    ) -> Result<T, Failure> {
-        let draft = self.draft_for(command.key(args), !only_deletes(command))?;
-        draft.set_resp(resp);
-        let applied = apply(draft)?;
-        if command.writes() && draft.is_changed() {
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        let known = match self.reach {
+            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
+            Reach::Stream(..) => return self.take_awaited(reply),
+            // Deletes come last, and would undo it.
+            _ if self.effects.deletes.contains_key(args.get(1)) => {
+                return Err(Failure::Fatal(refusal(self.scripts())));
+            }
+            Reach::Guessing(known) => known,
+        };
+        self.charge(KEYLESS_BYTES + args.size())?;
+        keys::check(&known.database, args.get(1)).map_err(Error::from)?;
+        // An empty key shows mistakes in the arguments, before anything is changed.
+        Draft::new(None, self.drafts[0].moment(), Resp::V2).request(
+            command,
+            args,
+            &mut Vec::new(),
+        )?;
+        match known.index_replies.get(self.effects.index_updates.len()) {
+            Some(sent) => reply.extend_from_slice(sent),
+            None => push_integer(
+                reply,
+                (self.effects.purpose != Purpose::Counterfactual).into(),
+            ),
+        }
+        self.effects.index_updates.push(IndexUpdate::new(args));
+        Ok(())
+    }
+
+    /// Call it after a command on the current draft.
+    fn note_write(&mut self, command: &Command) {
+        if command.writes() && self.drafts[self.current].is_changed() {
             self.effects.first_written.get_or_insert(self.current);
         }
-        Ok(applied)
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {
@@ -448,17 +527,23 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     /// Whether the operator lets the script do more with a key than delete it.
-    fn may_read(&self, key: &[u8]) -> bool {
-        self.scripts() == Scripts::MultiKey || self.is_first(key) || self.is_in_slot(key)
+    fn may_access(&self, key: &[u8]) -> bool {
+        self.scripts() == Scripts::MultiKey
+            || self.is_first(key)
+            || self.commits_with_first(key)
+            || (matches!(self.reach, Reach::Stream(..)) || self.effects.purpose == Purpose::Preview)
+                && self.has_first_slot(key)
+    }
+
+    fn has_first_slot(&self, key: &[u8]) -> bool {
+        self.keys.len() > 0 && slot::of([self.keys.get(0), key]).is_some()
     }
 
     /// Whether a key can be committed together with the first.
-    fn is_in_slot(&self, key: &[u8]) -> bool {
+    fn commits_with_first(&self, key: &[u8]) -> bool {
         self.scripts() != Scripts::SingleKey
             && match self.reach {
-                Reach::FirstKey => {
-                    self.keys.len() > 0 && slot::of([self.keys.get(0), key]).is_some()
-                }
+                Reach::FirstKey => self.has_first_slot(key),
                 Reach::Slot(_, slot) => slot_of(key) == slot,
                 _ => false,
             }
@@ -473,7 +558,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn draft_for(&mut self, key: &[u8], read: bool) -> Result<&mut Draft<'d>, Failure> {
         let position = match (self.position(key), self.reach) {
             (Some(at), Reach::Slot(known, _))
-                if !self.may_read(key) || read && !known.keys[at].is_read =>
+                if !self.may_access(key) || read && !known.keys[at].is_read =>
             {
                 self.guess(key)?
             }
@@ -496,9 +581,14 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
         let mut bad_key = None;
         match self.reach {
-            _ if !self.may_read(key) => return Err(Failure::Fatal(self.refusal())),
-            Reach::FirstKey if self.is_in_slot(key) => return Err(self.restart(Restart::InSlot)),
-            Reach::Slot(known, _) if self.is_in_slot(key) => {
+            _ if !self.may_access(key) => return Err(Failure::Fatal(refusal(self.scripts()))),
+            Reach::FirstKey if self.commits_with_first(key) => {
+                return Err(self.restart(Restart::InSlot));
+            }
+            Reach::Slot(..) if self.has_too_many_deletes() => {
+                return Err(self.restart(Restart::AsStream));
+            }
+            Reach::Slot(known, _) if self.commits_with_first(key) => {
                 bad_key = keys::check(&known.database, key).err()
             }
             Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
@@ -530,25 +620,6 @@ impl<'a, 'd> Commands<'a, 'd> {
         Failure::Fatal(Error::new(message).refused(Refusal::ScriptUnsupported))
     }
 
-    /// The error for a key that the operator does not allow.
-    #[cold]
-    fn refusal(&self) -> Error {
-        let but = match self.scripts() {
-            Scripts::SingleKey => "; HYPERCACHE_SCRIPTS=auto lets it delete other keys",
-            _ => ", and delete other keys",
-        };
-        let refusal = format!(
-            "a script may access only KEYS[1]{but}; HYPERCACHE_SCRIPTS=multi-key allows all keys, but \
-             gives up atomicity: each key is committed on its own, so other clients can see some of its \
-             writes without the others"
-        );
-        let error = match self.scripts() {
-            Scripts::SingleKey => Error::new(refusal),
-            _ => slot::refusal(refusal),
-        };
-        error.refused(Refusal::ScriptKeys)
-    }
-
     /// Whether a stream should commit what it has done, and let the core serve others.
     fn is_step_full(&self) -> bool {
         let draft = &self.drafts[self.current];
@@ -560,6 +631,25 @@ impl<'a, 'd> Commands<'a, 'd> {
             || work - draft.bytes_left() > work / STEP_DIVISOR as usize
             || lua::last_cpu_time().is_some_and(|took| took > limit.run() / STEP_DIVISOR)
     }
+}
+
+/// The error for a key that the operator does not allow.
+#[cold]
+pub fn refusal(scripts: Scripts) -> Error {
+    let but = match scripts {
+        Scripts::SingleKey => "; HYPERCACHE_SCRIPTS=auto lets it delete other keys",
+        _ => ", and delete other keys",
+    };
+    let refusal = format!(
+        "a script may access only KEYS[1]{but}; HYPERCACHE_SCRIPTS=multi-key allows all keys, but \
+         gives up atomicity: each key is committed on its own, so other clients can see some of its \
+         writes without the others"
+    );
+    let error = match scripts {
+        Scripts::SingleKey => Error::new(refusal),
+        _ => slot::refusal(refusal),
+    };
+    error.refused(Refusal::ScriptKeys)
 }
 
 fn cannot_pause() -> Failure {
@@ -585,7 +675,15 @@ impl Host for Commands<'_, '_> {
     fn call(&mut self, request: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Error> {
         let start = reply.len();
         match self.run(request, resp, reply) {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                if matches!(self.reach, Reach::Slot(known, _) if known.count() >= READ_AHEAD_FROM)
+                    && reply.len() - start > self.names.len()
+                    && reply[start] == b'*'
+                {
+                    reply[start..].clone_into(&mut self.names);
+                }
+                Ok(())
+            }
             Err(Failure::Reply(error)) if !self.drafts[self.current].is_exhausted() => {
                 reply.truncate(start);
                 error.write(reply);
@@ -611,12 +709,16 @@ impl Host for Commands<'_, '_> {
             return false;
         };
         if lists_keys(command) {
-            self.effects.to_list = Some(OwnedArgs::new(request));
+            self.effects.awaited = Some(OwnedArgs::new(request));
             return true;
         }
         let is_allowed = command.check_part().is_ok() && (self.may_write || !command.writes());
         if !is_allowed || !self.is_authorized(command, request) {
             return false;
+        }
+        if self.is_index_update(command, request) {
+            self.effects.awaited = Some(OwnedArgs::new(request));
+            return true;
         }
         let mut unread = command
             .concerns(request)
@@ -624,7 +726,8 @@ impl Host for Commands<'_, '_> {
         if only_deletes(command) {
             let unseen = unread.filter(|key| known.exists(key).is_none());
             self.effects.to_look_for.extend(unseen.map(Name::from));
-        } else if unread.next().is_some() && command.concerns(request).all(|key| self.may_read(key))
+        } else if unread.next().is_some()
+            && command.concerns(request).all(|key| self.may_access(key))
         {
             // All of them, because the job may forget some to make room for the others.
             self.effects

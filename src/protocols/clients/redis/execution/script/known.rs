@@ -50,6 +50,8 @@ pub struct Known {
     /// Whether keys exist that were listed or looked for, by the hashes of their names. That is all
     /// that DEL needs for its reply.
     pub existence: HashMap<u64, bool>,
+    /// The replies to the script's index updates, once they are sent.
+    pub index_replies: Vec<Vec<u8>>,
 }
 
 impl Known {
@@ -64,6 +66,7 @@ impl Known {
             }],
             positions: HashMap::new(),
             existence: HashMap::new(),
+            index_replies: Vec::new(),
         }
     }
 

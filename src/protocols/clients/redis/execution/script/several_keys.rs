@@ -12,14 +12,16 @@
 //! Once a key is written the script never starts over, because that would apply it twice.
 //!
 //! The keys that it deletes without reading them come last. If a tag's set went after its members,
-//! a member that is stored again in between would stay without its tag.
+//! a member that is stored again in between would stay without its tag. [Index updates](index) come just
+//! before them, or first of all if the script acts on their replies.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::declared_keys;
-use super::host::{Effects, Reach, Restart};
+use super::host::{Effects, Purpose, Reach, Restart, refusal};
+use super::index::{self, IndexUpdate};
 use super::invocation::Invocation;
 use super::known::{Key, Known, Name};
 use crate::auth::Scope;
@@ -38,6 +40,7 @@ use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{CommandId, Fanout, Outcome};
+use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
 use crate::telemetry::refusals::Refusal;
@@ -75,6 +78,10 @@ pub struct Attempt {
     pub invocation: Arc<Invocation>,
     pub known: Known,
     pub moment: Moment,
+    /// See [`Draft::with_seed`].
+    pub seed: u64,
+    /// The run whose index updates were sent. Every later run has to make the same ones.
+    sent: Option<Arc<Ran>>,
 }
 
 /// What a run wants.
@@ -110,7 +117,11 @@ impl Ran {
             .deletes
             .keys()
             .map(|name| ITEM_BYTES + name.len());
-        written.map(<[u8]>::len).chain(deleted).sum::<usize>()
+        written
+            .map(<[u8]>::len)
+            .chain(deleted)
+            .chain(self.effects.index_updates.iter().map(IndexUpdate::held))
+            .sum::<usize>()
             + self.reply.as_ref().map_or(0, Vec::len)
     }
 
@@ -121,6 +132,17 @@ impl Ran {
     /// Whether it has had all the values that it needs.
     fn is_whole(&self) -> bool {
         self.effects.to_read.is_empty() && self.effects.restart.is_none()
+    }
+
+    fn changes_unread_keys(&self) -> bool {
+        !self.effects.deletes.is_empty() || !self.effects.index_updates.is_empty()
+    }
+
+    fn has_changes_of(&self, other: &Self) -> bool {
+        self.is_whole()
+            && self.writes == other.writes
+            && self.effects.deletes.keys().eq(other.effects.deletes.keys())
+            && self.effects.index_updates == other.effects.index_updates
     }
 
     fn writes_besides(&self, position: usize) -> impl Iterator<Item = &(usize, Made<'static>)> {
@@ -142,6 +164,8 @@ impl Attempt {
         steps: &mut Steps<'_>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            seed: invocation.request.seed,
+            sent: None,
             invocation,
             known: Known::new(database),
             moment: Moment::of(&steps.core.context()),
@@ -159,13 +183,16 @@ impl Attempt {
         let bad_key = keys::check(&self.known.database, &key.name).err();
         Draft::new(present, self.moment.in_script(), Resp::V2)
             .with_bad_key(bad_key.map(Error::from))
+            .with_seed(self.seed ^ KeyHash::of(&key.name).0)
     }
 
     /// Runs the script. `time` is the reply to TIME, if it must be that of an earlier run.
-    fn run(&self, mut drafts: Vec<Draft<'_>>, time: Option<u64>) -> Ran {
+    fn run(&self, mut drafts: Vec<Draft<'_>>, time: Option<u64>, purpose: Purpose) -> Ran {
+        let time = time.or_else(|| self.sent.as_ref()?.effects.time);
         let (mut effects, mut reply) = (
             Effects {
                 time,
+                purpose,
                 ..Effects::default()
             },
             Vec::new(),
@@ -176,8 +203,45 @@ impl Attempt {
         if ran.is_err() {
             drafts.clear();
             effects.deletes.clear();
+            effects.index_updates.clear();
         }
         Ran::new(ran.map(|()| reply), effects, drafts)
+    }
+
+    /// Whether a run has other index updates than those that were sent.
+    fn contradicts(&self, ran: &Ran) -> bool {
+        self.sent
+            .as_ref()
+            .is_some_and(|sent| sent.effects.index_updates != ran.effects.index_updates)
+    }
+
+    /// Whether a run's other changes depend on the replies to its index updates.
+    ///
+    /// # Errors
+    ///
+    /// If the updates themselves do, or if the script may fail after them.
+    fn acts_on_index(&self, ran: &Ran) -> Result<bool, Error> {
+        if ran.effects.index_updates.is_empty() || self.sent.is_some() {
+            return Ok(false);
+        }
+        let other = self.run(self.drafts(), ran.effects.time, Purpose::Counterfactual);
+        match other.effects.index_updates == ran.effects.index_updates {
+            true => Ok(!other.has_changes_of(ran)),
+            false => Err(refusal(self.moment.scripts)),
+        }
+    }
+
+    async fn update_indexes(&mut self, ran: &Arc<Ran>, steps: &mut Steps<'_>) -> Result<(), Error> {
+        self.sent = Some(Arc::clone(ran));
+        let table = self.invocation.request.table;
+        self.known.index_replies = index::send(
+            &ran.effects.index_updates,
+            table,
+            self.known.database,
+            steps,
+        )
+        .await?;
+        Ok(())
     }
 
     /// The declared keys that the script may read, and probably will.
@@ -230,7 +294,7 @@ pub enum IfChanged {
 #[derive(Debug, Default)]
 enum Verdict {
     Unchanged,
-    /// The key had changed, and the script ran on its new value. That is kept if the run deletes keys.
+    /// The key had changed, and the script ran on its new value. That is kept if the run changes unread keys.
     RanAgain(Box<Ran>, Option<Item>),
     #[default]
     Conflict,
@@ -257,9 +321,10 @@ impl Decide for Write {
         };
         let mut drafts = attempt.drafts();
         drafts[position] = attempt.draft(key, present);
-        let ran = attempt.run(drafts, None);
+        let ran = attempt.run(drafts, None, Purpose::Commit);
         let agrees = || ran.reply == first.reply && ran.effects.messages == first.effects.messages;
         if !ran.is_whole()
+            || attempt.contradicts(&ran)
             || !ran
                 .writes_besides(position)
                 .eq(first.writes_besides(position))
@@ -268,9 +333,7 @@ impl Decide for Write {
             return Err(Unchanged::Unmet);
         }
         let made = ran.write_of(position);
-        let item = present
-            .filter(|_| !ran.effects.deletes.is_empty())
-            .map(Item::of);
+        let item = present.filter(|_| ran.changes_unread_keys()).map(Item::of);
         *verdict = Verdict::RanAgain(Box::new(ran), item);
         made
     }
@@ -312,24 +375,70 @@ pub async fn run(
     steps: &mut Steps<'_>,
 ) -> Result<Option<Messages>, Error> {
     let mut attempt = Attempt::new(invocation, database, steps);
+    match run_attempts(&mut attempt, steps).await {
+        Err(error) if attempt.sent.is_some() => Err(error.after_changes()),
+        ended => ended,
+    }
+}
+
+async fn run_attempts(
+    attempt: &mut Arc<Attempt>,
+    steps: &mut Steps<'_>,
+) -> Result<Option<Messages>, Error> {
     let (mut to_read, mut memory) = (attempt.keys_to_begin_with()?, steps.memory());
     for _ in 0..ATTEMPTS_MAX {
-        let ran = find_keys(Arc::make_mut(&mut attempt), to_read, &mut memory, steps).await?;
+        let ran = Arc::new(find_keys(Arc::make_mut(attempt), to_read, &mut memory, steps).await?);
+        if attempt.contradicts(&ran) {
+            ran.reply.as_ref().map_err(Error::clone)?;
+            return Err(partial(
+                "another client changed KEYS[1] after the script had updated an index",
+            ));
+        }
         if ran.effects.restart == Some(Restart::AsStream) {
             return Ok(None);
         }
         memory.hold(attempt.known.held() + ran.held());
-        if let Some(ran) = commit(&mut attempt, Arc::new(ran), steps).await? {
+        if attempt.acts_on_index(&ran)? {
+            Arc::make_mut(attempt).update_indexes(&ran, steps).await?;
+            to_read = BTreeSet::new();
+            continue;
+        }
+        if let Some(ran) = commit(attempt, ran, steps).await? {
             let reply = ran.reply.as_ref().map_err(Error::clone)?;
             steps.pipeline.responses.bytes.extend_from_slice(reply);
             return Ok(Some(ran.effects.messages.clone()));
         }
-        to_read = Arc::make_mut(&mut attempt).known.forget(|_| true);
+        to_read = Arc::make_mut(attempt).known.forget(|_| true);
     }
     Err(Error::coded(
         "TRYAGAIN",
         "other clients keep changing the script's keys; nothing was changed",
     ))
+}
+
+fn partial(why: &str) -> Error {
+    Error::new(format!("the script's result is partial: {why}")).refused(Refusal::ScriptPartial)
+}
+
+/// Finds out which of the keys that a stream will delete exist, as far as one run gets. The stream would
+/// pause for each of them.
+///
+/// # Errors
+///
+/// If a read fails.
+pub async fn preview(
+    attempt: &mut Attempt,
+    memory: &mut ConnectionBudget,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    let run = |it: &Attempt| it.run(it.drafts(), None, Purpose::Preview).effects;
+    let mut effects = run(attempt);
+    if (1..=DECLARED_READ_MAX).contains(&effects.to_read.len()) && !lua::exceeded_limit() {
+        attempt.known.read(effects.to_read, memory, steps).await?;
+        effects = run(attempt);
+        attempt.known.forget(|_| true);
+    }
+    attempt.known.look_for(&effects.to_look_for, steps).await
 }
 
 /// Runs the script until it has guessed nothing.
@@ -342,7 +451,7 @@ async fn find_keys(
     for _ in 0..RUNS_MAX {
         attempt.known.read(to_read, memory, steps).await?;
         attempt.moment = Moment::of(&steps.core.context());
-        let ran = attempt.run(attempt.drafts(), None);
+        let ran = attempt.run(attempt.drafts(), None, Purpose::Commit);
         let has_guessed = !ran.effects.to_read.is_empty() || !ran.effects.to_look_for.is_empty();
         // Another run would hold the core as long again.
         if !has_guessed || lua::exceeded_limit() {
@@ -373,7 +482,7 @@ async fn commit(
             Verdict::Conflict => return Ok(None),
             Verdict::RanAgain(again, item) => {
                 ran = again.into();
-                if !ran.effects.deletes.is_empty() {
+                if ran.changes_unread_keys() {
                     Arc::make_mut(attempt).known.keys[position].item = item;
                 }
             }
@@ -397,18 +506,25 @@ async fn commit(
             }
         }
     }
+    let has_assumed = attempt.sent.is_none() && !ran.effects.index_updates.is_empty();
+    let updated = match has_assumed {
+        true => Arc::make_mut(attempt).update_indexes(&ran, steps).await,
+        false => Ok(()),
+    };
     let deleted = [ran.deleted(), further].concat();
     let existed = attempt
         .known
         .delete(&deleted, steps)
         .await
         .map_err(Error::of_some_keys)?;
-    if ran
-        .effects
-        .deletes
-        .values()
-        .zip(&existed)
-        .all(|(told, was)| told == was)
+    updated?;
+    if !has_assumed
+        && ran
+            .effects
+            .deletes
+            .values()
+            .zip(&existed)
+            .all(|(told, was)| told == was)
     {
         return Ok(Some(ran));
     }
@@ -417,16 +533,19 @@ async fn commit(
     for (name, existed) in ran.effects.deletes.keys().zip(existed) {
         attempt.known.note_existence(name, Some(existed));
     }
-    let again = attempt.run(attempt.drafts(), ran.effects.time);
-    let is_same_change = again.is_whole()
-        && again.writes == ran.writes
-        && again.effects.deletes.keys().eq(ran.effects.deletes.keys());
-    match is_same_change {
-        true => Ok(Some(Arc::new(again))),
-        false => Err(Error::new(
-            "the script's result is partial: it acted on the reply of a DEL, but another client changed that key; its writes were committed",
-        )),
+    let again = attempt.run(attempt.drafts(), ran.effects.time, Purpose::Commit);
+    if again.has_changes_of(&ran) {
+        return Ok(Some(Arc::new(again)));
     }
+    Err(match again.reply {
+        Err(error) if has_assumed => error,
+        _ if has_assumed => partial(
+            "it acted on the reply of a DEL or an index update, but another client changed that key",
+        ),
+        _ => partial(
+            "it acted on the reply of a DEL, but another client changed that key; its writes were committed",
+        ),
+    })
 }
 
 async fn write_first(
@@ -444,7 +563,7 @@ async fn write_first(
     let asked = write.ask(steps.fanout());
     steps.run(IfOverBudget::Retry).await;
     match steps.outcome(asked) {
-        Outcome::Unknown if !is_alone || !ran.effects.deletes.is_empty() => {
+        Outcome::Unknown if !is_alone || ran.changes_unread_keys() => {
             let first = attempt.label(position);
             Err(Error::coded(
                 "UNKNOWN",
@@ -504,8 +623,8 @@ pub async fn write_all(
         .join(", ");
     match failures.is_empty() {
         true => Ok(()),
-        false => Err(Error::new(format!(
-            "the script's result is partial: {failures}; its other writes were committed"
+        false => Err(partial(&format!(
+            "{failures}; its other writes were committed"
         ))),
     }
 }

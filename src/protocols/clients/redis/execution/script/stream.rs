@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::host::{Effects, Reach};
-use super::invocation::Invocation;
+use super::host::{Effects, Reach, lists_keys};
+use super::index::{self, IndexUpdate};
+use super::invocation::{Invocation, fresh_seed};
 use super::known::{KEYS_MAX, Known, Name};
-use super::several_keys::{Attempt, IfChanged, Ran, write_all};
+use super::several_keys::{Attempt, IfChanged, Ran, preview, write_all};
 use super::{Place, declared_keys, publish};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
@@ -52,7 +53,7 @@ struct Stream {
     attempt: Arc<Attempt>,
     /// How many partitions have about [`PAGE_KEYS`] keys.
     partitions: usize,
-    /// The reply to the listing that the script waits for.
+    /// The reply to the request that the script waits for.
     listed: Option<Vec<u8>>,
     has_changed_keys: bool,
     /// Accounts for the interpreter and the last step, and for the keys that are known.
@@ -89,9 +90,12 @@ impl Stream {
     async fn run(&mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
         let limit = self.attempt.moment.script_cpu_limit.run() * DURATION_FACTOR;
         let began = Instant::now();
+        preview(Arc::make_mut(&mut self.attempt), &mut self.memory[1], steps).await?;
         while began.elapsed() < limit {
-            Arc::make_mut(&mut self.attempt).moment = Moment::of(&steps.core.context());
+            let attempt = Arc::make_mut(&mut self.attempt);
+            attempt.moment = Moment::of(&steps.core.context());
             let (progress, ran) = self.step()?;
+            Arc::make_mut(&mut self.attempt).seed = fresh_seed();
             let ran = Arc::new(ran);
             self.memory[0].hold(self.coroutine.held() + ran.held());
             self.commit(&ran, steps).await?;
@@ -160,8 +164,18 @@ impl Stream {
 
     /// Gets what the script waits for.
     async fn fetch(&mut self, effects: &Effects, steps: &mut Steps<'_>) -> Result<(), Error> {
-        if let Some(request) = &effects.to_list {
-            self.listed = Some(self.list(request.get(), steps).await?);
+        if let Some(request) = effects.awaited.as_ref().map(|it| it.get()) {
+            let table = self.attempt.invocation.request.table;
+            if lists_keys((table.find)(request.get(0))?) {
+                self.listed = Some(self.list(request, steps).await?);
+                return Ok(());
+            }
+            self.has_changed_keys = true;
+            let known = &mut Arc::make_mut(&mut self.attempt).known;
+            known.note_existence(request.get(1), None);
+            self.listed = index::send(&[IndexUpdate::new(request)], table, known.database, steps)
+                .await?
+                .pop();
             return Ok(());
         }
         if effects.to_read.is_empty() && effects.to_look_for.is_empty() {
@@ -190,6 +204,7 @@ impl Stream {
             invocation,
             known,
             moment,
+            ..
         } = Arc::make_mut(&mut self.attempt);
         // As outside a script: a right to some keys is none to learn their names.
         let caller = invocation.request.publisher.restricted();

@@ -9,6 +9,7 @@ use super::slot::Slot;
 use crate::budget::RESPONSE_BYTES_ALWAYS;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
+use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::{self, Source};
 use crate::clients::redis::execution::{Steps, Table};
@@ -338,7 +339,13 @@ impl Group {
                 messages.push(channels::message(command.name, args)?);
                 progress.published.push((part.request, messages));
             }
-            _ => draft.request(command, args, &mut reply)?,
+            _ => dispatch::run(
+                draft,
+                self.common.table,
+                (command, args),
+                self.common.resp,
+                &mut reply,
+            )?,
         }
         Ok(Applied { reply, existed })
     }

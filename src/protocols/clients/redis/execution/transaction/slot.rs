@@ -13,16 +13,17 @@ use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Pro
 use super::queue::Requests;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::across::{self, Drafts};
-use crate::clients::redis::execution::combined::Combined;
-use crate::clients::redis::execution::command::{Combine, Command, Run, Table};
+use crate::clients::redis::execution::across::Drafts;
+use crate::clients::redis::execution::command::{Combine, Command, Run};
+use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::{self, Invocation, Known, Restart, STAND_IN};
 use crate::clients::redis::execution::{Call, Called, Effect, Steps, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::reply::{Error, push_integer};
+use crate::clients::redis::render::Reply;
+use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::Present;
@@ -36,7 +37,7 @@ use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
 /// How many keys one transaction may have.
-const KEYS_MAX: usize = 10_000;
+pub const KEYS_MAX: usize = 10_000;
 /// How many of its runs may find further keys.
 const RUNS_MAX: usize = 64;
 /// A script that declares more keys most likely only deletes them.
@@ -77,71 +78,17 @@ pub fn keys_of<'a>(command: &Command, args: Args<'a>) -> Option<Vec<&'a [u8]>> {
     (!is_apart).then(|| command.named_keys(args))
 }
 
-/// Whether the request is an MSETNX of several keys.
-pub fn is_all_or_none(command: &Command, args: Args<'_>) -> bool {
-    args.len() > 3 && command.name == "msetnx"
-}
-
-/// Checks that every key of an MSET or MSETNX can take its value, before the first one does.
-fn check_pairs(
-    drafts: &mut dyn Drafts<'_>,
-    command: &Command,
-    args: Args<'_>,
-) -> Result<(), Error> {
-    let mut pairs = (0..command.key_count(args)?).map(|index| command.for_key(args, index));
-    pairs.try_for_each(|pair| {
-        drafts
-            .draft(pair.get(1))?
-            .check_value(pair.get(2).len(), false)
-    })
-}
-
-/// Runs such a request.
-///
-/// # Errors
-///
-/// If a key lacks its value or cannot take it.
-pub fn set_all_or_none(
-    drafts: &mut dyn Drafts<'_>,
-    table: &Table,
-    command: &Command,
-    args: Args<'_>,
-    reply: &mut Vec<u8>,
-) -> Result<(), Error> {
-    let (count, [exists, mset]) = (
-        command.key_count(args)?,
-        [&b"exists"[..], b"mset"].map(table.find),
-    );
-    let (exists, mset, mut is_new) = (exists?, mset?, true);
-    check_pairs(drafts, command, args)?;
-    for args in (0..count).map(|index| command.for_key(args, index)) {
-        is_new &= !drafts
-            .draft(args.get(1))?
-            .request_for_key(exists, args.first(2), reply)?;
-    }
-    for args in (0..count)
-        .filter(|_| is_new)
-        .map(|index| command.for_key(args, index))
-    {
-        drafts
-            .draft(args.get(1))?
-            .request_for_key(mset, args, reply)?;
-    }
-    push_integer(reply, is_new.into());
-    Ok(())
-}
-
 /// Whether a request needs the values of its keys. Otherwise they stay with their owners.
 fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
     match command.run {
         Run::OnEachKey(_, combine) => combine == Combine::Array,
-        Run::OnKey(_) if is_all_or_none(command, args) => false,
+        Run::OnKey(_) if command.is_all_or_none(args) => false,
         Run::OnKey(translate) => !matches!(
             translate(args, moment),
             Ok(Effect::Action(
                 Action::Put { .. } | Action::Change(_, Change::Put { .. }),
                 _
-            ))
+            ) | Effect::Action(Action::Get, Reply::Expiry(_)))
         ),
         Run::Script(_) => {
             script::declared_keys(args).is_ok_and(|keys| keys.len() <= DECLARED_READ_MAX)
@@ -293,36 +240,10 @@ impl Group {
     ) -> PartReply {
         let Common { table, resp, .. } = *self.common;
         let ((command, args), mut reply) = (self.common.requests.get(part.request), Vec::new());
-        match command.run {
-            Run::OnEachKey(_, combine) => {
-                let count = command.key_count(args)?;
-                if combine == Combine::AllOk {
-                    check_pairs(drafts, command, args)?;
-                }
-                let mut combined = Combined::begin(combine, count, &mut reply);
-                for args in (0..count).map(|index| command.for_key(args, index)) {
-                    match drafts
-                        .draft(args.get(1))?
-                        .request_for_key(command, args, &mut reply)
-                    {
-                        Ok(existed) => combined.add(existed),
-                        Err(error) => combined.fail(error, &mut reply),
-                    }
-                }
-                combined.end(command, args, &mut reply)?;
-            }
-            Run::Across(procedure) => {
-                let moment = drafts.drafts[STAND_IN].moment();
-                reply = across::run_on(drafts, procedure, args, moment, resp)?;
-            }
-            _ if is_all_or_none(command, args) => {
-                set_all_or_none(drafts, table, command, args, &mut reply)?
-            }
-            _ if command.publishes() => {
-                return self.apply(part, &mut drafts.drafts[STAND_IN], progress);
-            }
-            _ => return self.apply(part, drafts.draft(command.key(args))?, progress),
+        if command.publishes() {
+            return self.apply(part, &mut drafts.drafts[STAND_IN], progress);
         }
+        dispatch::run(drafts, table, (command, args), resp, &mut reply)?;
         Ok(Applied {
             reply,
             existed: false,
@@ -342,6 +263,8 @@ impl Group {
             current: STAND_IN,
         };
         let is_alone = self.parts.len() == 1 && slot.watched.is_empty();
+        // After a guess the later parts run too, so that one more round finds the keys of all.
+        let mut guessed = Guessed::new();
         for (position, &part) in (0..).zip(&self.parts) {
             let (command, args) = self.common.requests.get(part.request);
             drafts.turn_to(STAND_IN);
@@ -371,7 +294,11 @@ impl Group {
                     };
                     slot.times.extend(effects.time.map(|time| (position, time)));
                     let read = effects.to_read.into_iter().map(|key| (key, true));
-                    let guessed = Vec::from_iter(
+                    let follows_guess = !guessed.is_empty();
+                    if follows_guess && (lua::exceeded_limit() || effects.restart.is_some()) {
+                        break;
+                    }
+                    let own_guesses = Vec::from_iter(
                         read.chain(effects.to_look_for.into_iter().map(|key| (key, false))),
                     );
                     match &ran {
@@ -379,8 +306,10 @@ impl Group {
                             drop(progress.stopped.insert(part.request, (error.clone(), 0)))
                         }
                         // With a guess, it may have gone a way that it would not go otherwise.
-                        _ if !guessed.is_empty() && effects.restart != Some(Restart::AsStream) => {
-                            return Ok(Ran::Guessed(guessed));
+                        _ if !own_guesses.is_empty()
+                            && effects.restart != Some(Restart::AsStream) =>
+                        {
+                            guessed.extend(own_guesses);
                         }
                         _ => slot.restart = effects.restart,
                     }
@@ -402,12 +331,16 @@ impl Group {
                 _ => self.apply_in_slot(part, &mut drafts, progress),
             };
             match reply {
+                _ if !guessed.is_empty() => {}
                 // As in Redis, a command that fails does not stop the others. One that is alone leaves nothing.
                 Err(error) if is_alone || drafts.drafts[drafts.current].is_exhausted() => {
                     return Err(error);
                 }
                 reply => progress.decided.push(reply),
             }
+        }
+        if !guessed.is_empty() {
+            return Ok(Ran::Guessed(guessed));
         }
         let drafts = drafts.drafts.into_iter().skip(STAND_IN + 1);
         let writes = (slot.watched.len()..)
@@ -478,8 +411,11 @@ impl Transact for Group {
             return Some(Writes::new());
         } else {
             let items = [&None].into_iter().chain(&items[slot.watched.len()..]);
-            let draft = |item: &_| Draft::new(*item, self.common.moment.at(now), self.common.resp);
-            self.apply_all(slot, items.map(draft).collect(), progress)
+            let draft = |(item, position): (&_, u64)| {
+                Draft::new(*item, self.common.moment.at(now), self.common.resp)
+                    .with_seed(self.common.seed ^ position)
+            };
+            self.apply_all(slot, items.zip(0..).map(draft).collect(), progress)
         };
         let (writes, applied) = match ran {
             Ok(Ran::Guessed(keys)) => {
