@@ -139,6 +139,8 @@ impl Trial {
     /// Checks the history. If `may_lose`, a miss is always allowed.
     fn check(&mut self, may_lose: bool) -> Result<(), Broken> {
         self.recover()?;
+        // A link that was cut stays down until its next probe, and here no quorum can spare it.
+        self.pass(2_000);
         let world = &mut self.world;
         settle(world, 60_000)?;
         agreement(world)?;
@@ -165,9 +167,7 @@ impl Trial {
                 history::ends_with(&history, value.as_deref(), world.now)?;
             }
         }
-        // A link that was cut stays down until its next probe, and here no quorum can spare it.
-        self.pass(2_000);
-        serves(&mut self.world)
+        serves(world)
     }
 
     /// Sends one request for each key, and returns the results.

@@ -24,7 +24,7 @@ const ROOM_BYTES: usize = 128 << 20;
 const ROUNDS: usize = 9;
 const TURN: Duration = Duration::from_millis(200);
 /// An outage that lasts so long has no end.
-const OUTAGE_MAX: Duration = Duration::from_secs(40);
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
 pub fn run(targets: &mut Targets) -> io::Result<()> {
     valkey_cluster::check_installed()?;
@@ -59,7 +59,10 @@ pub fn run(targets: &mut Targets) -> io::Result<()> {
     let outages = in_parallel(running.iter().map(|it| &it.addresses[0]), |seed| {
         Ok(outage_s(seed, killed))
     })?;
-    for (place, deployment) in running.iter().enumerate() {
+    // Ours first: after its grace period, the four nodes that are left evict to restore the copies.
+    let mut in_order = Vec::from_iter(running.iter().enumerate());
+    in_order.sort_by_key(|(_, it)| it.system == System::Valkey);
+    for (place, deployment) in in_order {
         let name = &names[place];
         table.push(name, "writes fail after a crash, s", outages[place]);
         if outages[place].is_finite() {

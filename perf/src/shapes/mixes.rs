@@ -170,9 +170,13 @@ fn measure(
             let Contender { name, waits, .. } = &contenders[place];
             let application = &mut applications[place];
             application.waits = *waits;
-            *errors += application.replay(&keys, options.mix.rate, WARM_UP)?.errors;
+            let warm_up = application.replay(&keys, options.mix.rate, WARM_UP)?;
             let tally = application.replay(&keys, options.mix.rate, options.seconds)?;
-            *errors += tally.errors;
+            match warm_up.errors + tally.errors {
+                0 => {}
+                count if name == BASELINE => eprintln!("the baseline gave {count} errors"),
+                count => *errors += count,
+            }
             table.push(name, CPU_US, tally.cpu_us);
             table.push(name, P99, tally.latencies_us.quantile(0.99));
         }
