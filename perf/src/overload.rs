@@ -59,10 +59,14 @@ fn overload(options: &Options, value_bytes: usize, targets: &mut Targets) -> io:
         ("IO_DRIVER", "epoll"),
         ("MEMORY_LIMIT", "64MiB"),
     ];
-    let mut cluster = Cluster::new(NODES, EVERY_CPU, &settings)?;
-    cluster.all_protocols = true;
-    cluster.cluster_mode = true;
-    let cluster = &cluster.launch_all(&this_build()?)?;
+    let start = || {
+        let mut cluster = Cluster::new(NODES, EVERY_CPU, &settings)?;
+        cluster.all_protocols = true;
+        cluster.cluster_mode = true;
+        cluster.launch_all(&this_build()?)
+    };
+    let cluster = &start()?;
+    let control = &start()?;
     let saturate = |connections| Flood {
         cluster,
         value_bytes,
@@ -77,7 +81,7 @@ fn overload(options: &Options, value_bytes: usize, targets: &mut Targets) -> io:
     let peak_before = peak()?;
     // An owner that is left behind stays so for about eight seconds.
     sleep(5 * RECOVERY);
-    let cost_before = cost_us(cluster)?;
+    let cost_before = relative_cost(cluster, control)?;
     let flood = Flood {
         per_second: Some(2.0 * peak_before),
         lasts: options.seconds,
@@ -89,7 +93,7 @@ fn overload(options: &Options, value_bytes: usize, targets: &mut Targets) -> io:
     })?;
     sleep(RECOVERY);
     let nodes_after = nodes_in_map(cluster)?;
-    let cost_after = cost_us(cluster)?;
+    let cost_after = relative_cost(cluster, control)?;
     let peak = peak_before.midpoint(peak()?);
     println!(
         "{value_bytes} bytes: {served:.0} writes/s at a peak of {peak:.0}; the light client's median \
@@ -192,9 +196,19 @@ fn nodes_in_map(cluster: &Cluster) -> io::Result<usize> {
     Ok(BTreeSet::from_iter(map.elements().iter().filter_map(host)).len())
 }
 
+/// The median ratio of [`cost_us`] in interleaved rounds. The machine's speed changes within seconds.
+fn relative_cost(cluster: &Cluster, control: &Cluster) -> io::Result<f64> {
+    let mut ratios = [0.0; 7];
+    for ratio in &mut ratios {
+        *ratio = cost_us(cluster)? / cost_us(control)?;
+    }
+    ratios.sort_by(f64::total_cmp);
+    Ok(ratios[ratios.len() / 2])
+}
+
 /// The nodes' CPU time for a request of a mix of small reads and writes.
 fn cost_us(cluster: &Cluster) -> io::Result<f64> {
-    const STEPS: usize = 1_000;
+    const STEPS: usize = 150;
     let ran_s = || io::Result::Ok(usage(&cluster.pids())?[ALL_THREADS].ran_s);
     let before = ran_s()?;
     in_parallel(cluster.addresses.iter(), |node| {
