@@ -23,6 +23,8 @@ const NODES: usize = 5;
 const ROOM_BYTES: usize = 128 << 20;
 const ROUNDS: usize = 9;
 const TURN: Duration = Duration::from_millis(200);
+/// Until then, a key that one owner has evicted may be found at another.
+const EVICTIONS_SPREAD: Duration = Duration::from_secs(65);
 /// An outage that lasts so long has no end.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 
@@ -44,10 +46,13 @@ pub fn run(targets: &mut Targets) -> io::Result<()> {
     }
     let mut table = measure_cpu(&names, &running)?;
     let keys = |place: usize| NODES * ROOM_BYTES / filler.value_bytes / (1 + place / 2) * 5 / 4;
+    for (place, deployment) in running.iter().enumerate() {
+        Application::connect(deployment, filler)?.for_each_key(Verb::Set, keys(place))?;
+    }
+    sleep(EVICTIONS_SPREAD);
     let mut kept = Vec::new();
     for (place, deployment) in running.iter().enumerate() {
         let mut application = Application::connect(deployment, filler)?;
-        application.for_each_key(Verb::Set, keys(place))?;
         kept.push(application.for_each_key(Verb::Get, keys(place))?.hits as f64);
         let share = kept[place] * filler.value_bytes as f64 / resident_bytes(deployment)?;
         table.push(&names[place], "values to resident memory", share);
