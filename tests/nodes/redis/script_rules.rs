@@ -52,10 +52,10 @@ fn each_run_pops_the_same_members() {
     for prefix in ["{t}", "page"] {
         let node = Node::start(&[LISTENS, SLOTS, PATIENT]);
         let client = &mut Client::of(&node);
-        fill_indexed(client, prefix, 4_000);
-        let script = "return redis.call('del', unpack(redis.call('spop', KEYS[1], 200)))";
-        assert_eq!(eval(client, script, &["{t}"]), "200");
-        assert_eq!(client.ask("DBSIZE"), "3801");
+        fill_indexed(client, prefix, 20_000);
+        let script = "return redis.call('del', unpack(redis.call('spop', KEYS[1], 1000)))";
+        assert_eq!(eval(client, script, &["{t}"]), "1000");
+        assert_eq!(client.ask("DBSIZE"), "19001");
     }
 }
 

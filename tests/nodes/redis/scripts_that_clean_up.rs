@@ -478,9 +478,12 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
 fn deleted_keys_are_not_listed_after_a_join() {
     let mut cluster = Cluster::start_with_spares(3, 1, &[LISTENS, PATIENT]);
     let mut client = Client::of(cluster.node(0));
-    fill(&mut client, "posts:", 8000);
+    fill(&mut client, "posts:", 20_000);
     cluster.launch(3);
     cluster.settle();
-    assert_eq!(flush(&mut client, BY_KEYS, "*"), "8000");
+    until("it has settled", || {
+        (0..3).all(|node| cluster.metric(node, "PartitionsRetired") > 0)
+    });
+    assert_eq!(flush(&mut client, BY_KEYS, "*"), "20000");
     assert_eq!(client.ask("KEYS *"), "[]");
 }
