@@ -1,4 +1,4 @@
-"""redis-py on its defaults outlasts the drain of the only node that its map names."""
+"""redis-py on its defaults outlasts the drain of the only prompt node. The map keeps a majority."""
 
 import contextlib
 import itertools
@@ -34,15 +34,17 @@ def write(address, stop):
 
 
 class BusyCluster(unittest.TestCase):
-    def test_redis_py_follows_a_drain_while_all_other_nodes_are_behind(self):
+    def test_redis_py_follows_a_drain_while_all_other_nodes_are_late(self):
         work = self.enterContext(tempfile.TemporaryDirectory())
         cluster = self.enterContext(Cluster(os.environ["NODE"], work, [2] * 5, redis_cluster=True, HYPERCACHE_PLACEMENT="slots"))
         first, *others = cluster.processes.values()
         host, port = cluster.address(1, REDIS_CLUSTER).split(":")
 
-        def client_of_the_first_alone():
+        def client_of_a_smaller_map():
             client = redis.RedisCluster(host, int(port))
-            if {node.host for node in client.get_nodes()} == {host}:
+            hosts = {node.host for node in client.get_nodes()}
+            self.assertGreaterEqual(len(hosts), 3, "the map has dropped a majority")
+            if host in hosts and len(hosts) < 5:
                 return [client]
             client.close()
             return None
@@ -51,7 +53,7 @@ class BusyCluster(unittest.TestCase):
         with ThreadPoolExecutor(2) as pool:
             tasks = [pool.submit(stutter, others, stop), pool.submit(write, cluster.address(1, REDIS), behind)]
             try:
-                (client,) = until("the map names only the first node", client_of_the_first_alone)
+                (client,) = until("the map leaves out late nodes", client_of_a_smaller_map)
                 self.addCleanup(client.close)
                 behind.set()
                 client.get("key")
