@@ -140,6 +140,10 @@ fn cross_zone_bytes_count_only_other_zones() {
     let (node, mut client) = (cluster.node(0), cluster.connect(0));
     let partitions = || node.connect_management().get("/cluster/partitions").json();
     eventually(partitions, |seen| seen["zones"] == json!(zones));
+    // The zones cause a rebalance, in which a write also goes to the key's former owner.
+    until("the rebalance has ended", || {
+        (0..3).all(|node| cluster.node(node).metric("dist_roster_changing") == 0)
+    });
     let [near, far] = [1, 2].map(|owner| {
         let mut keys = (0..).map(|number| format!("k{number}"));
         keys.find(|key| cluster.owners(key) == [owner]).unwrap()
