@@ -40,6 +40,9 @@ class BusyCluster(unittest.TestCase):
         first, *others = cluster.processes.values()
         host, port = cluster.address(1, REDIS_CLUSTER).split(":")
 
+        with redis.Redis(host, int(port)) as seed:
+            until("the map has all nodes", lambda: len({it[2][0] for it in seed.execute_command("CLUSTER", "SLOTS")}) == 5)
+
         def client_of_a_smaller_map():
             client = redis.RedisCluster(host, int(port))
             hosts = {node.host for node in client.get_nodes()}

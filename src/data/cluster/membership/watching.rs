@@ -95,22 +95,26 @@ impl Membership {
     pub fn takes_clients(&self, member: &Member) -> bool {
         let standing = &member.standing;
         let peer = self.others.get(&member.identity.id);
-        // In a rebalance every node lacks partitions, but only those that it does not serve yet.
-        let has_data = standing.holding || standing.stage != Stage::Settled;
         member.identity.cluster_port.is_some()
             && member.state == State::Alive
             && peer.is_none_or(|peer| peer.said.watch.is_responsive)
-            && has_data
-            && !standing.draining
+            && is_in_service(member)
             && (!standing.behind || self.is_majority_behind())
     }
 
     /// If so, load is the cause, and sending all clients to the others would add to it.
     fn is_majority_behind(&self) -> bool {
         let alive = || self.members().filter(|member| member.state == State::Alive);
-        let behind = alive().filter(|member| member.standing.behind);
+        let behind = alive().filter(|member| member.standing.behind || !is_in_service(member));
         // Nodes that disagree on this would redirect to each other.
         2 * behind.count() > alive().count()
             && alive().all(|member| member.standing.protocol >= KEEPS_MAJORITY)
     }
+}
+
+/// Whether a member has its data, and does not drain.
+fn is_in_service(member: &Member) -> bool {
+    let standing = &member.standing;
+    // In a rebalance every node lacks partitions, but only those that it does not serve yet.
+    (standing.holding || standing.stage != Stage::Settled) && !standing.draining
 }
