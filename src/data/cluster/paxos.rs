@@ -44,8 +44,8 @@ mod propose;
 mod protection;
 mod queues;
 mod rounds;
-mod slate;
 mod transaction;
+mod transaction_keys;
 mod unconfirmed;
 
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::group::{Request, follower};
 use super::rounds::{ChangeWork, Step};
-use super::slate::Slate;
+use super::transaction_keys::TransactionKeys;
 use crate::bytes::{Reader, put_part};
 use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Call, Env, Lane, Stamp};
@@ -153,10 +153,10 @@ impl ChangeWork {
         env: &mut Env,
         replica: &mut Replica,
         record: &[u8],
-        (slate, members): (&Slate, &[Arc<dyn Transact>]),
+        (key_set, members): (&TransactionKeys, &[Arc<dyn Transact>]),
         now: UnixMs,
     ) -> Result<Vec<u8>, Option<Step>> {
-        let (delegation, stamps) = (self.delegation.get_or_insert_default(), slate.stamps(now));
+        let (delegation, stamps) = (self.delegation.get_or_insert_default(), key_set.stamps(now));
         if *delegation.stamps.get_or_insert_with(|| stamps.clone()) != stamps {
             // A late answer has reported a newer item.
             return Err(None);
@@ -166,7 +166,7 @@ impl ChangeWork {
         }
         let (mut items, mut have) = (Vec::new(), self.targets.all());
         let left_out = Vec::from_iter(
-            slate
+            key_set
                 .keys
                 .iter()
                 .filter(|key| !key.put_item(env, &mut items, REQUEST_BYTES_MAX, now)),

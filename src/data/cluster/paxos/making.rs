@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::protection::protect;
-use super::slate::transact_alone;
+use super::transaction_keys::transact_alone;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Env};
 use crate::cluster::quorum::writes::attributes_of;

@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use super::group::{Request, follower};
 use super::rounds::{ChangeWork, Round, Step, Votes, committed, first_owner};
-use super::slate::{Key, Ran, Slate};
+use super::transaction_keys::{Key, RunResult, TransactionKeys};
 use crate::bytes::Reader;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer};
@@ -75,7 +75,7 @@ impl Transact for Empty {
 pub(super) struct Transaction {
     /// The first transaction and its followers. Empty until the keys are asked for.
     members: Vec<Arc<dyn Transact>>,
-    slate: Slate,
+    key_set: TransactionKeys,
     /// How many answers on keys each owner owes, by the number of its bit.
     owed: [u32; u32::BITS as usize],
     /// Set by an answer that more of the same owner follow: there is nothing to look at yet.
@@ -120,12 +120,12 @@ impl Transaction {
     }
 
     pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
-        self.slate.keys.iter().map(|key| key.work.hash)
+        self.key_set.keys.iter().map(|key| key.work.hash)
     }
 
     /// Forgets the keys.
     pub(super) fn clear(&mut self, env: &mut Env) {
-        self.slate.keys.iter_mut().for_each(|key| key.clear(env));
+        self.key_set.keys.iter_mut().for_each(|key| key.clear(env));
         let (decided, behind) = (std::mem::take(&mut self.decided), self.behind);
         *self = Self {
             decided,
@@ -136,14 +136,14 @@ impl Transaction {
 
     /// Withdraws the promises that are not used.
     pub(super) fn withdraw(&mut self, env: &mut Env, replica: &mut Replica) {
-        for Key { name, work, .. } in &mut self.slate.keys {
+        for Key { name, work, .. } in &mut self.key_set.keys {
             work.withdraw(env, replica, &Key::command(name, work.hash, false));
         }
     }
 
     /// Gives up the places in the lines of keys whose first owner has refused them.
     pub(super) fn leave_lines(&mut self, env: &mut Env, replica: &mut Replica) {
-        for Key { name, work, .. } in &mut self.slate.keys {
+        for Key { name, work, .. } in &mut self.key_set.keys {
             work.leave_line(env, replica, &Key::command(name, work.hash, false));
         }
     }
@@ -158,7 +158,7 @@ impl Transaction {
 
     /// Sets the owners at which unused promises of the keys will be withdrawn.
     pub(super) fn set_promised(&mut self, owners: u32) {
-        for key in &mut self.slate.keys {
+        for key in &mut self.key_set.keys {
             key.work.promised = owners;
         }
     }
@@ -191,9 +191,9 @@ impl ChangeWork {
             let followers =
                 (0..work.group.size).map_while(|at| transaction_of(&follower(env, first, at)?));
             for member in transaction_of(first).into_iter().chain(followers) {
-                transaction.slate.add_all(&*member);
+                transaction.key_set.add_all(&*member);
                 transaction.members.push(member);
-                if transaction.slate.keys.len() >= SHARED_KEYS_MAX {
+                if transaction.key_set.keys.len() >= SHARED_KEYS_MAX {
                     break;
                 }
             }
@@ -215,7 +215,7 @@ impl ChangeWork {
             .among(first_owner(env, replica, &targets) & !transaction.behind)
             .next();
         transaction.owed.fill(0);
-        for key in &mut transaction.slate.keys {
+        for key in &mut transaction.key_set.keys {
             key.clear(env);
             let Key {
                 name,
@@ -250,7 +250,7 @@ impl ChangeWork {
                 if let Some(step) = work.await_keys(env, transaction, now) {
                     return step;
                 }
-                let keys = transaction.slate.keys.len();
+                let keys = transaction.key_set.keys.len();
                 if let Some(step) = work.decide(env, replica, transaction, first, now) {
                     return step;
                 }
@@ -283,7 +283,7 @@ impl ChangeWork {
         if open & !env.slow_among(&self.targets, open) != 0 {
             return Some(Step::Wait);
         }
-        for Key { work, .. } in &mut transaction.slate.keys {
+        for Key { work, .. } in &mut transaction.key_set.keys {
             if work.suffices(work.votes.done) {
                 match work.weigh_denials(env, now) {
                     true => continue,
@@ -311,7 +311,7 @@ impl ChangeWork {
         };
         if self.outruns == 0
             && env.has_inquiries()
-            && transaction.slate.keys.iter().any(is_in_progress)
+            && transaction.key_set.keys.iter().any(is_in_progress)
             && !planted(Mutation::AdoptUnreserved)
         {
             self.votes.is_outrun = true;
@@ -351,23 +351,23 @@ impl ChangeWork {
                 .filter(|_| !planted(Mutation::NoWidening))
                 .unwrap_or_default(),
         );
-        let slate = &mut transaction.slate;
-        let is_held = transaction.held_keys == slate.keys.len() || slate.keys.len() < 2;
+        let key_set = &mut transaction.key_set;
+        let is_held = transaction.held_keys == key_set.keys.len() || key_set.keys.len() < 2;
         let is_valid = is_held
-            || slate
+            || key_set
                 .keys
                 .iter()
                 .all(|key| key.work.votes.done == self.targets.all());
         let has_grown = entries
             .iter()
-            .fold(false, |grown, it| grown | slate.add(it.key, false).1);
+            .fold(false, |grown, it| grown | key_set.add(it.key, false).1);
         if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
             return None;
         }
         let is_awaited = |entry: WriteOp<'_>| {
-            slate
+            key_set
                 .position(entry.key)
-                .is_some_and(|at| slate.keys[at].awaits(env, &entry, now))
+                .is_some_and(|at| key_set.keys[at].awaits(env, &entry, now))
         };
         if has_decided || entries.iter().any(is_awaited) {
             transaction
@@ -381,7 +381,7 @@ impl ChangeWork {
         }
         if lacks_values(
             env,
-            slate,
+            key_set,
             |key| key.needs_value && !key.found_no_room(now),
             now,
         ) {
@@ -390,9 +390,9 @@ impl ChangeWork {
         let (members, mut results) = (&transaction.members[..], None);
         if members
             .first()
-            .is_some_and(|it| slate.lacks_value_for(&**it, now))
+            .is_some_and(|it| key_set.lacks_value_for(&**it, now))
         {
-            match self.run_elsewhere(env, replica, first.key, (slate, members), now) {
+            match self.run_elsewhere(env, replica, first.key, (key_set, members), now) {
                 Ok(answer) => results = Some(answer),
                 Err(step) => return step,
             }
@@ -400,27 +400,28 @@ impl ChangeWork {
         // The members forget their last decisions, so no earlier record stands for them.
         transaction.decided.0.clear();
         let outcomes = self.run_members(env, transaction, results.as_deref(), now)?;
-        let slate = &mut transaction.slate;
-        let has_writes = |slate: &Slate| slate.keys.iter().any(|key| key.write.is_some());
-        transaction.only_reads = !has_writes(slate);
-        if has_writes(slate) && self.seen.full.with(Tiers::RECORDS) == self.seen.full {
+        let key_set = &mut transaction.key_set;
+        let has_writes =
+            |key_set: &TransactionKeys| key_set.keys.iter().any(|key| key.write.is_some());
+        transaction.only_reads = !has_writes(key_set);
+        if has_writes(key_set) && self.seen.full.with(Tiers::RECORDS) == self.seen.full {
             return Some(Step::Done(Outcome::OverBudget));
         }
         if !planted(Mutation::ReadUnproven) {
             let is_doubted = |key: &Key| {
                 key.write.is_none() && (key.work.seen.has_doubt || !key.is_proven(env, now))
             };
-            if slate
+            if key_set
                 .keys
                 .iter()
                 .any(|key| is_doubted(key) && key.found_no_room(now))
             {
                 return Some(Step::Done(Outcome::OverBudget));
             }
-            if lacks_values(env, slate, is_doubted, now) {
+            if lacks_values(env, key_set, is_doubted, now) {
                 return None;
             }
-            slate
+            key_set
                 .keys
                 .iter_mut()
                 .filter(|key| is_doubted(key))
@@ -433,28 +434,28 @@ impl ChangeWork {
                 .is_some_and(|it| it.made.patch().is_some());
             is_patch && !key.is_proven(env, now) && !planted(Mutation::PatchUnproven)
         };
-        self.renews = slate.keys.iter().any(is_premature);
+        self.renews = key_set.keys.iter().any(is_premature);
         if self.renews {
-            for key in &mut slate.keys {
+            for key in &mut key_set.keys {
                 let is_renewed = is_premature(key);
                 key.write = None;
                 if is_renewed {
                     key.rewrite(env, now);
                 }
             }
-            transaction.renewals = Some(slate.encode(env, self.ballot, now));
+            transaction.renewals = Some(key_set.encode(env, self.ballot, now));
             transaction.record = entries.0.to_vec();
             return Some(Step::Ask(Round::Install));
         }
         self.group.set_outcomes(outcomes.clone());
-        if !has_writes(slate)
+        if !has_writes(key_set)
             && live.is_none()
             && self.unconfirmed.is_none()
             && self.settles.is_none()
         {
             return Some(Step::Unchanged(outcomes[0]));
         }
-        transaction.record = slate.encode(env, self.ballot, now);
+        transaction.record = key_set.encode(env, self.ballot, now);
         transaction.decided = (vec![self.ballot], outcomes);
         Some(Step::Ask(Round::Install))
     }
@@ -468,7 +469,7 @@ impl ChangeWork {
         results: Option<&[u8]>,
         now: UnixMs,
     ) -> Option<Vec<Outcome<ValueView<'static>>>> {
-        let (slate, mut results) = (&mut transaction.slate, results.map(Reader));
+        let (key_set, mut results) = (&mut transaction.key_set, results.map(Reader));
         let (mut outcomes, mut bytes, mut has_widened) = (Vec::new(), 0, false);
         for member in &transaction.members {
             let had_widened = member.has_widened();
@@ -478,31 +479,31 @@ impl ChangeWork {
             let is_alone = outcomes.is_empty();
             let reported = match results.as_mut().map(read_writes) {
                 Some(Ok(reported)) => Some(reported),
-                None if !slate.lacks_value_for(&**member, now) => None,
+                None if !key_set.lacks_value_for(&**member, now) => None,
                 _ => break,
             };
-            match slate.run(env, (&**member, reported), self.ballot, &mut bytes, now) {
+            match key_set.run(env, (&**member, reported), self.ballot, &mut bytes, now) {
                 // The owner has run the others on its writes.
-                Ran::Declined => {
+                RunResult::Declined => {
                     outcomes.push(Outcome::Stored(self.ballot));
                     break;
                 }
-                Ran::Decided => outcomes.push(Outcome::Stored(self.ballot)),
+                RunResult::Decided => outcomes.push(Outcome::Stored(self.ballot)),
                 // Its keys may depend on those before it, as on a counter. They commit first.
-                Ran::Guessed if had_widened && !has_widened && !is_alone => break,
+                RunResult::Guessed if had_widened && !has_widened && !is_alone => break,
                 // The others run too, so that one more round finds the keys of all.
-                Ran::Guessed | Ran::Widened => {
-                    slate.add_all(&**member);
+                RunResult::Guessed | RunResult::Widened => {
+                    key_set.add_all(&**member);
                     has_widened = true;
                 }
-                Ran::Failed(outcome) if is_alone => {
+                RunResult::Failed(outcome) if is_alone => {
                     outcomes.push(outcome);
                     if results.is_some() {
                         break;
                     }
                 }
                 // It may fit in a record of its own.
-                Ran::Failed(_) => break,
+                RunResult::Failed(_) => break,
             }
             if results.is_none() && member.was_slow() {
                 break;
@@ -603,8 +604,8 @@ impl ChangeWork {
                 work.send_key(env, replica, transaction, &PeerOp::Apply(write), now);
             }
             for write in Items(&new).iter() {
-                if let Some(position) = transaction.slate.position(write.key) {
-                    let key = &mut transaction.slate.keys[position].work;
+                if let Some(position) = transaction.key_set.position(write.key) {
+                    let key = &mut transaction.key_set.keys[position].work;
                     key.promised = 0;
                     let op = key.accept_op(write);
                     work.send_key(env, replica, transaction, &op, now);
@@ -729,10 +730,11 @@ impl ChangeWork {
                 {
                     return;
                 }
-            } else if let (PeerOp::Prepare(_), Some(position)) =
-                (op, op.key().and_then(|key| transaction.slate.position(key)))
-            {
-                transaction.slate.keys[position]
+            } else if let (PeerOp::Prepare(_), Some(position)) = (
+                op,
+                op.key().and_then(|key| transaction.key_set.position(key)),
+            ) {
+                transaction.key_set.keys[position]
                     .work
                     .note_response(env, replica, op, peer, now);
                 if *peer.answer == Answer::Refused(Refusal::Behind) {
@@ -752,9 +754,10 @@ impl ChangeWork {
             if let Some(write) = op.write() {
                 work.votes.lost |= bit;
                 env.note_missed(node, write);
-            } else if let Some(position) = op.key().and_then(|key| transaction.slate.position(key))
+            } else if let Some(position) =
+                op.key().and_then(|key| transaction.key_set.position(key))
             {
-                let votes = &mut transaction.slate.keys[position].work.votes;
+                let votes = &mut transaction.key_set.keys[position].work.votes;
                 (votes.open, votes.heard) = (votes.open & !bit, true);
             }
             *transaction.owed_by(bit) -= 1;
@@ -783,12 +786,12 @@ fn is_installed(answer: &Answer<'_>) -> bool {
 /// Whether any key that `is_meant` has its value on other nodes. They are then all asked for it.
 fn lacks_values(
     env: &Env,
-    slate: &mut Slate,
+    key_set: &mut TransactionKeys,
     mut is_meant: impl FnMut(&Key) -> bool,
     now: UnixMs,
 ) -> bool {
     let mut lacks_any = false;
-    for key in &mut slate.keys {
+    for key in &mut key_set.keys {
         if is_meant(key) && key.lacks_value(env, now) {
             (key.needs_value, key.work.values, lacks_any) = (true, true, true);
         }

@@ -17,10 +17,10 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::cluster::{Company, Routing};
+use super::cluster::{RequestContext, Routing};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::Turn;
-use super::execution::{Call, Command, Session, script};
+use super::execution::{Call, Command, Session, answer, script};
 use super::messaging::channels;
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::Error;
@@ -346,13 +346,15 @@ fn route<S: KeyService>(
     let Some(key) = command.routing_key(args) else {
         return Ok(());
     };
-    let company = match (&session.watched[..], &session.queue) {
-        ([], None) if is_alone => Company::Alone,
-        ([], None) => Company::Pipeline,
-        ([], Some(queue)) if queue.is_refused || queue.requests.count() == 0 => Company::Pipeline,
-        _ => Company::Transaction,
+    let context = match (&session.watched[..], &session.queue) {
+        ([], None) if is_alone => RequestContext::Alone,
+        ([], None) => RequestContext::Pipeline,
+        ([], Some(queue)) if queue.is_refused || queue.requests.count() == 0 => {
+            RequestContext::Pipeline
+        }
+        _ => RequestContext::Transaction,
     };
-    let routed = routing.route(key, company, || service.uptime());
+    let routed = routing.route(key, context, || service.uptime());
     if let Some(route) = *routed.as_ref().unwrap_or(&Some(Route::Moved))
         && let Some(core) = service.counters().get(service.core_index())
     {
@@ -462,7 +464,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             endpoint: &|| service.endpoint(state),
             counters: service.counters(),
         };
-        call.answer()
+        answer(call)
     });
     if let Some((counters, weight, began)) = timed {
         let took = service.uptime().saturating_sub(began);

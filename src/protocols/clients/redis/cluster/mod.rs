@@ -11,4 +11,4 @@ pub mod map;
 pub mod route;
 
 pub use map::SlotMap;
-pub use route::{Company, CurrentMap, Routing};
+pub use route::{CurrentMap, RequestContext, Routing};

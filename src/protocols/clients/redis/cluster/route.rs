@@ -9,7 +9,7 @@
 //! A client that pauses as long has probably refreshed, so its next mistake begins a new wait.
 //! A draining node cannot wait for a steady map, which a busy cluster may never have. Its later maps count as one.
 //!
-//! Then only a request that comes [alone](Company::Alone) is redirected, because several clients hand
+//! Then only a request that comes [alone](RequestContext::Alone) is redirected, because several clients hand
 //! a redirect within a pipeline or transaction to the application, as an error. But later requests for the
 //! same partition follow it in any case: if they were served, they would overtake it.
 
@@ -116,7 +116,7 @@ struct Stale {
 
 /// What a request comes with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Company {
+pub enum RequestContext {
     Alone,
     /// It is part of a pipeline, or begins a transaction.
     Pipeline,
@@ -183,7 +183,7 @@ impl Routing {
     pub fn route(
         &mut self,
         key: &[u8],
-        company: Company,
+        context: RequestContext,
         now: impl FnOnce() -> Duration,
     ) -> Result<Option<Route>, Error> {
         let CurrentMap { core, cores, .. } = *self.current;
@@ -200,10 +200,10 @@ impl Routing {
             self.stale.take_if(|stale| stale.changes != changes);
             let stale = self.stale.get_or_insert_with(|| Stale::new(changes, now));
             let has_waited = stale.has_waited(now, self.current.patience);
-            let is_due = match company {
-                Company::Alone => has_waited,
-                Company::Pipeline => stale.moved.contains(partition),
-                Company::Transaction => false,
+            let is_due = match context {
+                RequestContext::Alone => has_waited,
+                RequestContext::Pipeline => stale.moved.contains(partition),
+                RequestContext::Transaction => false,
             };
             if is_due {
                 stale.moved.insert(partition);
@@ -265,7 +265,7 @@ mod tests {
         (0..10).find(|&second| {
             current.set(map_at(second), UnixMs(0));
             let now = || heartbeat * u32::from(second);
-            routing.route(b"key", Company::Alone, now).is_err()
+            routing.route(b"key", RequestContext::Alone, now).is_err()
         })
     }
 
@@ -279,7 +279,7 @@ mod tests {
         let mut routing = Routing::new(current, true);
         let is_redirected = |&second: &u64| {
             let now = || Duration::from_secs(second);
-            routing.route(b"key", Company::Alone, now).is_err()
+            routing.route(b"key", RequestContext::Alone, now).is_err()
         };
         seconds.iter().copied().filter(is_redirected).collect()
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::execution::effect::read;
-use crate::clients::redis::execution::transaction::slot;
+use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -218,7 +218,7 @@ pub fn setnx<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     match args.len() {
         3 => setnx(args, moment),
-        _ => Err(slot::refusal(
+        _ => Err(hash_tag::refusal(
             "MSETNX supports only one key: multi-key writes are not atomic",
         )),
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crate::auth::Scope;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
-use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -89,8 +89,8 @@ pub fn watch(call: Call<'_, '_>) -> Called {
             .chain(keys.iter().map(|it| &**it))
     };
     let is_one_key = keys.len() == 1 && watched.iter().all(|it| *it.key == *keys[0]);
-    if !is_one_key && slot::of(all().map(|key| namespace::split(key).1)).is_none() {
-        return Err(slot::refusal(
+    if !is_one_key && hash_tag::common_slot(all().map(|key| namespace::split(key).1)).is_none() {
+        return Err(hash_tag::refusal(
             "WATCH supports only one key: multi-key transactions are not atomic",
         )
         .refused(Refusal::WatchedKeys));

@@ -1,13 +1,11 @@
-//! Runs a request that is not part of a script.
+//! A request that is not part of a script, and its actions on one key.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::command::{Combine, Run};
 use super::draft::Draft;
 use super::plan::{Plan, Work};
-use super::transaction::slot;
-use super::{Command, Effect, Session, Table, across, multi_key, query, script};
+use super::{Command, Session, Table};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::messaging::{Endpoint, Messaging};
@@ -84,45 +82,6 @@ pub fn read_level(settings: &Settings, is_tracked: bool) -> Consistency {
 }
 
 impl Call<'_, '_> {
-    /// Runs the request.
-    ///
-    /// # Errors
-    ///
-    /// If the arguments are invalid.
-    #[inline]
-    pub fn answer(self) -> Called {
-        match self.command.run {
-            Run::Handler(respond) => respond(self),
-            Run::Script(source) => {
-                let source = source(self.args);
-                script::begin(self, source)
-            }
-            Run::ReadModifyWrite(_) => self.read_modify_write(),
-            Run::Query(reply) => query::run(self, reply),
-            Run::Across(_) if self.command.writes() && self.command.has_one_key(self.args) => {
-                self.read_modify_write()
-            }
-            Run::Across(procedure) => {
-                slot::begin(&self).unwrap_or_else(|| across::begin(&self, procedure))
-            }
-            Run::OnEachKey(translate, Combine::Array) => multi_key::array(self, translate),
-            Run::OnEachKey(translate, combine) if !self.command.has_one_key(self.args) => {
-                slot::begin(&self).unwrap_or_else(|| multi_key::combined(self, translate, combine))
-            }
-            Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
-                match translate(self.args, &self.moment()) {
-                    Ok(Effect::Action(Action::Get, Reply::Value)) => self.read(Reply::Value),
-                    Ok(Effect::Action(Action::Get, reply)) => query::describe(self, reply),
-                    Ok(Effect::Action(action, reply)) => self.run(action, reply),
-                    Ok(Effect::Decided(_)) => self.read_modify_write(),
-                    Ok(Effect::Queried(reply)) => query::run(self, reply),
-                    // MSETNX of several keys has no other form.
-                    Err(error) => slot::begin(&self).unwrap_or(Err(error)),
-                }
-            }
-        }
-    }
-
     /// The time of the request. In a transaction that is the time of its EXEC.
     #[inline]
     pub fn moment(&self) -> Moment {
@@ -185,7 +144,7 @@ impl Call<'_, '_> {
 
     /// [`Call::run`] for a plain read. With a constant action, none is copied or examined.
     #[inline(always)]
-    fn read(self, reply: Reply) -> Called {
+    pub(super) fn read(self, reply: Reply) -> Called {
         let key = match self.session.stored(self.command.key(self.args)) {
             Ok(key) => key,
             Err(error) => return self.miss(error),
@@ -210,7 +169,7 @@ impl Call<'_, '_> {
 
     /// Runs the request atomically on its key: in the pipeline if it may overlap the requests before
     /// it, otherwise as a job.
-    fn read_modify_write(self) -> Called {
+    pub(super) fn read_modify_write(self) -> Called {
         let key = match self.session.stored(self.command.key(self.args)) {
             Ok(key) => key,
             Err(error) => return self.miss(error),

@@ -6,7 +6,6 @@ use super::across::Procedure;
 use super::call::Respond;
 use super::effect::{Decide, Effect, Query, Translate, Translated};
 use super::listing::ScanOptions;
-use super::script::Source;
 use crate::auth::Scope;
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
@@ -135,6 +134,14 @@ pub enum Run {
     Script(fn(Args<'_>) -> Source<'_>),
     /// Needs the connection or the node.
     Handler(Respond),
+}
+
+/// How a request names its script.
+#[derive(Clone, Copy, Debug)]
+pub enum Source<'a> {
+    Text(&'a [u8]),
+    /// The SHA-1 of a stored script.
+    Hash(&'a [u8]),
 }
 
 /// How the replies for several keys become one.

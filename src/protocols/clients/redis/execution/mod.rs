@@ -1,4 +1,4 @@
-//! Runs commands. It knows no command by name: it gets rows of the table.
+//! Runs commands. It gets them as rows of the table.
 //!
 //! | file | |
 //! |---|---|
@@ -12,14 +12,18 @@
 //! | [`delegation`] | changes of a large collection that an owner computes for this node |
 //! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
 //! | [`across`] | requests that carry data between keys |
-//! | [`transaction`] | MULTI and EXEC |
-//! | [`script`] | runs and stores scripts |
 //! | [`listing`], [`flush`] | requests on all keys |
+//! | [`hash_tag`] | which keys commit together |
+//! | [`script`] | runs and stores scripts |
+//! | [`transaction`] | MULTI and EXEC, which may contain scripts |
+//! | [`eval`] | a script that comes alone, which may become a transaction |
+//! | [`mod@answer`] | chooses among all of these |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
 pub mod acknowledged;
 pub mod across;
+mod answer;
 pub mod call;
 pub mod combined;
 pub mod command;
@@ -27,7 +31,9 @@ pub mod delegation;
 pub mod dispatch;
 pub mod draft;
 pub mod effect;
+mod eval;
 pub mod flush;
+pub mod hash_tag;
 pub mod listing;
 pub mod multi_key;
 pub mod plan;
@@ -36,6 +42,7 @@ pub mod script;
 pub mod session;
 pub mod transaction;
 
+pub use answer::answer;
 pub use call::{Call, Called, Job, Steps, job};
 pub use command::{Command, Table};
 pub use effect::{Decision, Effect, Lookup, Translated};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::{self, IndexUpdate};
-use super::known::{DELETES_AT_ONCE, Known, Name, STAND_IN};
 use super::read_ahead;
+use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
 use crate::auth::Scope;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::across::Drafts;
@@ -12,7 +12,7 @@ use crate::clients::redis::execution::command::InScripts;
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::transaction::slot;
+use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
@@ -32,13 +32,13 @@ const KEYLESS_BYTES: usize = 256;
 /// What the delete of a key without a draft is charged, besides the key.
 const DELETE_BYTES: usize = 64;
 
-/// A script that deletes more keys without reading them runs as a stream.
+/// A script that deletes more keys without reading them runs incrementally.
 const DELETES_MAX: usize = 5000;
 
 /// A script in a slot reads ahead once it has so many keys, and then as many again.
 const READ_AHEAD_FROM: usize = 8;
 
-/// A stream pauses at its next command once it has used this part of a run's CPU time or work.
+/// An incremental script pauses at its next command once it has used this part of a run's CPU time or work.
 const STEP_DIVISOR: u32 = 4;
 
 /// A stored time that is further ahead means that the clocks were set back. TIME then follows them,
@@ -50,11 +50,11 @@ const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
 pub enum Reach<'a> {
     FirstKey,
     /// The keys of one slot, which commit together. It guesses those that are not known yet.
-    Slot(&'a Known, u16),
+    Slot(&'a ReadSet, u16),
     /// It takes other keys for missing, and for present if it only deletes them.
-    Guessing(&'a Known),
+    Guessing(&'a ReadSet),
     /// It pauses for other keys. The reply is that of the request for which it has paused.
-    Stream(&'a Known, Option<&'a [u8]>),
+    Incremental(&'a ReadSet, Option<&'a [u8]>),
 }
 
 /// How a script has to start over.
@@ -62,7 +62,7 @@ pub enum Reach<'a> {
 pub enum Restart {
     InSlot,
     OnSeveralKeys,
-    AsStream,
+    Incrementally,
 }
 
 impl Restart {
@@ -71,7 +71,7 @@ impl Restart {
         match number {
             0 => Self::InSlot,
             1 => Self::OnSeveralKeys,
-            _ => Self::AsStream,
+            _ => Self::Incrementally,
         }
     }
 }
@@ -84,7 +84,7 @@ pub enum Purpose {
     Commit,
     /// To see what the script would do if they replied 0.
     Counterfactual,
-    /// To find the keys that a stream will delete.
+    /// To find the keys that an incremental script will delete.
     Preview,
 }
 
@@ -118,7 +118,7 @@ pub struct Commands<'a, 'd> {
     table: &'a Table,
     keys: Args<'a>,
     reach: Reach<'a>,
-    /// That of the first key, or one for each position of [`Known`].
+    /// That of the first key, or one for each position of [`ReadSet`].
     drafts: &'a mut [Draft<'d>],
     /// The draft that has the budget which all of them share.
     current: usize,
@@ -151,7 +151,7 @@ pub fn runs_without_key(command: &Command) -> bool {
     command.in_scripts == InScripts::Keyless
 }
 
-/// Whether a script that calls the command runs as a stream.
+/// Whether a script that calls the command runs incrementally.
 pub fn lists_keys(command: &Command) -> bool {
     command.in_scripts == InScripts::Lists
 }
@@ -207,7 +207,8 @@ impl<'a, 'd> Commands<'a, 'd> {
             && let Reach::Slot(known, slot) = self.reach
             && let Some(key) = self.effects.to_read.first()
         {
-            let room = slot::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
+            let room =
+                hash_tag::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
             let next = read_ahead::following(key, &self.names, known.count().min(room / 2));
             let is_valid =
                 |key: &Name| slot_of(key) == slot && keys::check(&known.database, key).is_ok();
@@ -341,10 +342,12 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.may_write.then_some(()).ok_or_else(refusal)
     }
 
-    fn known(&self) -> Option<&'a Known> {
+    fn known(&self) -> Option<&'a ReadSet> {
         match self.reach {
             Reach::FirstKey => None,
-            Reach::Slot(known, _) | Reach::Guessing(known) | Reach::Stream(known, _) => Some(known),
+            Reach::Slot(known, _) | Reach::Guessing(known) | Reach::Incremental(known, _) => {
+                Some(known)
+            }
         }
     }
 
@@ -373,29 +376,29 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.take_awaited(reply)
     }
 
-    /// Appends the reply for which a stream has paused.
+    /// Appends the reply for which an incremental script has paused.
     fn take_awaited(&mut self, reply: &mut Vec<u8>) -> Result<(), Failure> {
         match &mut self.reach {
-            Reach::Stream(_, listed) => {
-                reply.extend_from_slice(listed.take().ok_or_else(cannot_pause)?)
+            Reach::Incremental(_, awaited) => {
+                reply.extend_from_slice(awaited.take().ok_or_else(cannot_pause)?)
             }
-            _ => return Err(self.restart(Restart::AsStream)),
+            _ => return Err(self.restart(Restart::Incrementally)),
         }
         Ok(())
     }
 
-    /// Whether one more key makes the script a stream.
+    /// Whether one more key makes the script incremental.
     fn has_too_many_deletes(&self) -> bool {
         let deletes = self.effects.deletes.len();
         match self.reach {
             Reach::Slot(known, _) => {
                 deletes > 0
-                    && known.count() + deletes + self.effects.to_read.len() >= slot::KEYS_MAX
+                    && known.count() + deletes + self.effects.to_read.len() >= hash_tag::KEYS_MAX
             }
             Reach::Guessing(_) => {
                 deletes == DELETES_MAX && self.effects.purpose != Purpose::Preview
             }
-            Reach::FirstKey | Reach::Stream(..) => false,
+            Reach::FirstKey | Reach::Incremental(..) => false,
         }
     }
 
@@ -415,7 +418,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 return Ok(false);
             }
             _ if self.has_too_many_deletes() => {
-                return Err(self.restart(Restart::AsStream));
+                return Err(self.restart(Restart::Incrementally));
             }
             Reach::Slot(..) if self.commits_with_first(key) => {
                 self.effects.to_look_for.push(key.into());
@@ -426,7 +429,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 self.effects.to_look_for.push(key.into());
                 true
             }),
-            Reach::Stream(known, _) => known.exists(key).ok_or_else(cannot_pause)?,
+            Reach::Incremental(known, _) => known.exists(key).ok_or_else(cannot_pause)?,
         };
         self.effects.deletes.insert(key.into(), existed);
         Ok(existed)
@@ -482,7 +485,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Result<(), Failure> {
         let known = match self.reach {
             Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
-            Reach::Stream(..) => return self.take_awaited(reply),
+            Reach::Incremental(..) => return self.take_awaited(reply),
             // Deletes come last, and would undo it.
             _ if self.effects.deletes.contains_key(args.get(1)) => {
                 return Err(Failure::Fatal(refusal(self.scripts())));
@@ -531,12 +534,13 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.scripts() == Scripts::MultiKey
             || self.is_first(key)
             || self.commits_with_first(key)
-            || (matches!(self.reach, Reach::Stream(..)) || self.effects.purpose == Purpose::Preview)
+            || (matches!(self.reach, Reach::Incremental(..))
+                || self.effects.purpose == Purpose::Preview)
                 && self.has_first_slot(key)
     }
 
     fn has_first_slot(&self, key: &[u8]) -> bool {
-        self.keys.len() > 0 && slot::of([self.keys.get(0), key]).is_some()
+        self.keys.len() > 0 && hash_tag::common_slot([self.keys.get(0), key]).is_some()
     }
 
     /// Whether a key can be committed together with the first.
@@ -586,13 +590,13 @@ impl<'a, 'd> Commands<'a, 'd> {
                 return Err(self.restart(Restart::InSlot));
             }
             Reach::Slot(..) if self.has_too_many_deletes() => {
-                return Err(self.restart(Restart::AsStream));
+                return Err(self.restart(Restart::Incrementally));
             }
             Reach::Slot(known, _) if self.commits_with_first(key) => {
                 bad_key = keys::check(&known.database, key).err()
             }
             Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
-            Reach::Stream(..) => return Err(cannot_pause()),
+            Reach::Incremental(..) => return Err(cannot_pause()),
             Reach::Guessing(_) => {}
         };
         if bad_key.is_none() {
@@ -620,7 +624,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         Failure::Fatal(Error::new(message).refused(Refusal::ScriptUnsupported))
     }
 
-    /// Whether a stream should commit what it has done, and let the core serve others.
+    /// Whether an incremental script should commit what it has done, and let the core serve others.
     fn is_step_full(&self) -> bool {
         let draft = &self.drafts[self.current];
         let (work, limit) = (
@@ -647,7 +651,7 @@ pub fn refusal(scripts: Scripts) -> Error {
     );
     let error = match scripts {
         Scripts::SingleKey => Error::new(refusal),
-        _ => slot::refusal(refusal),
+        _ => hash_tag::refusal(refusal),
     };
     error.refused(Refusal::ScriptKeys)
 }
@@ -694,10 +698,10 @@ impl Host for Commands<'_, '_> {
     }
 
     fn waits(&mut self, request: Args<'_>) -> bool {
-        let Reach::Stream(known, listed) = self.reach else {
+        let Reach::Incremental(known, awaited) = self.reach else {
             return false;
         };
-        if listed.is_some() {
+        if awaited.is_some() {
             return false;
         }
         if self.is_step_full() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::declared_keys;
 use super::host::{Commands, Effects, Reach, Restart};
-use super::known::{Known, STAND_IN};
+use super::read_set::{ReadSet, STAND_IN};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::delegation::{self, Delegated};
@@ -76,7 +76,7 @@ impl Request {
     pub fn run_in_slot(
         &self,
         args: Args<'_>,
-        (known, slot, earlier_time): (&Known, u16, u64),
+        (known, slot, earlier_time): (&ReadSet, u16, u64),
         drafts: &mut [Draft<'_>],
         reply: &mut Vec<u8>,
     ) -> (Result<(), Error>, Effects) {

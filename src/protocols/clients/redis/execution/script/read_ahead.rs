@@ -2,7 +2,7 @@
 //!
 //! A run takes an unknown key for missing. If the script fails on that, each run would find only one key.
 
-use super::known::Name;
+use super::read_set::Name;
 use crate::clients::redis::parser::{Parsed, Parser};
 
 /// If `key` is made of an element of the array `reply`: the keys that the next elements make.

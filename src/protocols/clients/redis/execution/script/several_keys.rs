@@ -23,7 +23,7 @@ use super::declared_keys;
 use super::host::{Effects, Purpose, Reach, Restart, refusal};
 use super::index::{self, IndexUpdate};
 use super::invocation::Invocation;
-use super::known::{Key, Known, Name};
+use super::read_set::{Key, Name, ReadSet};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
@@ -76,24 +76,24 @@ fn is_same<'a>(one: Option<Present<'a>>, other: Option<Present<'a>>) -> bool {
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub invocation: Arc<Invocation>,
-    pub known: Known,
+    pub known: ReadSet,
     pub moment: Moment,
     /// See [`Draft::with_seed`].
     pub seed: u64,
     /// The run whose index updates were sent. Every later run has to make the same ones.
-    sent: Option<Arc<Ran>>,
+    sent: Option<Arc<RunResult>>,
 }
 
 /// What a run wants.
 #[derive(Debug)]
-pub struct Ran {
+pub struct RunResult {
     pub reply: Result<Vec<u8>, Error>,
     pub effects: Effects,
     /// Each with the position of its key. The key that was written first comes first.
     pub writes: Vec<(usize, Made<'static>)>,
 }
 
-impl Ran {
+impl RunResult {
     pub fn new(reply: Result<Vec<u8>, Error>, effects: Effects, drafts: Vec<Draft<'_>>) -> Self {
         let drafts = drafts.into_iter().enumerate();
         let writes = drafts.filter_map(|(position, draft)| Some((position, draft.finish()?)));
@@ -167,7 +167,7 @@ impl Attempt {
             seed: invocation.request.seed,
             sent: None,
             invocation,
-            known: Known::new(database),
+            known: ReadSet::new(database),
             moment: Moment::of(&steps.core.context()),
         })
     }
@@ -187,7 +187,7 @@ impl Attempt {
     }
 
     /// Runs the script. `time` is the reply to TIME, if it must be that of an earlier run.
-    fn run(&self, mut drafts: Vec<Draft<'_>>, time: Option<u64>, purpose: Purpose) -> Ran {
+    fn run(&self, mut drafts: Vec<Draft<'_>>, time: Option<u64>, purpose: Purpose) -> RunResult {
         let time = time.or_else(|| self.sent.as_ref()?.effects.time);
         let (mut effects, mut reply) = (
             Effects {
@@ -205,11 +205,11 @@ impl Attempt {
             effects.deletes.clear();
             effects.index_updates.clear();
         }
-        Ran::new(ran.map(|()| reply), effects, drafts)
+        RunResult::new(ran.map(|()| reply), effects, drafts)
     }
 
     /// Whether a run has other index updates than those that were sent.
-    fn contradicts(&self, ran: &Ran) -> bool {
+    fn contradicts(&self, ran: &RunResult) -> bool {
         self.sent
             .as_ref()
             .is_some_and(|sent| sent.effects.index_updates != ran.effects.index_updates)
@@ -220,7 +220,7 @@ impl Attempt {
     /// # Errors
     ///
     /// If the updates themselves do, or if the script may fail after them.
-    fn acts_on_index(&self, ran: &Ran) -> Result<bool, Error> {
+    fn acts_on_index(&self, ran: &RunResult) -> Result<bool, Error> {
         if ran.effects.index_updates.is_empty() || self.sent.is_some() {
             return Ok(false);
         }
@@ -231,7 +231,11 @@ impl Attempt {
         }
     }
 
-    async fn update_indexes(&mut self, ran: &Arc<Ran>, steps: &mut Steps<'_>) -> Result<(), Error> {
+    async fn update_indexes(
+        &mut self,
+        ran: &Arc<RunResult>,
+        steps: &mut Steps<'_>,
+    ) -> Result<(), Error> {
         self.sent = Some(Arc::clone(ran));
         let table = self.invocation.request.table;
         self.known.index_replies = index::send(
@@ -273,7 +277,7 @@ impl Attempt {
 #[derive(Debug)]
 struct Write {
     attempt: Arc<Attempt>,
-    ran: Arc<Ran>,
+    ran: Arc<RunResult>,
     position: usize,
     if_changed: IfChanged,
     verdict: Shared<Verdict>,
@@ -295,7 +299,7 @@ pub enum IfChanged {
 enum Verdict {
     Unchanged,
     /// The key had changed, and the script ran on its new value. That is kept if the run changes unread keys.
-    RanAgain(Box<Ran>, Option<Item>),
+    RanAgain(Box<RunResult>, Option<Item>),
     #[default]
     Conflict,
 }
@@ -342,7 +346,7 @@ impl Decide for Write {
 impl Write {
     fn new(
         attempt: &Arc<Attempt>,
-        ran: &Arc<Ran>,
+        ran: &Arc<RunResult>,
         position: usize,
         if_changed: IfChanged,
     ) -> Arc<Self> {
@@ -364,7 +368,7 @@ impl Write {
 }
 
 /// Runs the script on all the keys that it uses, and writes its reply. Returns the messages to publish;
-/// `None` if it has done nothing, because it has to run as a stream.
+/// `None` if it has done nothing, because it has to run incrementally.
 ///
 /// # Errors
 ///
@@ -394,7 +398,7 @@ async fn run_attempts(
                 "another client changed KEYS[1] after the script had updated an index",
             ));
         }
-        if ran.effects.restart == Some(Restart::AsStream) {
+        if ran.effects.restart == Some(Restart::Incrementally) {
             return Ok(None);
         }
         memory.hold(attempt.known.held() + ran.held());
@@ -420,7 +424,7 @@ fn partial(why: &str) -> Error {
     Error::new(format!("the script's result is partial: {why}")).refused(Refusal::ScriptPartial)
 }
 
-/// Finds out which of the keys that a stream will delete exist, as far as one run gets. The stream would
+/// Finds out which of the keys that an incremental script will delete exist, as far as one run gets. It would
 /// pause for each of them.
 ///
 /// # Errors
@@ -447,7 +451,7 @@ async fn find_keys(
     mut to_read: BTreeSet<Name>,
     memory: &mut ConnectionBudget,
     steps: &mut Steps<'_>,
-) -> Result<Ran, Error> {
+) -> Result<RunResult, Error> {
     for _ in 0..RUNS_MAX {
         attempt.known.read(to_read, memory, steps).await?;
         attempt.moment = Moment::of(&steps.core.context());
@@ -473,9 +477,9 @@ async fn find_keys(
 /// Makes the changes of a run. Returns the run whose reply counts; `None` if it has to start over.
 async fn commit(
     attempt: &mut Arc<Attempt>,
-    mut ran: Arc<Ran>,
+    mut ran: Arc<RunResult>,
     steps: &mut Steps<'_>,
-) -> Result<Option<Arc<Ran>>, Error> {
+) -> Result<Option<Arc<RunResult>>, Error> {
     let (writes, mut further) = (ran.writes.len(), Vec::new());
     if let Some(&(position, _)) = ran.writes.first() {
         match write_first(attempt, &ran, steps).await? {
@@ -550,7 +554,7 @@ async fn commit(
 
 async fn write_first(
     attempt: &Arc<Attempt>,
-    ran: &Arc<Ran>,
+    ran: &Arc<RunResult>,
     steps: &mut Steps<'_>,
 ) -> Result<Verdict, Error> {
     let (position, is_alone) = (ran.writes[0].0, ran.writes.len() == 1);
@@ -585,7 +589,7 @@ async fn write_first(
 /// If any of them is not made.
 pub async fn write_all(
     attempt: &Arc<Attempt>,
-    ran: &Arc<Ran>,
+    ran: &Arc<RunResult>,
     from: usize,
     if_changed: IfChanged,
     further: &mut Vec<Name>,

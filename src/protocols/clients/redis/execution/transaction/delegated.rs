@@ -11,7 +11,7 @@ use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
-use crate::clients::redis::execution::script::{Known, Restart, STAND_IN, Source};
+use crate::clients::redis::execution::script::{ReadSet, Restart, STAND_IN, Source};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::reply::{Error, Resp};
@@ -84,7 +84,7 @@ impl Slot {
             (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
         let watched = watched.collect::<Result<_, _>>()?;
         let times = read_times(reader)?;
-        let mut known = Known::new(Namespace::parse(reader.part()?).ok_or(Malformed)?);
+        let mut known = ReadSet::new(Namespace::parse(reader.part()?).ok_or(Malformed)?);
         read_keys(reader)?
             .iter()
             .for_each(|(key, is_read)| known.add(key, *is_read));

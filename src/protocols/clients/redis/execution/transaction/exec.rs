@@ -14,6 +14,7 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
+use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -222,7 +223,7 @@ impl Exec {
         };
         self.slot = None;
         // Keys of several slots are grouped key by key, and those segments are shorter.
-        if !slot::exist() || self.next < self.mixed_end {
+        if !hash_tag::is_enabled() || self.next < self.mixed_end {
             return None;
         }
         let count = self.requests.count();
@@ -242,7 +243,8 @@ impl Exec {
             .clone()
             .filter_map(|(command, args)| slot::keys_of(command, args));
         let watched = self.watched.iter().map(|(key, _)| namespace::split(key).1);
-        let keys = Vec::from_iter(watched.chain(named.filter(|_| slot::exist()).flatten()));
+        let keys =
+            Vec::from_iter(watched.chain(named.filter(|_| hash_tag::is_enabled()).flatten()));
         // A script may derive further keys.
         let has_script = || {
             requests
@@ -250,7 +252,7 @@ impl Exec {
                 .any(|(command, _)| matches!(command.run, Run::Script(_)))
         };
         let is_one_key = keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2;
-        slot::of(keys.iter().copied()).filter(|_| !is_one_key || has_script())
+        hash_tag::common_slot(keys.iter().copied()).filter(|_| !is_one_key || has_script())
     }
 
     /// Writes the next request's reply from its groups, if it has any.
@@ -392,7 +394,7 @@ impl Exec {
         if let [(watched, _)] = &self.watched[..]
             && database.key(watched).is_none()
         {
-            self.slot = slot::of([namespace::split(watched).1]);
+            self.slot = hash_tag::common_slot([namespace::split(watched).1]);
         }
         if grouped.is_empty() && !self.is_watching() {
             return Ok(());

@@ -4,6 +4,7 @@ use super::slot;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::redis::execution::command::Run;
+use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::plan::Seen;
 use crate::clients::redis::execution::{Command, Session};
 use crate::clients::redis::parser::{Args, ArgsList};
@@ -92,7 +93,8 @@ impl Session {
         let shares_slot = |watched: &Watched| {
             let keys = slot::keys_of(command, args);
             keys.is_some_and(|keys| {
-                slot::of([namespace::split(&watched.key).1].into_iter().chain(keys)).is_some()
+                hash_tag::common_slot([namespace::split(&watched.key).1].into_iter().chain(keys))
+                    .is_some()
             })
         };
         if let Some(watched) = self.watched.first().filter(|it| !shares_slot(it)) {
@@ -108,7 +110,7 @@ impl Session {
                     && *self.database.stored(command.key(args)) == *watched.key
             };
             if command.uses_data() && !command.is_script_without_keys(args) && !is_watched() {
-                return Err(slot::refusal(
+                return Err(hash_tag::refusal(
                     "after WATCH, a transaction may access only the watched key",
                 )
                 .refused(Refusal::WatchedKeys));

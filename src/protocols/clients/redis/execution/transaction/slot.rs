@@ -5,7 +5,6 @@
 //! such as MSET or a script. A script that turns to a further key of the slot guesses it, and the
 //! group runs again with that key.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,7 +16,9 @@ use crate::clients::redis::execution::across::Drafts;
 use crate::clients::redis::execution::command::{Combine, Command, Run};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::script::{self, Invocation, Known, Restart, STAND_IN};
+use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::hash_tag::KEYS_MAX;
+use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
 use crate::clients::redis::execution::{Call, Called, Effect, Steps, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
@@ -29,15 +30,13 @@ use crate::clock::{UnixMs, Version};
 use crate::commands::change::Present;
 use crate::commands::transaction::{self, Transact, Writes};
 use crate::commands::{self, Action, Change, Outcome};
-use crate::hash::{PartitionId, Placement};
+use crate::hash::PartitionId;
 use crate::namespace::Namespace;
 use crate::slot::slot_of;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
-/// How many keys one transaction may have.
-pub const KEYS_MAX: usize = 10_000;
 /// How many of its runs may find further keys.
 const RUNS_MAX: usize = 64;
 /// A script that declares more keys most likely only deletes them.
@@ -45,31 +44,6 @@ const DECLARED_READ_MAX: usize = 128;
 
 /// A watched key in stored form, and the version that WATCH saw.
 pub type WatchedVersion = (Box<[u8]>, Option<Version>);
-
-/// Whether the keys of a slot can be changed together.
-#[inline]
-pub fn exist() -> bool {
-    Placement::chosen() == Placement::Slots
-}
-
-/// The slot of some keys, if they can be changed together.
-pub fn of<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Option<u16> {
-    let mut slots = keys.into_iter().map(slot_of);
-    let first = exist().then(|| slots.next())??;
-    slots.all(|slot| slot == first).then_some(first)
-}
-
-/// The error for a request that could not be atomic, with the way out.
-#[cold]
-pub fn refusal(what: impl Into<Cow<'static, str>>) -> Error {
-    let way_out = match exist() {
-        true => "keys with the same {hash tag} are atomic together",
-        false => {
-            "with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together"
-        }
-    };
-    Error::new(format!("{}; {way_out}", what.into()))
-}
 
 /// The keys of a request; `None` if it cannot be part of a slot's group.
 pub fn keys_of<'a>(command: &Command, args: Args<'a>) -> Option<Vec<&'a [u8]>> {
@@ -102,7 +76,7 @@ fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
 pub struct Slot {
     pub(super) number: u16,
     pub(super) watched: Vec<WatchedVersion>,
-    pub(super) known: Known,
+    pub(super) known: ReadSet,
     /// How many runs have found further keys.
     pub(super) runs: usize,
     /// The keys that the last run has found.
@@ -119,7 +93,7 @@ pub struct Slot {
 pub(super) type Guessed = Vec<(Box<[u8]>, bool)>;
 
 impl Slot {
-    pub(super) fn new(number: u16, watched: Vec<WatchedVersion>, known: Known) -> Self {
+    pub(super) fn new(number: u16, watched: Vec<WatchedVersion>, known: ReadSet) -> Self {
         Self {
             number,
             watched,
@@ -143,7 +117,7 @@ impl Slot {
 
 /// The drafts of a slot's known keys, by position. Between requests the stand-in has the budget.
 struct SlotDrafts<'k, 'd> {
-    known: &'k Known,
+    known: &'k ReadSet,
     drafts: Vec<Draft<'d>>,
     current: usize,
 }
@@ -185,7 +159,7 @@ impl Group {
         let record = transaction::record_key(PartitionId::of_slot(number));
         let (mut group, mut known) = (
             Self::new(record, Access::Change, common),
-            Known::new(database),
+            ReadSet::new(database),
         );
         for &request in requests {
             let (command, args) = common.requests.get(request);
@@ -256,7 +230,7 @@ impl Group {
         slot: &mut Slot,
         drafts: Vec<Draft<'_>>,
         progress: &mut Progress,
-    ) -> Result<Ran, Error> {
+    ) -> Result<RunResult, Error> {
         let mut drafts = SlotDrafts {
             known: &slot.known,
             drafts,
@@ -307,7 +281,7 @@ impl Group {
                         }
                         // With a guess, it may have gone a way that it would not go otherwise.
                         _ if !own_guesses.is_empty()
-                            && effects.restart != Some(Restart::AsStream) =>
+                            && effects.restart != Some(Restart::Incrementally) =>
                         {
                             guessed.extend(own_guesses);
                         }
@@ -340,17 +314,17 @@ impl Group {
             }
         }
         if !guessed.is_empty() {
-            return Ok(Ran::Guessed(guessed));
+            return Ok(RunResult::Guessed(guessed));
         }
         let drafts = drafts.drafts.into_iter().skip(STAND_IN + 1);
         let writes = (slot.watched.len()..)
             .zip(drafts)
             .filter_map(|(at, draft)| Some((at, draft.finish()?)));
-        Ok(Ran::Whole(writes.collect()))
+        Ok(RunResult::Whole(writes.collect()))
     }
 }
 
-enum Ran {
+enum RunResult {
     Whole(Writes),
     Guessed(Guessed),
 }
@@ -418,11 +392,11 @@ impl Transact for Group {
             self.apply_all(slot, items.zip(0..).map(draft).collect(), progress)
         };
         let (writes, applied) = match ran {
-            Ok(Ran::Guessed(keys)) => {
+            Ok(RunResult::Guessed(keys)) => {
                 slot.widen(keys);
                 return None;
             }
-            Ok(Ran::Whole(writes)) => {
+            Ok(RunResult::Whole(writes)) => {
                 slot.times.clear();
                 (writes, Ok(()))
             }
@@ -474,7 +448,7 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
 #[inline(never)]
 pub fn begin(call: &Call<'_, '_>) -> Option<Called> {
     let (command, args) = (call.command, call.args);
-    if !exist() || !command.writes() || command.has_one_key(args) {
+    if !hash_tag::is_enabled() || !command.writes() || command.has_one_key(args) {
         return None;
     }
     let keys = keys_of(command, args)?;
@@ -483,7 +457,7 @@ pub fn begin(call: &Call<'_, '_>) -> Option<Called> {
         return None;
     }
     let (number, weight) = (
-        of(keys.iter().copied())?,
+        hash_tag::common_slot(keys.iter().copied())?,
         3 * args.held() + keys.len() * ITEM_BYTES,
     );
     let common = |requests| {

@@ -16,8 +16,8 @@ use std::time::Instant;
 use super::host::{Effects, Reach, lists_keys};
 use super::index::{self, IndexUpdate};
 use super::invocation::{Invocation, fresh_seed};
-use super::known::{KEYS_MAX, Known, Name};
-use super::several_keys::{Attempt, IfChanged, Ran, preview, write_all};
+use super::read_set::{KEYS_MAX, Name, ReadSet};
+use super::several_keys::{Attempt, IfChanged, RunResult, preview, write_all};
 use super::{Place, declared_keys, publish};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
@@ -48,13 +48,13 @@ const READ_BYTES_MAX: usize = 16 << 20;
 /// It may take so many times the CPU time of a run, by the wall clock: two minutes by default.
 const DURATION_FACTOR: u32 = 3000;
 
-struct Stream {
+struct IncrementalScript {
     coroutine: Coroutine,
     attempt: Arc<Attempt>,
     /// How many partitions have about [`PAGE_KEYS`] keys.
     partitions: usize,
     /// The reply to the request that the script waits for.
-    listed: Option<Vec<u8>>,
+    awaited: Option<Vec<u8>>,
     has_changed_keys: bool,
     /// Accounts for the interpreter and the last step, and for the keys that are known.
     memory: [ConnectionBudget; 2],
@@ -70,23 +70,23 @@ pub async fn run(
     place: Place,
     steps: &mut Steps<'_>,
 ) -> Result<(), Error> {
-    let mut stream = Stream {
+    let mut script = IncrementalScript {
         coroutine: Coroutine::new(Arc::clone(&invocation.request.script))?,
         attempt: Attempt::new(invocation, place.database, steps),
         partitions: place
             .sample
             .partitions_for(PAGE_KEYS, steps.core.context().view),
-        listed: None,
+        awaited: None,
         has_changed_keys: false,
         memory: [steps.memory(), steps.memory()],
     };
-    match stream.run(steps).await {
-        Err(error) if stream.has_changed_keys => Err(error.after_changes()),
+    match script.run(steps).await {
+        Err(error) if script.has_changed_keys => Err(error.after_changes()),
         ended => ended,
     }
 }
 
-impl Stream {
+impl IncrementalScript {
     async fn run(&mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
         let limit = self.attempt.moment.script_cpu_limit.run() * DURATION_FACTOR;
         let began = Instant::now();
@@ -114,15 +114,15 @@ impl Stream {
         )).refused(Refusal::ScriptCpu))
     }
 
-    fn step(&mut self) -> Result<(Progress, Ran), Error> {
+    fn step(&mut self) -> Result<(Progress, RunResult), Error> {
         let Attempt {
             invocation, known, ..
         } = &*self.attempt;
         let (mut drafts, mut effects) = (self.attempt.drafts(), Effects::default());
-        let (listed, mut reply) = (self.listed.take(), Vec::new());
+        let (awaited, mut reply) = (self.awaited.take(), Vec::new());
         let (args, reach) = (
             invocation.args.get(),
-            Reach::Stream(known, listed.as_deref()),
+            Reach::Incremental(known, awaited.as_deref()),
         );
         let (input, mut commands) =
             invocation
@@ -131,10 +131,13 @@ impl Stream {
         let resumed = self.coroutine.resume(input, &mut commands, &mut reply);
         commands.finish();
         let progress = resumed.clone().unwrap_or(Progress::Replied);
-        Ok((progress, Ran::new(resumed.map(|_| reply), effects, drafts)))
+        Ok((
+            progress,
+            RunResult::new(resumed.map(|_| reply), effects, drafts),
+        ))
     }
 
-    async fn commit(&mut self, ran: &Arc<Ran>, steps: &mut Steps<'_>) -> Result<(), Error> {
+    async fn commit(&mut self, ran: &Arc<RunResult>, steps: &mut Steps<'_>) -> Result<(), Error> {
         let deleted = ran.deleted();
         self.has_changed_keys |= !ran.writes.is_empty() || !deleted.is_empty();
         let mut written = Ok(());
@@ -167,13 +170,13 @@ impl Stream {
         if let Some(request) = effects.awaited.as_ref().map(|it| it.get()) {
             let table = self.attempt.invocation.request.table;
             if lists_keys((table.find)(request.get(0))?) {
-                self.listed = Some(self.list(request, steps).await?);
+                self.awaited = Some(self.list(request, steps).await?);
                 return Ok(());
             }
             self.has_changed_keys = true;
             let known = &mut Arc::make_mut(&mut self.attempt).known;
             known.note_existence(request.get(1), None);
-            self.listed = index::send(&[IndexUpdate::new(request)], table, known.database, steps)
+            self.awaited = index::send(&[IndexUpdate::new(request)], table, known.database, steps)
                 .await?
                 .pop();
             return Ok(());
@@ -272,7 +275,7 @@ impl Stream {
 /// [`Listing::next_keys`], which are then known to exist.
 async fn next_keys(
     listing: &mut Listing,
-    known: &mut Known,
+    known: &mut ReadSet,
     steps: &mut Steps<'_>,
 ) -> Result<Option<Vec<Name>>, Error> {
     let keys = listing.next_keys(steps).await?;

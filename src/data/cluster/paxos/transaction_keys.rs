@@ -24,7 +24,7 @@ const RECORD_BYTES_MAX: usize = 20 << 20;
 const ENTRY_BYTES: usize = 32;
 
 #[derive(Debug, Default)]
-pub(super) struct Slate {
+pub(super) struct TransactionKeys {
     pub(super) keys: Vec<Key>,
     positions: HashMap<Box<[u8]>, usize>,
 }
@@ -178,20 +178,20 @@ impl Key {
 }
 
 /// What came of one transaction of a group.
-pub(super) enum Ran {
-    /// Its writes, if it has any, are on the slate.
+pub(super) enum RunResult {
+    /// Its writes, if it has any, are with their keys.
     Decided,
     /// It does not take the writes that an owner has made for it.
     Declined,
     /// It has found further keys.
     Guessed,
-    /// It has keys that the owners have yet to be asked for. They are on the slate now.
+    /// It has keys that the owners have yet to be asked for. They have been added.
     Widened,
     /// Its writes cannot be stored.
     Failed(Outcome<ValueView<'static>>),
 }
 
-impl Slate {
+impl TransactionKeys {
     pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
         self.positions.get(name).copied()
     }
@@ -259,35 +259,35 @@ impl Slate {
         ballot: Version,
         bytes: &mut usize,
         now: UnixMs,
-    ) -> Ran {
+    ) -> RunResult {
         let (positions, has_grown) = self.add_all(transaction);
         if has_grown {
-            return Ran::Widened;
+            return RunResult::Widened;
         }
         let decided = match reported {
             None => self.decide(env, transaction, &positions, ballot, now),
             Some((report, writes)) => {
                 let is_known = |writes: &Writes| writes.iter().all(|it| it.0 < positions.len());
                 if !transaction.adopt(report) && writes.is_some() {
-                    return Ran::Declined;
+                    return RunResult::Declined;
                 }
                 writes.filter(is_known)
             }
         };
         let Some(mut writes) = decided else {
-            return Ran::Guessed;
+            return RunResult::Guessed;
         };
         writes
             .iter_mut()
             .for_each(|(position, _)| *position = positions[*position]);
         match self.admit(env, &mut writes, ballot, *bytes, now) {
             Ok(total) => *bytes = total,
-            Err(failed) => return Ran::Failed(failed),
+            Err(failed) => return RunResult::Failed(failed),
         }
         for (position, made) in writes {
             self.keys[position].push(env, made, now);
         }
-        Ran::Decided
+        RunResult::Decided
     }
 
     fn decide(
@@ -371,10 +371,10 @@ pub(super) fn transact_alone(
     transaction: &dyn Transact,
     now: UnixMs,
 ) -> Outcome<ValueView<'static>> {
-    let (mut slate, version) = (Slate::default(), env.local.stamp_conditional(now));
-    slate.add_all(transaction);
+    let (mut key_set, version) = (TransactionKeys::default(), env.local.stamp_conditional(now));
+    key_set.add_all(transaction);
     loop {
-        for Key { name, work, .. } in &mut slate.keys {
+        for Key { name, work, .. } in &mut key_set.keys {
             env.local.shard_mut().heed_soft_marks(work.hash, name, now);
             env.local.shard_mut().touch(work.hash);
             work.seen.full = env.local.shard().full_tiers();
@@ -393,13 +393,13 @@ pub(super) fn transact_alone(
                 )
             });
         }
-        match slate.run(env, (transaction, None), version, &mut 0, now) {
-            Ran::Decided | Ran::Declined => break,
-            Ran::Guessed | Ran::Widened => drop(slate.add_all(transaction)),
-            Ran::Failed(outcome) => return outcome,
+        match key_set.run(env, (transaction, None), version, &mut 0, now) {
+            RunResult::Decided | RunResult::Declined => break,
+            RunResult::Guessed | RunResult::Widened => drop(key_set.add_all(transaction)),
+            RunResult::Failed(outcome) => return outcome,
         }
     }
-    let writes = slate
+    let writes = key_set
         .keys
         .iter_mut()
         .filter_map(|key| Some((key.write.take()?.made, &key.name, key.work.hash)));

@@ -42,7 +42,7 @@ pub struct Key {
 }
 
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct ReadSet {
     pub database: Namespace,
     /// By position.
     pub keys: Vec<Key>,
@@ -54,7 +54,7 @@ pub struct Known {
     pub index_replies: Vec<Vec<u8>>,
 }
 
-impl Known {
+impl ReadSet {
     pub fn new(database: Namespace) -> Self {
         let (name, item) = Default::default();
         Self {

@@ -1,0 +1,46 @@
+//! Chooses how a request of a connection runs.
+
+use super::command::{Combine, Run};
+use super::transaction::slot;
+use super::{Call, Called, Effect, across, eval, multi_key, query};
+use crate::clients::redis::render::Reply;
+use crate::commands::Action;
+
+/// Runs a request.
+///
+/// # Errors
+///
+/// If the arguments are invalid.
+#[inline]
+pub fn answer(call: Call<'_, '_>) -> Called {
+    match call.command.run {
+        Run::Handler(respond) => respond(call),
+        Run::Script(source) => {
+            let source = source(call.args);
+            eval::begin(call, source)
+        }
+        Run::ReadModifyWrite(_) => call.read_modify_write(),
+        Run::Query(reply) => query::run(call, reply),
+        Run::Across(_) if call.command.writes() && call.command.has_one_key(call.args) => {
+            call.read_modify_write()
+        }
+        Run::Across(procedure) => {
+            slot::begin(&call).unwrap_or_else(|| across::begin(&call, procedure))
+        }
+        Run::OnEachKey(translate, Combine::Array) => multi_key::array(call, translate),
+        Run::OnEachKey(translate, combine) if !call.command.has_one_key(call.args) => {
+            slot::begin(&call).unwrap_or_else(|| multi_key::combined(call, translate, combine))
+        }
+        Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
+            match translate(call.args, &call.moment()) {
+                Ok(Effect::Action(Action::Get, Reply::Value)) => call.read(Reply::Value),
+                Ok(Effect::Action(Action::Get, reply)) => query::describe(call, reply),
+                Ok(Effect::Action(action, reply)) => call.run(action, reply),
+                Ok(Effect::Decided(_)) => call.read_modify_write(),
+                Ok(Effect::Queried(reply)) => query::run(call, reply),
+                // MSETNX of several keys has no other form.
+                Err(error) => slot::begin(&call).unwrap_or(Err(error)),
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Runs a script that comes alone, in the most atomic way that reaches its keys.
+//!
+//! ```text
+//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► in its slot, on several, or incrementally
+//!  EVALSHA: look the script up ────────────────────────┘
+//! ```
+
+use std::sync::Arc;
+
+use super::listing::Sample;
+use super::script::{
+    Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
+    incremental, no_script, parse, publish, publish_job, script_key, several_keys, store,
+};
+use super::transaction::slot;
+use super::{Call, Called, Command as Row, Job, Steps, Table, job};
+use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::lua::HASH_DIGITS;
+use crate::clients::redis::lua::{self, Script};
+use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clients::update;
+use crate::hash::KeyHash;
+use crate::settings::Scripts;
+use crate::telemetry::latency::Operation;
+
+/// All that a run needs besides its script.
+#[derive(Debug)]
+struct ToRun {
+    /// The first key, in stored form.
+    key: Option<Box<[u8]>>,
+    /// Why the first key cannot exist. The script may still run, as long as it stores nothing there.
+    bad_key: Option<Error>,
+    /// `None` if its transaction limits it to that key.
+    place: Option<Place>,
+    command: &'static Row,
+    args: OwnedArgs,
+    table: &'static Table,
+    moment: Moment,
+    resp: Resp,
+    publisher: Publisher,
+}
+
+/// Runs a script alone. One that is given as text is also stored.
+pub fn begin(call: Call<'_, '_>, source: Source<'_>) -> Called {
+    let moment = call.moment();
+    check_enabled(&moment)?;
+    let to_run = ToRun::of(&call, moment)?;
+    if let Some(script) = call.session.scripts.find(source, call.context) {
+        return to_run.start(script, call);
+    }
+    match source {
+        Source::Text(text) => {
+            let script = parse(text, &moment)?;
+            let note = call.session.scripts.note(call.context);
+            job(Operation::Put, to_run.weight(), async move |steps| {
+                // It runs even if its text cannot be looked up or stored.
+                if store(&script, steps).await {
+                    note.is_stored(&script);
+                }
+                to_run.run(script, steps).await
+            })
+        }
+        Source::Hash(hash) if hash.len() == HASH_DIGITS => {
+            let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
+            job(Operation::Put, to_run.weight(), async move |steps| {
+                let script = fetch(&key, &to_run.moment, steps).await?;
+                note.is_stored(&script);
+                to_run.run(script, steps).await
+            })
+        }
+        Source::Hash(_) => Err(no_script()),
+    }
+}
+
+/// What is left to do for a script that has run on its first key, if anything.
+fn after_first_run(invocation: Arc<Invocation>, place: Option<Place>) -> Option<Job> {
+    if invocation.restart().is_some() {
+        return Some(finish_job(invocation, place));
+    }
+    let messages = invocation.take_messages();
+    (!messages.is_empty()).then(|| publish_job(messages, invocation.take_ticket()))
+}
+
+fn finish_job(invocation: Arc<Invocation>, place: Option<Place>) -> Job {
+    Job::new(Operation::Put, 0, async move |steps| {
+        if let Err(error) = finish(invocation, place, steps).await {
+            error.answer(&mut steps.pipeline.responses);
+        }
+    })
+}
+
+/// Follows the run on the first key. A script that needs other keys starts over with them.
+async fn finish(
+    invocation: Arc<Invocation>,
+    place: Option<Place>,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    let (Some(restart), Some(place)) = (invocation.restart(), place) else {
+        publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
+        return Ok(());
+    };
+    go_on(restart, invocation, place, steps).await
+}
+
+/// Runs a script that needs more than its first key, in the most atomic way that reaches its keys.
+async fn go_on(
+    mut restart: Restart,
+    invocation: Arc<Invocation>,
+    place: Place,
+    steps: &mut Steps<'_>,
+) -> Result<(), Error> {
+    if restart == Restart::InSlot {
+        match Box::pin(slot::run_script(&invocation, place.database, steps)).await? {
+            Some(wider) => restart = wider,
+            None => return Ok(()),
+        }
+    }
+    // All are boxed, or a script on one key would pay for their size.
+    if restart == Restart::OnSeveralKeys
+        && let Some(messages) = Box::pin(several_keys::run(
+            Arc::clone(&invocation),
+            place.database,
+            steps,
+        ))
+        .await?
+    {
+        publish(messages, None, steps).await;
+        return Ok(());
+    }
+    Box::pin(incremental::run(invocation, place, steps)).await
+}
+
+impl ToRun {
+    fn of(call: &Call<'_, '_>, moment: Moment) -> Result<Self, Error> {
+        let keys = declared_keys(call.args)?;
+        let first = keys.from(0).next().map(|key| call.session.stored(key));
+        let exec = call.session.exec.as_ref();
+        let place = exec
+            .is_none_or(|it| it.lets_scripts_reach())
+            .then(|| Place {
+                database: call.session.database,
+                sample: Sample::of(call.cluster),
+            });
+        Ok(Self {
+            bad_key: first.clone().and_then(Result::err),
+            key: first.and_then(Result::ok).map(|key| (&*key).into()),
+            place,
+            command: call.command,
+            args: OwnedArgs::new(call.args),
+            table: call.table,
+            moment,
+            resp: call.session.resp,
+            publisher: Publisher::of(call.context.caller),
+        })
+    }
+
+    /// Whether it declares several keys that can be committed together. It most likely uses them.
+    fn declares_one_slot(&self) -> bool {
+        let is_one_slot =
+            |keys: Args<'_>| keys.len() > 1 && hash_tag::common_slot(keys.from(0)).is_some();
+        hash_tag::is_enabled()
+            && self.place.is_some()
+            && self.moment.scripts != Scripts::SingleKey
+            && declared_keys(self.args.get()).is_ok_and(is_one_slot)
+    }
+
+    /// Estimated memory use: the request, plus a value built from it.
+    fn weight(&self) -> usize {
+        2 * self.args.held()
+    }
+
+    fn invocation(self, script: Arc<Script>) -> Invocation {
+        let request = Request {
+            script,
+            command: self.command,
+            table: self.table,
+            resp: self.resp,
+            publisher: self.publisher,
+            seed: fresh_seed(),
+        };
+        Invocation::new(request, self.args, self.moment, self.bad_key)
+            .going_on_if(self.place.is_some())
+    }
+
+    /// Runs the script at once, if that needs no other core or node and overtakes no request.
+    fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
+        if lua::last_cpu_time().is_some() || self.declares_one_slot() {
+            // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
+            return self.job(script);
+        }
+        let (pipeline, config) = (call.pipeline, call.cluster.config());
+        let place = self.place;
+        if self.key.is_none() {
+            let invocation = Arc::new(self.invocation(script));
+            invocation.run_without_keys(&mut pipeline.responses);
+            return Ok(after_first_run(invocation, place));
+        }
+        let is_here = |key: &mut Box<[u8]>| {
+            call.context.view.solo()
+                && !pipeline.is_waiting()
+                && KeyHash::of(key).partition().core(config.cores) == config.core
+        };
+        let Some(key) = self.key.take_if(is_here) else {
+            return self.job(script);
+        };
+        let format = RedisFormat {
+            reply: Reply::Number,
+            resp: self.resp,
+        };
+        let invocation = Arc::new(self.invocation(script));
+        update::execute(
+            &key,
+            Arc::clone(&invocation),
+            format,
+            call.cluster,
+            pipeline,
+            call.context,
+        );
+        if !pipeline.is_waiting() {
+            return Ok(after_first_run(invocation, place));
+        }
+        // It runs in the pipeline, and only then is it known what is left.
+        Ok(Some(finish_job(invocation, place)))
+    }
+
+    fn job(self, script: Arc<Script>) -> Called {
+        job(Operation::Put, self.weight(), async |steps| {
+            self.run(script, steps).await
+        })
+    }
+
+    async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_one_slot());
+        let invocation = Arc::new(self.invocation(script));
+        if let Some(place) = place.filter(|_| is_in_slot) {
+            return go_on(Restart::InSlot, invocation, place, steps).await;
+        }
+        match &key {
+            Some(key) => update::run(key, &invocation, steps).await,
+            None => invocation.run_without_keys(&mut steps.pipeline.responses),
+        }
+        finish(invocation, place, steps).await
+    }
+}
