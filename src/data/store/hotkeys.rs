@@ -9,9 +9,6 @@
 
 use crate::hash::{KeyHash, splitmix64};
 
-/// Whether tracking is enabled. Builds without it serve to measure its overhead.
-const COUNTS: bool = cfg!(not(feature = "without-telemetry"));
-
 /// How many keys are counted.
 pub const COUNTERS: usize = 64;
 
@@ -55,9 +52,6 @@ impl HotKeys {
     /// Records a use of a key. Returns whether the use was sampled.
     #[inline]
     pub fn touch(&mut self, hash: KeyHash, key: &[u8]) -> bool {
-        if !COUNTS {
-            return false;
-        }
         self.skip -= 1;
         let is_sampled = self.skip == 0;
         if is_sampled {
@@ -70,9 +64,7 @@ impl HotKeys {
 
     /// Adds `looked_at` uses that another core sampled at the same rate.
     pub fn add(&mut self, hash: KeyHash, key: &[u8], looked_at: u64) {
-        if COUNTS {
-            self.count(hash, key, looked_at);
-        }
+        self.count(hash, key, looked_at);
     }
 
     #[cold]

@@ -6,9 +6,6 @@
 use super::histogram::Histogram;
 pub use crate::commands::Via;
 
-/// Whether durations are recorded. A build without them shows what they cost.
-pub const RECORDS: bool = cfg!(not(feature = "without-telemetry"));
-
 named_enum! {
     /// What a client asks for.
     pub enum Operation {
@@ -55,11 +52,9 @@ struct OfVia {
 impl Tally {
     #[inline]
     pub fn count(&mut self, operation: Operation, via: Via) {
-        if RECORDS {
-            let of_via = &mut self.0[via as usize];
-            of_via.times[operation as usize] += 1;
-            of_via.any |= 1 << operation as u8;
-        }
+        let of_via = &mut self.0[via as usize];
+        of_via.times[operation as usize] += 1;
+        of_via.any |= 1 << operation as u8;
     }
 
     /// Whether any went this way.

@@ -17,10 +17,8 @@ const TABLE_BYTES_PER_ITEM: usize = 8;
 impl Shard {
     /// Starts to estimate hit ratios at other sizes. Call it after [`Shard::with_quotas`].
     pub fn start_curve(&mut self) {
-        if cfg!(not(feature = "without-telemetry")) {
-            let cores = self.partitions.cores();
-            self.curve = Curve::new(self.eviction, self.group_configs.to_vec(), cores);
-        }
+        let cores = self.partitions.cores();
+        self.curve = Curve::new(self.eviction, self.group_configs.to_vec(), cores);
     }
 
     /// [`Shard::get`] for a key that is sampled or may have a namespace.

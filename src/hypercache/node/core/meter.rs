@@ -22,7 +22,7 @@ use crate::server::Pipeline;
 use crate::server::pipeline::Format;
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
-use crate::telemetry::latency::{Operation, RECORDS};
+use crate::telemetry::latency::Operation;
 use crate::telemetry::slow_log::SlowRequest;
 use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
@@ -258,7 +258,7 @@ impl Meter {
         pipeline: &mut Pipeline<F>,
         ways: &[Via],
     ) -> Option<(Instant, Duration)> {
-        if !RECORDS || !ways.iter().any(|&via| pipeline.measured.tally.has(via)) {
+        if !ways.iter().any(|&via| pipeline.measured.tally.has(via)) {
             return None;
         }
         let (started, _) = pipeline.began?;
@@ -284,9 +284,6 @@ impl Meter {
         via: Via,
         started: Instant,
     ) {
-        if !RECORDS {
-            return;
-        }
         let took = nanos(started.elapsed());
         self.counters.latencies.record(operation, via, took, 1);
         if took > self.slow_ns {

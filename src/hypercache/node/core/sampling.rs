@@ -12,7 +12,6 @@ use crate::cluster::Coordinator;
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::runtime::{self, Aborter};
 use crate::store::{CurveCounts, HotKey, HotKeys, Position};
-use crate::telemetry::latency::RECORDS;
 use crate::telemetry::work::Work;
 
 /// The client of one request in N is sampled, on average.
@@ -172,7 +171,7 @@ impl Core {
     #[inline]
     pub(super) fn sample_client(&self, state: &ConnectionState) {
         let requests = self.counters.requests.get();
-        if RECORDS && requests >= self.sampler.next.get() {
+        if requests >= self.sampler.next.get() {
             self.sampler.sample_client(requests, state);
         }
     }
