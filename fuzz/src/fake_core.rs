@@ -236,6 +236,10 @@ impl<F, C> JobService for Runner<'_, F, C> {
         self.step(())
     }
 
+    fn poll_changes(&mut self) -> Boxed<'_, ()> {
+        self.step(())
+    }
+
     fn connections(&mut self, _: &Query) -> Boxed<'_, Vec<Selected>> {
         self.step(Vec::new())
     }

@@ -114,6 +114,8 @@ impl Origin {
     /// The origin of a denial: a tombstone that stands for whatever an owner has forgotten up to its
     /// version. It outranks every node.
     pub const DENIAL: Self = Self(u32::MAX - 2);
+    /// The origin of the tombstone by which an owner reports a cleared key.
+    pub const CLEAR: Self = Self(u32::MAX);
 
     /// The origin of a doubt: a denial of a kept value that another owner still has.
     pub const DOUBT: Self = Self(u32::MAX - 1);

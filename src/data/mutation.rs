@@ -218,6 +218,10 @@ pub enum Mutation {
     RepeatOverNewer,
     /// An unconfirmed write is made again although a clear may have removed it.
     RepeatCleared,
+    /// An expired collection is reaped although a transaction is about to patch it.
+    ReapAwaitedBase,
+    /// A transaction reads some keys from before a clear, and others from after it.
+    TearByClear,
     /// The rewrite that supersedes an unconfirmed write is taken for that write.
     RenewalIsChange,
     /// An owner accepts a proposal below its promise, because a repair has brought the item.

@@ -782,7 +782,7 @@ impl World {
                 for core in &mut self.nodes[node].cores {
                     core.tick(now);
                     core.tick_copies(now);
-                    while core.local_mut().shard_mut().reap(now, REAP_STEPS) {}
+                    while core.reap(now, REAP_STEPS) {}
                 }
                 self.schedule(TICK_MS, Event::Tick { node, life });
             }

@@ -242,3 +242,19 @@ fn a_rope_that_fits_only_flat_is_received() {
     store(&mut shard, 1, &value).unwrap();
     assert!(peek(&shard, KEY, NOW).unwrap().value.rope().is_none());
 }
+
+#[test]
+fn a_set_without_room_for_its_index_takes_patches() {
+    let mut indexed = shard(64 << 20);
+    let mut small = shard(3 << 20);
+    for shard in [&mut indexed, &mut small] {
+        store(shard, 1, &flat(100_000)).unwrap();
+    }
+    for (at, len) in [(2, 100_003), (3, 99_000)] {
+        let patch = resized(&indexed, len);
+        for shard in [&mut indexed, &mut small] {
+            assert_eq!(store(shard, at, &patch), Ok(Applied::Stored));
+        }
+        assert!(peek(&small, KEY, NOW).unwrap().value.bytes() == flat(len));
+    }
+}

@@ -395,6 +395,12 @@ impl Coordinator {
         }
     }
 
+    /// Removes expired items in at most so many steps. Returns whether there are more.
+    pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
+        let has_promise = |hash, item| self.replica.has_promised_transaction(hash, item, now);
+        self.env.local.reap(now, steps_max, has_promise)
+    }
+
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
     /// [`Coordinator::quiet_ms`], but at least once a second.
     pub fn tick(&mut self, now: UnixMs) {
@@ -407,7 +413,15 @@ impl Coordinator {
             let is_new = self.paxos.settle(&mut self.env, &key, disputed);
             self.env.counters.disputes += u64::from(is_new && !is_record(&key));
         }
-        for (partition, version) in self.env.local.take_abandoned_records(now) {
+        let view = &self.env.view;
+        let rank = |partition| {
+            let before = view
+                .owners(partition)
+                .iter()
+                .take_while(|&&it| it != view.me());
+            before.filter(|&&owner| view.reachable(owner)).count()
+        };
+        for (partition, version) in self.env.local.take_abandoned_records(now, rank) {
             if self.env.view.joined() && self.env.view.owns(partition) {
                 self.paxos
                     .settle(&mut self.env, record_key(partition), version);

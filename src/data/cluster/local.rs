@@ -122,9 +122,26 @@ impl LocalStore {
         &self.records
     }
 
+    /// Reaps all but the collections that a live record, or a transaction that `has_promise`, may patch.
+    pub fn reap(
+        &mut self,
+        now: UnixMs,
+        steps_max: usize,
+        has_promise: impl Fn(KeyHash, (Version, Origin)) -> bool,
+    ) -> bool {
+        self.shard.reap_sparing(now, steps_max, |hash, item| {
+            (self.records.version(hash.partition()).is_some() || has_promise(hash, item))
+                && !planted(Mutation::ReapAwaitedBase)
+        })
+    }
+
     /// See [`Records::take_abandoned`].
-    pub fn take_abandoned_records(&mut self, now: UnixMs) -> Vec<(PartitionId, Version)> {
-        self.records.take_abandoned(&self.shard, now)
+    pub fn take_abandoned_records(
+        &mut self,
+        now: UnixMs,
+        rank: impl Fn(PartitionId) -> usize,
+    ) -> Vec<(PartitionId, Version)> {
+        self.records.take_abandoned(&self.shard, now, rank)
     }
 
     /// This node's origin.

@@ -171,7 +171,7 @@ impl Paxos {
         work.queued = !reads;
         work.allowed = env.operations.allowed;
         if is_transaction {
-            (work.transaction, work.values) = (Some(Box::default()), true);
+            work.transaction = Some(Box::default());
         }
         match reads {
             true => self.queues.ready.push(slot),
@@ -251,7 +251,8 @@ impl Paxos {
         }
         let work = self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
         if !reads {
-            (work.queued, work.transaction, work.values) = (queues, Some(Box::default()), true);
+            work.queued = queues;
+            work.transaction = Some(Box::default());
         }
         Some(work)
     }
@@ -374,7 +375,7 @@ impl Paxos {
             self.queues.note_progress(work.hash, env.patience());
         }
         match step {
-            Step::Wait | Step::Ask(_) => {}
+            Step::Wait | Step::Ask(_) | Step::CommitRecord => {}
             Step::Pause => {
                 work.round = Round::Start;
                 work.awaits_room_since = None;

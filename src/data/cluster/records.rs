@@ -13,6 +13,8 @@ use crate::store::Shard;
 
 /// A record that is live for this long has lost its coordinator.
 const ABANDONED_MS: u64 = 1_000;
+/// The time for which an owner leaves it to the owner before.
+const RANK_MS: u64 = 500;
 
 #[derive(Debug, Default)]
 pub struct Records(BTreeMap<PartitionId, Live>);
@@ -78,14 +80,16 @@ impl Records {
     }
 
     /// The partitions whose records someone has to finish. Each is returned again after a while.
+    /// An owner waits by its `rank` among the owners: if all began at once, they would outbid each other.
     pub(super) fn take_abandoned(
         &mut self,
         shard: &Shard,
         now: UnixMs,
+        rank: impl Fn(PartitionId) -> usize,
     ) -> Vec<(PartitionId, Version)> {
         let mut abandoned = Vec::new();
         self.0.retain(|&partition, live| {
-            if live.since.0.abs_diff(now.0) < ABANDONED_MS {
+            if live.since.0.abs_diff(now.0) < ABANDONED_MS + RANK_MS * rank(partition) as u64 {
                 return true;
             }
             // A clear or a rebalance removes a record without a write.

@@ -116,6 +116,11 @@ impl Tracker {
         self.sources.values().all(|it| it.cursor.has_begun())
     }
 
+    /// Whether all nodes have answered a poll that was sent after this time.
+    pub fn has_heard_all_after(&self, time_ms: u64) -> bool {
+        self.sources.values().all(|it| it.known_until_ms > time_ms)
+    }
+
     /// Records that a client is about to read `key` at QUORUM. Makes room by invalidating other keys.
     pub fn track(&mut self, hash: KeyHash, key: &[u8], client: ClientId, tell: impl Invalidate) {
         self.keys.insert(hash, key, client, self.now_ms, tell);

@@ -11,8 +11,11 @@
 //! stands for its base, so code that only passes a value on, such as EXPIRE or a repair, needs to
 //! know nothing of ropes.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
+use super::packed::Packed;
+use super::{Collection, Editor, Kind, Value};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 
@@ -117,6 +120,32 @@ impl<'a> Reader<'a> {
         let count = self.u32().ok()?;
         Some((0..count).map_while(|_| self.splice().ok()))
     }
+}
+
+/// The flat value that a patch makes of one that it [`fits`]. Each step copies the whole value.
+pub fn apply_flat(kind: Kind, base: &[u8], patch: &[u8]) -> Option<Vec<u8>> {
+    let mut flat = Cow::Borrowed(base);
+    let mut reader = Reader(steps(patch));
+    while let Some(splices) = reader.step() {
+        let mut rest = Collection::Packed(Packed::of_own(kind, &flat)?);
+        let mut editor = Editor::new(rest);
+        for Splice { removed, new } in splices {
+            let (_, from) = rest.split_at(removed.start - rest.start().index);
+            let (gone, behind) = from.split_at(removed.len());
+            editor.remove_all(gone);
+            if let Some((name, value)) = new {
+                editor.insert(gone.start(), name, Value::Bytes(value));
+            }
+            rest = behind;
+        }
+        flat = editor.finish()?.into();
+    }
+    Some(flat.into_owned())
+}
+
+pub fn step_count(patch: &[u8]) -> usize {
+    let mut reader = Reader(steps(patch));
+    std::iter::from_fn(|| reader.step().map(Iterator::count)).count()
 }
 
 /// Whether a patch from a peer fits a base of `len` elements, and leaves some.

@@ -10,6 +10,7 @@ use super::Transact;
 use super::lease::LeaseToken;
 use crate::clock::{UnixMs, Version};
 use crate::collections::Rope;
+use crate::store::Shard;
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
 /// The precondition for a change.
@@ -72,6 +73,13 @@ pub trait Decide: fmt::Debug + Send + Sync {
     /// the changes queued before it.
     fn needs_version(&self) -> bool {
         true
+    }
+
+    /// Whether it carries data from another key that has since been invalidated. It is then unmet:
+    /// under a new version, the data would outlive the invalidation. Such a change must
+    /// [need the version](Decide::needs_version), so that it leads its group.
+    fn is_outdated(&self, _shard: &Shard) -> bool {
+        false
     }
 
     /// Whether the decision that has just been made took long. The changes queued behind it then

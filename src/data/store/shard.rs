@@ -555,6 +555,11 @@ impl Shard {
     fn check_limit(&self, write: &Write<'_>, bytes: usize) -> Result<(), TooLarge> {
         let attributes = write.attributes();
         let bytes_max = match attributes.is_collection() {
+            // Only its command knows the old size, and lets it shrink above a lowered limit.
+            true if write.version.is_conditional() => match &write.content {
+                Content::Value { value, .. } if attributes.patch(value.bytes()).is_some() => bytes,
+                _ => self.collection_bytes_max.max(self.value_bytes_max),
+            },
             true => self.collection_bytes_max,
             false => self.value_bytes_max,
         };

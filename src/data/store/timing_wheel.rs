@@ -86,6 +86,12 @@ impl Wheel {
         self.link(slab, id, at);
     }
 
+    /// Takes back an item that was due. It is due again in the next tick.
+    pub(super) fn postpone(&mut self, slab: &mut Slab, id: ItemId, now: UnixMs) {
+        self.len += 1;
+        self.link(slab, id, now);
+    }
+
     /// Removes an item that is in the wheel. A no-op if it never expires.
     #[inline]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {

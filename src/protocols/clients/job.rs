@@ -61,6 +61,9 @@ pub trait JobService {
     /// Waits for the first news of changes from all nodes, for a client that has turned tracking on.
     fn track(&mut self) -> Boxed<'_, ()>;
 
+    /// Waits briefly until this core's tracking has heard of all changes so far.
+    fn poll_changes(&mut self) -> Boxed<'_, ()>;
+
     /// The connections of this node that a query selects, in the order of their ids.
     fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>>;
 

@@ -159,3 +159,71 @@ fn a_key_that_transactions_read_stays_in_a_full_cache() {
         );
     }
 }
+
+#[test]
+fn a_transaction_cannot_exceed_its_quota() {
+    let cluster = Cluster::start(
+        3,
+        &[LISTENS, SLOTS, ("HYPERCACHE_NAMESPACE_QUOTA", "0=1MiB")],
+    );
+    let mut client = Client::of(cluster.node(0));
+    let mut mset = |count| {
+        let pairs = (0..count).flat_map(|key| [format!("{{t}}{key}"), "v".repeat(100_000)]);
+        client.ask_words(["MSET".to_owned()].into_iter().chain(pairs))
+    };
+    assert_eq!(mset(2), "OK");
+    assert!(mset(12).contains("too large"));
+    assert_eq!(client.ask("DBSIZE"), "2");
+}
+
+#[test]
+fn a_collection_above_a_lowered_limit_shrinks() {
+    let mut cluster = Cluster::prepare(4, &[LISTENS, SLOTS, PATIENT]);
+    (0..3).for_each(|node| cluster.launch(node));
+    cluster.launch_with(3, &[("HYPERCACHE_COLLECTION_LIMIT", "1000")]);
+    cluster.settle();
+    let mut lowered = Client::of(cluster.node(3));
+    for (key, count) in (0..12).zip([500, 9_000].into_iter().cycle()) {
+        let add = ["SADD".to_owned(), key.to_string()];
+        Client::of(cluster.node(0))
+            .ask_words(add.into_iter().chain((0..count).map(|it| it.to_string())));
+        assert!(
+            lowered
+                .ask(&format!("SADD {key} new"))
+                .contains("COLLECTION_LIMIT")
+        );
+        assert_eq!(lowered.ask(&format!("SREM {key} 1")), "1");
+        assert_eq!(
+            lowered.transaction(&[format!("SREM {key} 2"), format!("EXPIRE {key} 100")]),
+            "[1 1]"
+        );
+        assert_eq!(
+            lowered.ask(&format!("SCARD {key}")),
+            (count - 2).to_string()
+        );
+    }
+}
+
+#[test]
+fn moves_carry_nothing_past_an_invalidation() {
+    let cluster = Cluster::start(4, &[LISTENS]);
+    let mut client = Client::of(cluster.node(0));
+    for (round, command) in (0..30).zip(["RENAME", "RPOPLPUSH"].into_iter().cycle()) {
+        assert_eq!(client.ask("RPUSH a old"), "1");
+        let mut mover = Client::of(cluster.node(round % 4));
+        mover.send(format!("{command} a b\r\n{command} b a\r\n").repeat(20));
+        let answer = cluster
+            .connect(1)
+            .post("/v1/invalidate", r#"{"namespace": "0"}"#);
+        assert_eq!(answer.json()["everywhere"], true);
+        for reply in (0..40).map(|_| mover.reply()) {
+            assert!(
+                ["OK", "old", "nil", "no such key"]
+                    .iter()
+                    .any(|it| reply.ends_with(it)),
+                "{reply}"
+            );
+        }
+        assert_eq!(client.ask("DEL a b"), "0", "{command}");
+    }
+}

@@ -282,3 +282,33 @@ fn a_silent_node_invalidates_everything_and_a_stuck_request_disconnects() {
         assert_eq!(push, invalidation("k"));
     }
 }
+
+#[test]
+fn a_script_is_not_told_of_a_write_that_it_has_read_back() {
+    let node = Node::start(&[LISTENS]);
+    let mut writer = Client::of(&node);
+    let take = r#"EVAL "redis.call('set', KEYS[1], 1, 'px', 60000) return redis.call('get', KEYS[1])" 1 lock"#;
+    for (options, times) in [("", 1), ("NOLOOP", 3)] {
+        let mut client = tracking(&node, options);
+        for _ in 0..times {
+            assert_eq!(client.ask(take), "1");
+            assert_eq!(invalidated(&mut client), "");
+        }
+        writer.ask("DEL lock");
+        assert_eq!(invalidated(&mut client), "lock");
+    }
+}
+
+#[test]
+fn undeclared_keys_of_scripts_are_tracked() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_PLACEMENT", "slots")]);
+    let mut client = tracking(&node, "");
+    let read =
+        |command, tag| format!(r#"{command} "return redis.call('get', KEYS[1] .. 1)" 1 {{{tag}}}"#);
+    client.ask(&read("EVAL", "a"));
+    client.ask(&read("EVAL_RO", "b"));
+    client.transaction(&[read("EVAL", "c"), "TTL {c}".to_owned()]);
+    assert_eq!(invalidated(&mut client), "");
+    Client::of(&node).ask("MSET {a} 1 {a}1 1 {b}1 1 {c}1 1");
+    assert_eq!(invalidated(&mut client), "{a}1 {b}1 {c}1");
+}

@@ -344,6 +344,10 @@ impl Lists {
 
     /// Begins a plain write of a list with `len` elements.
     pub fn put(&mut self, node: usize, key: usize, len: usize) {
+        self.put_until(node, key, len, None);
+    }
+
+    pub fn put_until(&mut self, node: usize, key: usize, len: usize, expires_at: Option<UnixMs>) {
         let (name, list) = (
             self.keys[key].clone(),
             vec![self.operations.len() as u8; len],
@@ -355,7 +359,7 @@ impl Lists {
             .map_or(Action::Delete, |value| Action::Put {
                 value: ValueIn::Bytes(value),
                 attributes: Some(ValueIn::Bytes(&made.attributes)),
-                expires_at: None,
+                expires_at,
             });
         let put = Some((key, (len > 0).then_some(list)));
         self.begin(

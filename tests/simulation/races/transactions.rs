@@ -1,5 +1,6 @@
 //! Transactions in orders that are chosen, and without faults.
 
+use hypercache_data::clock::{UnixMs, Version};
 use hypercache_data::cluster::message::{FORMAT, PeerOp};
 use hypercache_data::cluster::promises::{BRIEF_TURN_MS, TURN_MS};
 use hypercache_data::mutation::Mutation;
@@ -57,7 +58,10 @@ fn a_node_that_is_behind_has_only_a_brief_turn() {
 
 /// Has a node that owns nothing begin a transaction on two new keys, until so many owners have its record.
 fn commit_record(turn_ms: u64, owners: usize) -> Lists {
-    let mut lists = Lists::new(1, turn_ms);
+    commit_record_on(Lists::new(1, turn_ms), owners)
+}
+
+fn commit_record_on(mut lists: Lists, owners: usize) -> Lists {
     let nodes = lists.nodes();
     lists.change(nodes[3], &[0, 1], &[0, 1], Some(2));
     let has_record =
@@ -91,6 +95,51 @@ fn full_owners_finish_an_abandoned_transaction() -> bool {
         [0, 1].map(|key| lists.stored(owner, key)) == [Some(vec![0]), Some(vec![0])]
             && lists.race.nodes[owner].local().records().is_empty()
     })
+}
+
+/// The coordinator pauses before or after the commit, or dies.
+fn a_patch_outlasts_the_expiry_that_it_removes() -> bool {
+    [(1, false), (3, false), (3, true)]
+        .into_iter()
+        .all(|(owners, dies)| {
+            let mut lists = Lists::new(1, TURN_MS);
+            let nodes = lists.nodes();
+            lists.put_until(nodes[0], 0, 20, Some(UnixMs(lists.race.now.0 + 100)));
+            lists.deliver_all(|_, _| false);
+            let mut lists = commit_record_on(lists, owners);
+            lists.race.pass(700);
+            for node in &mut lists.race.nodes {
+                while node.reap(lists.race.now, 100) {}
+            }
+            if dies {
+                lists.restart(nodes[3]);
+            }
+            (0..30).for_each(|_| lists.rest(100));
+            nodes[..3]
+                .iter()
+                .all(|&owner| lists.stored(owner, 0).map(|it| it.len()) == Some(21))
+        })
+}
+
+/// One owner hears of the clear after it has promised the first key, and before the second is found.
+fn a_clear_hides_all_keys_or_none() -> bool {
+    let mut lists = Lists::new(1, TURN_MS);
+    let [first, .., reader, _] = lists.nodes();
+    lists.change(first, &[0, 1], &[0, 1], Some(2));
+    lists.finish();
+    lists.rest(1_000);
+    lists.change(reader, &[0, 1], &[], Some(1));
+    lists.race.move_on(reader, first, Delivery::Arrives);
+    let now = lists.race.now;
+    let version = Version::at(now).later(1_500);
+    lists.race.nodes[first].local_mut().clear(version, now);
+    lists.deliver_all(|_, _| false);
+    for node in &mut lists.race.nodes {
+        node.local_mut().clear(version, now);
+    }
+    lists.finish();
+    let saw = &lists.operations[1].saw;
+    saw[0].1 == saw[1].1
 }
 
 /// The owners restart, and so have only the record to go by.
@@ -190,7 +239,7 @@ fn horizons_wait_for_the_record() -> bool {
 }
 
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 5] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 7] = [
     (
         full_owners_finish_an_abandoned_transaction,
         Mutation::EvictRecord,
@@ -201,6 +250,11 @@ const SCENARIOS: [(fn() -> bool, Mutation); 5] = [
         a_record_stays_until_its_keys_are_found,
         Mutation::InstallIgnoresPromises,
     ),
+    (
+        a_patch_outlasts_the_expiry_that_it_removes,
+        Mutation::ReapAwaitedBase,
+    ),
+    (a_clear_hides_all_keys_or_none, Mutation::TearByClear),
     (horizons_wait_for_the_record, Mutation::HorizonPassesRecord),
 ];
 

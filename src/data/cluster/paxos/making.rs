@@ -86,7 +86,7 @@ pub(super) fn content<'a>(env: &Env, key: &[u8], made: &'a Made<'_>, now: UnixMs
 }
 
 /// For a write under a lease: whether the key and the new value's tags are untouched since the
-/// lease was granted. True for any other command.
+/// lease was granted. For one that carries data: whether its sources are not invalidated.
 fn is_untouched(
     env: &Env,
     command: &Command<'_>,
@@ -102,6 +102,7 @@ fn is_untouched(
             let store = &env.local;
             store.is_untouched(*token, command.key, attributes, newest(), now)
         }
+        Action::Change(_, Change::Decided(change)) => !change.is_outdated(env.local.shard()),
         _ => true,
     }
 }

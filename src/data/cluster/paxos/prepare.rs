@@ -39,6 +39,8 @@ impl ChangeWork {
         // The first owner has sent it. Another copy is worth its cost only if it is small.
         let has_fetched = self.newest_bytes() >= DELTA_BYTES_MIN;
         let mut value = whom != me && needs_value && !has_fetched && !has_value();
+        // Any owner may have a live record. One that is here too is not sent again: it can be large.
+        let from_all = self.values || self.transaction.is_some() && !has_value();
         let mut op = PrepareOp {
             configuration: self.configuration,
             key,
@@ -63,7 +65,7 @@ impl ChangeWork {
                 self.note_promised(env, replica, owner, &answer, now);
                 continue;
             }
-            op.value = value || self.values;
+            op.value = value || from_all;
             if env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
                 self.votes.open |= bit;
                 value &= env.is_slow(owner);

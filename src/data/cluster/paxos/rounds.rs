@@ -172,6 +172,8 @@ pub(super) enum Step {
     Wait,
     /// Start a round.
     Ask(Round),
+    /// Send a transaction's record to the owners.
+    CommitRecord,
     /// Retry after a short delay.
     Pause,
     /// Retry once the transaction that the key awaits is out of the way.

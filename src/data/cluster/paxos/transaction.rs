@@ -264,10 +264,10 @@ impl ChangeWork {
             }
         });
         match step {
-            Step::Ask(Round::Install) if planted(Mutation::NoRecord) => {
+            Step::CommitRecord if planted(Mutation::NoRecord) => {
                 self.install(env, replica, first, now)
             }
-            Step::Ask(Round::Install) => self.commit_record(env, replica, first, now),
+            Step::CommitRecord => self.commit_record(env, replica, first, now),
             step => step,
         }
     }
@@ -321,8 +321,7 @@ impl ChangeWork {
         None
     }
 
-    /// Computes the record. `None` if the owners have to be asked again first. Returns
-    /// `Ask(Install)` if there is one to commit.
+    /// Computes the record. `None` if the owners have to be asked again first.
     fn decide(
         &mut self,
         env: &mut Env,
@@ -342,7 +341,7 @@ impl ChangeWork {
         let live = match newest.filter(|it| it.is_visible(now)) {
             Some(newest) => match env.value_of(first, newest, now) {
                 Some((value, _)) => Some(value.bytes().to_vec()),
-                None => return Some(Step::Pause),
+                None => return Some(self.again_with_values()),
             },
             None => None,
         };
@@ -367,7 +366,7 @@ impl ChangeWork {
         let is_awaited = |entry: WriteOp<'_>| {
             key_set
                 .position(entry.key)
-                .is_some_and(|at| key_set.keys[at].awaits(env, &entry, now))
+                .is_some_and(|at| key_set.keys[at].awaits(env, &entry))
         };
         if has_decided || entries.iter().any(is_awaited) {
             transaction
@@ -377,7 +376,10 @@ impl ChangeWork {
             self.group.set_outcomes(transaction.decided.1.clone());
             self.renews = !has_decided;
             (transaction.record, transaction.renewals) = (entries.0.to_vec(), Some(Vec::new()));
-            return Some(Step::Ask(Round::Install));
+            return Some(Step::CommitRecord);
+        }
+        if key_set.is_torn(env, now) && !planted(Mutation::TearByClear) {
+            return Some(Step::Pause);
         }
         if lacks_values(
             env,
@@ -400,6 +402,20 @@ impl ChangeWork {
         // The members forget their last decisions, so no earlier record stands for them.
         transaction.decided.0.clear();
         let outcomes = self.run_members(env, transaction, results.as_deref(), now)?;
+        let live = live.as_ref().map(|_| entries.0);
+        self.make_record(env, transaction, outcomes, live, now)
+    }
+
+    /// Encodes the members' writes, and rewrites of the keys that are not proven. `live` is the record
+    /// that it replaces. `None` if the owners have to be asked for values first.
+    fn make_record(
+        &mut self,
+        env: &Env,
+        transaction: &mut Transaction,
+        outcomes: Vec<Outcome<ValueView<'static>>>,
+        live: Option<&[u8]>,
+        now: UnixMs,
+    ) -> Option<Step> {
         let key_set = &mut transaction.key_set;
         let has_writes =
             |key_set: &TransactionKeys| key_set.keys.iter().any(|key| key.write.is_some());
@@ -444,8 +460,8 @@ impl ChangeWork {
                 }
             }
             transaction.renewals = Some(key_set.encode(env, self.ballot, now));
-            transaction.record = entries.0.to_vec();
-            return Some(Step::Ask(Round::Install));
+            transaction.record = live.unwrap_or_default().to_vec();
+            return Some(Step::CommitRecord);
         }
         self.group.set_outcomes(outcomes.clone());
         if !has_writes(key_set)
@@ -457,7 +473,7 @@ impl ChangeWork {
         }
         transaction.record = key_set.encode(env, self.ballot, now);
         transaction.decided = (vec![self.ballot], outcomes);
-        Some(Step::Ask(Round::Install))
+        Some(Step::CommitRecord)
     }
 
     /// Runs the first transaction and as many followers as can share its record, unless there are an
@@ -628,7 +644,7 @@ impl ChangeWork {
             return;
         };
         let targets = self.targets;
-        for (bit, owner) in targets.among(targets.all()) {
+        for (bit, owner) in targets.among(targets.all() & !transaction.key_set.holders_of(write)) {
             if owner == env.view.me() {
                 let hash = KeyHash::of(write.key);
                 if let PeerOp::Accept {

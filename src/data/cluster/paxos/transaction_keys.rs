@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use super::making::{content, renewed};
 use super::protection::protect;
 use super::rounds::ChangeWork;
-use crate::clock::{UnixMs, Version};
-use crate::cluster::env::{Best, Env, Stamp};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::env::{Best, BestBody, Env, Stamp};
 use crate::cluster::message::{Held, WriteOp};
 use crate::cluster::replica::runs::{Reported, put_item};
 
@@ -145,13 +145,14 @@ impl Key {
     }
 
     /// Whether a write of a live record has yet to be stored. It never will be if it was cleared, or if
-    /// it is a patch whose base was evicted or overwritten.
-    pub(super) fn awaits(&self, env: &Env, entry: &WriteOp<'_>, now: UnixMs) -> bool {
-        let newest = self.work.seen.newest.as_ref().map(Best::stamp);
+    /// it is a patch whose base was evicted or overwritten. Owners keep a base that has only expired.
+    pub(super) fn awaits(&self, env: &Env, entry: &WriteOp<'_>) -> bool {
+        let newest = self.work.seen.newest.as_ref();
+        let value = newest.filter(|it| !matches!(it.body, BestBody::Tombstone | BestBody::Gone));
         let patch = entry.value.and_then(|value| entry.attributes.patch(value));
-        newest < Some((entry.version, entry.origin))
+        newest.map(Best::stamp) < Some((entry.version, entry.origin))
             && env.local.shard().keeps(entry.key, entry.version)
-            && patch.is_none_or(|head| self.newest(now).map(Best::stamp) == Some(head.base))
+            && patch.is_none_or(|head| value.map(Best::stamp) == Some(head.base))
     }
 
     /// Whether a quorum has the newest item, and no earlier ballot can replace it any more.
@@ -229,6 +230,30 @@ impl TransactionKeys {
             has_grown |= is_more;
         });
         (positions, has_grown)
+    }
+
+    /// Whether some keys were reported before a clear, and others may have been reported after it.
+    pub(super) fn is_torn(&self, env: &Env, now: UnixMs) -> bool {
+        let shard = env.local.shard();
+        let unknown_clear = |key: &Key| {
+            let newest = key.work.seen.newest.as_ref()?;
+            (newest.origin == Origin::CLEAR && shard.keeps(&key.name, newest.version))
+                .then_some(newest.version)
+        };
+        let cleared = self.keys.iter().filter_map(unknown_clear).max();
+        let is_cleared = |key: &Key| {
+            key.newest(now).is_some_and(|it| {
+                Some(it.version) <= cleared || !shard.keeps(&key.name, it.version)
+            })
+        };
+        self.keys.len() > 1 && self.keys.iter().any(is_cleared)
+    }
+
+    /// The owners that have reported this very write.
+    pub(super) fn holders_of(&self, write: &WriteOp<'_>) -> u32 {
+        let seen = self.position(write.key).map(|at| &self.keys[at].work.seen);
+        seen.filter(|it| it.newest.as_ref().map(Best::stamp) == Some((write.version, write.origin)))
+            .map_or(0, |it| it.have)
     }
 
     /// The keys' newest items.
@@ -319,8 +344,13 @@ impl TransactionKeys {
         mut bytes: usize,
         now: UnixMs,
     ) -> Result<usize, Outcome<ValueView<'static>>> {
+        let mut bytes_max = RECORD_BYTES_MAX.min(env.local.shard().bytes_max() / RECORD_SHARE);
         for (position, made) in writes {
             let key = &self.keys[*position];
+            if made.value.is_some() {
+                // Larger writes would evict each other, and their record the keys of other namespaces.
+                bytes_max = bytes_max.min(env.local.shard().charge_max_of(&key.name));
+            }
             let kept = key
                 .newest(now)
                 .filter(|it| it.is_kept_value(now))
@@ -340,7 +370,6 @@ impl TransactionKeys {
                 .map_err(Outcome::TooLarge)?;
             bytes += key.record_bytes(made);
         }
-        let bytes_max = RECORD_BYTES_MAX.min(env.local.shard().bytes_max() / RECORD_SHARE);
         match bytes <= bytes_max {
             true => Ok(bytes),
             false => Err(Outcome::TooLarge(TooLarge { bytes, bytes_max })),

@@ -574,6 +574,14 @@ impl Replica {
         awaits_transaction(env, hash, self.promises.get(hash), item, None, now)
     }
 
+    /// Whether a transaction has a key's promise, and may still commit under it.
+    pub fn has_promised_transaction(&self, hash: KeyHash, item: Stamp, now: UnixMs) -> bool {
+        self.promises.get(hash).is_some_and(|promise| {
+            promise.open_ballot(Some(item), None) == Some(true)
+                && now.0.saturating_sub(promise.since.0) < KEPT_MS
+        })
+    }
+
     /// Handles [`PeerOp::Withdraw`](crate::cluster::message::PeerOp::Withdraw).
     pub fn take_withdrawal(&mut self, hash: KeyHash, ballot: Stamp) {
         match ballot.0 {
@@ -776,7 +784,7 @@ pub(super) fn cleared(env: &Env, key: &[u8], now: UnixMs) -> Option<Held<'static
     let kept_from = env.local.shard().kept_from(key);
     (kept_from > Version::ZERO).then(|| Held {
         version: kept_from.previous(),
-        origin: Origin(u32::MAX),
+        origin: Origin::CLEAR,
         expires_at: Some(env.local.tombstone_expiry(now)),
         made_from: None,
         attributes: Attributes::NONE,

@@ -297,9 +297,30 @@ impl Shard {
     ///
     /// Returns whether there is more to do at `now`.
     pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
+        self.reap_sparing(now, steps_max, |_, _| false)
+    }
+
+    /// Like [`Shard::reap`], but a collection stays, unseen by readers, while it `awaits_patch`.
+    /// That patch may remove its expiry.
+    pub fn reap_sparing(
+        &mut self,
+        now: UnixMs,
+        steps_max: usize,
+        awaits_patch: impl Fn(KeyHash, (Version, Origin)) -> bool,
+    ) -> bool {
         for _ in 0..steps_max {
             match self.wheel.step(&mut self.slab, now) {
-                Step::Due(id) => self.expire(id, now),
+                Step::Due(id) => {
+                    let item = self.slab.item(id);
+                    if item.attributes().is_collection()
+                        && awaits_patch(item.hash(), (item.version(), item.origin()))
+                    {
+                        self.log_change(item.hash());
+                        self.wheel.postpone(&mut self.slab, id, now);
+                    } else {
+                        self.expire(id, now);
+                    }
+                }
                 Step::Moved => {}
                 Step::Idle if self.check_overdue() => {}
                 Step::Idle => return false,

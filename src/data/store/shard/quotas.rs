@@ -76,7 +76,7 @@ impl Shard {
 
     /// The largest value that a key may have, with its overhead.
     #[inline]
-    pub(super) fn charge_max_of(&self, key: &[u8]) -> usize {
+    pub fn charge_max_of(&self, key: &[u8]) -> usize {
         if !self.groups.has_quotas() {
             return self.charge_max;
         }

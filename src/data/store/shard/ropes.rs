@@ -24,6 +24,8 @@ pub const ROPE_BYTES_MIN: usize = SHARED_VALUE_BYTES;
 /// A rope's log takes 1/N of its size, and at least [`LOG_BYTES_MIN`].
 const LOG_SHARE: usize = 16;
 const LOG_BYTES_MIN: usize = 1 << 10;
+/// So many copies of a flat collection cost about as much as its index.
+const FLAT_STEPS_MAX: usize = 32;
 /// A write frees a step of dead ropes, and another for each so many bytes that it takes.
 const WRITTEN_BYTES_PER_STEP: usize = 64 << 10;
 
@@ -168,6 +170,11 @@ impl Shard {
             false => head.size / LOG_SHARE,
         };
         let (kind, keeps_logs) = (kind_of(*attributes)?, self.ropes.keeps_logs);
+        if Rope::charge_max(kind, head.size, head.len) > self.rope_charge_max(write.key)
+            && let Some(flat) = old.and_then(|old| self.patch_flat(old, head, kind, value))
+        {
+            return Some(Form::Flat(flat));
+        }
         let mut made = self.base_made_for(head, kind, old)?;
         let base = match &mut made {
             Some(made) => made,
@@ -194,6 +201,23 @@ impl Shard {
             true => Form::Rope(patched),
             false => Form::Flat(patched.rope.flatten()),
         })
+    }
+
+    /// Applies a short patch to a flat item. That is far cheaper than an index which cannot stay.
+    fn patch_flat(&self, old: ItemId, head: Head, kind: Kind, patch: &[u8]) -> Option<Vec<u8>> {
+        let old = self.slab.item(old);
+        let ValueView::Shared(flat) = old.value() else {
+            return None;
+        };
+        let applies = (old.version(), old.origin()) == head.base
+            && kind_of(old.attributes()) == Some(kind)
+            && patch::fits(
+                patch,
+                Collection::parse(kind, flat)?.len(),
+                kind.has_values(),
+            )
+            && patch::step_count(patch) <= FLAT_STEPS_MAX;
+        applies.then(|| patch::apply_flat(kind, flat, patch))?
     }
 
     /// `None` if this shard lacks the base of a patch, and `Some(None)` if it is the item's rope.

@@ -191,6 +191,7 @@ impl Shard {
             true => stored_max.max(self.bytes_max / 4 * 3),
             false => stored_max,
         };
+        self.stats.too_large += u64::from(bytes > bytes_max);
         if !is_added || bytes > bytes_max {
             self.drop_received();
         }

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use super::Core;
 use super::inspect::Inspection;
 use super::sampling::Samples;
+use crate::cluster::Coordinator;
 use crate::hash::{PartitionId, Placement};
 use crate::runtime::{self, oneshot};
-use crate::store::{HotKey, Position, Shard, Span};
+use crate::store::{HotKey, Position, Span};
 use crate::telemetry::work::Work;
 
 pub const ADMIN_REQUESTS_MAX: usize = 4;
@@ -92,8 +93,8 @@ impl Core {
         let started = Instant::now();
         let shard_len = self.cluster.borrow().local().shard().len();
         let mut left = shard_len.div_ceil(EVICTED_SHARE);
-        let evict = |shard: &mut Shard| {
-            let evicted = shard.evict(left.min(STEPS));
+        let evict = |cluster: &mut Coordinator| {
+            let evicted = cluster.local_mut().shard_mut().evict(left.min(STEPS));
             left -= evicted;
             left > 0 && evicted > 0
         };
@@ -105,7 +106,7 @@ impl Core {
     /// Removes expired items for at most `limit`.
     pub(super) async fn reap(&self, limit: Duration) {
         let now = self.now();
-        let reaping = self.in_slices(Work::Expire, limit, |shard| shard.reap(now, STEPS));
+        let reaping = self.in_slices(Work::Expire, limit, |cluster| cluster.reap(now, STEPS));
         if reaping.await {
             self.cluster
                 .borrow()

@@ -48,7 +48,8 @@ impl Core {
 
     pub(super) async fn remove_cleared(&self) {
         let now = self.now();
-        self.in_slices(Work::Clear, REMOVE_MAX, |shard| {
+        self.in_slices(Work::Clear, REMOVE_MAX, |cluster| {
+            let shard = cluster.local_mut().shard_mut();
             shard.clear_step(STEPS, now)
         })
         .await;

@@ -151,6 +151,11 @@ impl JobService for Runner<'_> {
         Box::pin(self.step(|| core.start_polling()))
     }
 
+    fn poll_changes(&mut self) -> Boxed<'_, ()> {
+        let core = self.core;
+        Box::pin(self.step(|| core.poll_now()))
+    }
+
     fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>> {
         let Self { core, state, .. } = *self;
         Box::pin(self.step(|| core.query_clients(state, query)))

@@ -27,7 +27,10 @@ impl Core {
         if let Some(limit) = self.new_shard_limit() {
             Allocator::cache_on_this_thread(limits::allocator_cache(limit));
             let step = |shard: &mut Shard| shard.resize_step(limit, STEPS);
-            self.in_slices(Work::Evict, RESIZE_MAX, step).await;
+            self.in_slices(Work::Evict, RESIZE_MAX, |cluster| {
+                step(cluster.local_mut().shard_mut())
+            })
+            .await;
         }
     }
 }

@@ -7,8 +7,8 @@
 use std::time::{Duration, Instant};
 
 use super::Core;
+use crate::cluster::Coordinator;
 use crate::runtime;
-use crate::store::Shard;
 use crate::telemetry::work::Work;
 
 /// How long a slice takes, give or take a step.
@@ -21,15 +21,14 @@ impl Core {
         &self,
         work: Work,
         limit: Duration,
-        mut step: impl FnMut(&mut Shard) -> bool,
+        mut step: impl FnMut(&mut Coordinator) -> bool,
     ) -> bool {
         let began = Instant::now();
         loop {
             let piece = self.meter.begin(work);
             let more = {
                 let mut cluster = self.cluster.borrow_mut();
-                let shard = cluster.local_mut().shard_mut();
-                slice(Instant::now, || step(shard))
+                slice(Instant::now, || step(&mut cluster))
             };
             self.meter.end(piece);
             if !more || began.elapsed() >= limit {

@@ -25,6 +25,9 @@ const TABLE_SHARE: usize = 8;
 /// The first clients wait for the first polls for at most 1/N of the peer timeout.
 const START_SHARE: u32 = 10;
 
+/// How long a script waits for the reports of its own writes. A later one invalidates needlessly.
+const PROMPT_MS: u64 = 50;
+
 /// The pause after a poll has failed.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -77,6 +80,20 @@ impl Core {
         polling.began.set(Some(began));
         let limit = self.node.settings.peer_timeout / START_SHARE;
         while !polling.invalidator.has_heard_all() && began.elapsed() < limit {
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Polls all nodes out of turn, and waits for their answers.
+    pub(super) async fn poll_now(self: &Rc<Self>) {
+        let invalidator = &self.polling.invalidator;
+        let began_ms = runtime::boot_ms();
+        let is_awaited = || {
+            !invalidator.has_heard_all_after(began_ms) && runtime::boot_ms() < began_ms + PROMPT_MS
+        };
+        invalidator.catch_up();
+        while !self.view().solo() && is_awaited() {
+            self.poll_changes();
             runtime::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -117,6 +117,9 @@ impl Connection {
         pipeline: &mut Pipeline<RedisFormat>,
     ) -> Handled<Job> {
         if self.session.messaging.is_some() {
+            if let Some(job) = pushing::track_script_reads(&mut self.session) {
+                return Handled::Job(0, job);
+            }
             if let Some(next) =
                 pushing::take_pushes(service, state, &mut self.session, others, pipeline)
             {

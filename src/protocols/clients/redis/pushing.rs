@@ -55,6 +55,14 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
     None
 }
 
+/// The job that tracks what the last request's scripts have read, if that is due.
+#[inline(never)]
+pub fn track_script_reads(session: &mut Session) -> Option<Job> {
+    let database = session.database;
+    let tracking = session.tracking_mut().filter(|it| it.has_script_reads())?;
+    tracking.track_script_reads(database)
+}
+
 /// Called before a request runs or is queued. Returns whether it has been answered here.
 ///
 /// # Errors
@@ -140,8 +148,10 @@ fn track(command: &Command, args: Args<'_>, session: &mut Session, out: &mut Vec
                 if command.writes() {
                     tracking.will_write(&session.database, key, is_certain, out);
                 }
-                if is_tracked(command) {
-                    tracking.will_read(&session.database, key);
+                match command.run {
+                    _ if !command.writes() => tracking.will_read(&session.database, key),
+                    Run::Script(_) => tracking.suspend(&session.database, key),
+                    _ => {}
                 }
             }
         }

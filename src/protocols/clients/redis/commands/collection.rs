@@ -78,7 +78,7 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
     }
     let bytes = Head::of(&value).map_or(value.len(), |head| head.size);
     let limit = lookup.moment.collection_bytes_max;
-    if bytes as u64 > limit {
+    if bytes as u64 > limit && lookup.present.is_none_or(|old| bytes > old.size()) {
         return Err(Error::new(format!(
             "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set",
             kind.name()

@@ -62,6 +62,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     let moment = Moment::of(call.context);
     let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
     exec.publisher = Publisher::of(call.context.caller);
+    exec.reads = session.script_reads();
     session.exec = Some(Box::new(exec));
     Ok(None)
 }

@@ -3,6 +3,8 @@
 //! Such a command is a series of reads and changes. Each is atomic, but the series is not. Its
 //! function runs as a job on the cluster, or on the [`Drafts`] of a script, where it never waits.
 
+mod sources;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::future::ready;
@@ -31,6 +33,10 @@ use crate::namespace::Namespace;
 use crate::store::{Attributes, ValueIn, ValueView};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
+use sources::{GuardedChange, Source};
+
+/// How often a command starts over because its sources were invalidated.
+const ATTEMPTS_MAX: usize = 16;
 
 /// The function of such a command.
 pub type Procedure = fn(Keys<'_>) -> Running<'_>;
@@ -364,15 +370,27 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             level,
             read_bytes: 0,
             read_bytes_max: moment.work_bytes_max(),
+            sources: Vec::new(),
+            is_outdated: false,
         };
-        let keys = Keys {
-            args: &args,
-            moment,
-            resp,
-            database: Some(database),
-            keyspace: &mut cluster,
+        let mut attempts = 1;
+        let reply = loop {
+            let keys = Keys {
+                args: &args,
+                moment,
+                resp,
+                database: Some(database),
+                keyspace: &mut cluster,
+            };
+            let reply = procedure(keys).await;
+            if !std::mem::take(&mut cluster.is_outdated) || attempts == ATTEMPTS_MAX {
+                break reply?;
+            }
+            // The invalidation has undone the steps so far, so the command comes after it.
+            attempts += 1;
+            cluster.sources.clear();
+            cluster.read_bytes = 0;
         };
-        let reply = procedure(keys).await?;
         let responses = &mut steps.pipeline.responses;
         // The reply to a write may hold the only copy of what it removed.
         match writes || responses.has_room_for(reply.len()) {
@@ -392,6 +410,9 @@ struct OnCluster<'a, 's> {
     read_bytes: usize,
     read_bytes_max: usize,
     memory: ConnectionBudget,
+    sources: Vec<Arc<Source>>,
+    /// Whether a change was refused because one of them has been invalidated.
+    is_outdated: bool,
 }
 
 impl Keyspace for OnCluster<'_, '_> {
@@ -431,13 +452,20 @@ impl Keyspace for OnCluster<'_, '_> {
                     Some(fanout.ask(Command::new(&key, action, self.level)))
                 })
             };
-            let asked: Vec<_> = keys.into_iter().map(ask).collect();
+            let asked: Vec<_> = keys.iter().copied().map(ask).collect();
             self.steps.run(IfOverBudget::Retry).await;
             let bytes_max = self.read_bytes_max;
-            let item = |asked| {
+            let item = |(asked, key)| {
                 let outcome = self.steps.outcome(asked);
                 if let Outcome::Found(found) = &outcome {
                     self.read_bytes += found.value.bytes().len();
+                    let Present {
+                        version,
+                        attributes,
+                        ..
+                    } = found.present();
+                    let source = || Source::new(&self.database.stored(key), version, attributes);
+                    self.sources.extend(is_whole.then(source));
                 }
                 match self.read_bytes <= bytes_max && !matches!(outcome, Outcome::Computed(_)) {
                     true => Item::read(outcome),
@@ -446,7 +474,7 @@ impl Keyspace for OnCluster<'_, '_> {
                     ))),
                 }
             };
-            let items = asked.into_iter().map(item).collect();
+            let items = asked.into_iter().zip(keys).map(item).collect();
             self.memory.hold(self.read_bytes);
             items
         })
@@ -461,7 +489,21 @@ impl Keyspace for OnCluster<'_, '_> {
         Box::pin(async move {
             match keys::stored(&database.unwrap_or(self.database), key) {
                 Ok(key) => {
-                    let outcome = self.steps.ask(update::command(&key, change)).await;
+                    let change = GuardedChange::new(change, &self.sources);
+                    let outcome = self
+                        .steps
+                        .ask(update::command(&key, Arc::clone(&change) as _))
+                        .await;
+                    match outcome {
+                        Outcome::Stored(version) => self.sources.push(change.source(&key, version)),
+                        Outcome::Unmet { .. } if change.was_outdated() => {
+                            self.is_outdated = true;
+                            return Err(Error::new(
+                                "the source was invalidated while the command ran",
+                            ));
+                        }
+                        _ => {}
+                    }
                     Error::of(&outcome, false).map_or(Ok(()), Err)
                 }
                 // A key that cannot exist is missing, and takes no value.

@@ -118,7 +118,7 @@ impl<'a> Draft<'a> {
     }
 
     /// The item as modified so far.  Its rope lacks the last command until [`Draft::catch_up`].
-    fn present(&self) -> Option<Present<'_>> {
+    pub fn present(&self) -> Option<Present<'_>> {
         let present = match &self.made {
             // The version is a placeholder: no reply includes it.
             Some(made) => made.present(Version::ZERO, self.moment.now),
@@ -489,7 +489,10 @@ impl<'a> Draft<'a> {
             true => self.moment.collection_bytes_max,
             false => self.moment.value_bytes_max,
         } as usize;
-        if bytes > bytes_max {
+        let may_stay = |old: Present<'_>| {
+            is_collection && old.attributes.is_collection() && bytes <= old.size()
+        };
+        if bytes > bytes_max && !self.present().is_some_and(may_stay) {
             let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
             return Err(Error::from(error).refused(Refusal::ValueLimit));
         }

@@ -18,6 +18,7 @@ use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
 use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
@@ -42,6 +43,7 @@ struct ToRun {
     moment: Moment,
     resp: Resp,
     publisher: Publisher,
+    reads: ScriptReads,
 }
 
 /// Runs a script alone. One that is given as text is also stored.
@@ -155,6 +157,7 @@ impl ToRun {
             moment,
             resp: call.session.resp,
             publisher: Publisher::of(call.context.caller),
+            reads: call.session.script_reads(),
         })
     }
 
@@ -180,6 +183,7 @@ impl ToRun {
             table: self.table,
             resp: self.resp,
             publisher: self.publisher,
+            reads: self.reads,
             seed: fresh_seed(),
         };
         Invocation::new(request, self.args, self.moment, self.bad_key)

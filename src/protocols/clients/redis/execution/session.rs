@@ -11,6 +11,7 @@ use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::messaging::{Messaging, Tracking};
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
@@ -75,6 +76,15 @@ impl Session {
     /// `None` while CLIENT TRACKING is off.
     pub fn tracking_mut(&mut self) -> Option<&mut Tracking> {
         self.messaging.as_mut()?.tracking.as_mut()
+    }
+
+    /// Where the running request's scripts note what they read.
+    #[inline]
+    pub fn script_reads(&self) -> ScriptReads {
+        let tracking = self.messaging.as_ref().and_then(|it| it.tracking.as_ref());
+        tracking
+            .and_then(Tracking::script_reads)
+            .unwrap_or_default()
     }
 
     /// Whether the client may cache what the running command or transaction reads.

@@ -149,6 +149,16 @@ impl Invalidator {
         self.tracker.borrow_mut().untrack(hash, key, id)
     }
 
+    /// Tells one client that a key may have changed.
+    pub(super) fn invalidate(&self, key: &[u8], id: ClientId) {
+        self.clients.borrow_mut().tell()(id, key);
+    }
+
+    /// See [`Tracker::has_heard_all_after`].
+    pub fn has_heard_all_after(&self, time_ms: u64) -> bool {
+        self.tracker.borrow().has_heard_all_after(time_ms)
+    }
+
     /// Invalidates what this node has changed, without waiting for the next tick.
     pub fn catch_up(&self) {
         let tracker = self.tracker.borrow();

@@ -7,6 +7,7 @@
 //! | [`channels`] | who may use which channel |
 //! | [`patterns`] | which patterns a message has to try |
 //! | [`tracking`] | which keys a connection caches |
+//! | [`script_reads`] | which keys its scripts have read |
 //! | [`invalidator`] | the tracking clients of one core |
 //!
 //! [`cluster::pubsub`](crate::cluster::pubsub) takes messages to other nodes, and
@@ -16,6 +17,7 @@ mod broker;
 pub mod channels;
 mod invalidator;
 mod patterns;
+pub mod script_reads;
 mod tracking;
 
 pub use broker::{Broker, Delivery};
@@ -163,9 +165,14 @@ impl Messaging {
         !self.is_subscribed() && self.tracking.is_none() && self.pushes.is_empty()
     }
 
-    /// Whether there are pushes to take, or this state to drop.
+    /// Whether there are pushes to take, reads of scripts to track, or this state to drop.
     pub fn needs_turn(&self) -> bool {
-        !self.pushes.is_empty() || self.is_unused()
+        !self.pushes.is_empty()
+            || self.is_unused()
+            || self
+                .tracking
+                .as_ref()
+                .is_some_and(Tracking::has_script_reads)
     }
 
     /// Whether a caller with partial scopes may have all these subscriptions.

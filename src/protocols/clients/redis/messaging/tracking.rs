@@ -4,11 +4,19 @@ use std::rc::Rc;
 
 use super::Invalidator;
 use super::invalidator::push_invalidation;
+use super::script_reads::{Fingerprint, ScriptReads};
+use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::{Job, Steps};
 use crate::cluster::tracking::ClientId;
+use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::pushes::Pushes;
+use crate::telemetry::latency::Operation;
+
+/// How many of a script's keys are read again in one step.
+const READS_AT_ONCE: usize = 128;
 
 /// Which reads are tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +38,9 @@ pub struct Tracking {
     pub has_exception: bool,
     /// Whether the reads of the running command or transaction are tracked.
     pub is_tracked: bool,
+    script_reads: ScriptReads,
+    /// With NOLOOP: the keys whose tracking has ended because the running script may write them.
+    suspended: Vec<Box<[u8]>>,
     id: ClientId,
     invalidator: Rc<Invalidator>,
 }
@@ -41,6 +52,8 @@ impl Tracking {
             skips_own_writes: false,
             has_exception: false,
             is_tracked: false,
+            script_reads: ScriptReads::enabled(),
+            suspended: Vec::new(),
             id: invalidator.add(pushes),
             invalidator: Rc::clone(invalidator),
         }
@@ -84,9 +97,102 @@ impl Tracking {
         }
     }
 
+    /// Called for each declared key of a script that may write. Its own write must not invalidate
+    /// what it reads afterwards.
+    pub fn suspend(&mut self, database: &Namespace, key: &[u8]) {
+        if self.is_tracked
+            && let Ok(stored) = keys::stored(database, key)
+            && self.invalidator.untrack(KeyHash::of(&stored), key, self.id)
+        {
+            self.suspended.push(key.into());
+        }
+    }
+
+    /// Where the scripts of the running command or transaction note their keys.
+    pub fn script_reads(&self) -> Option<ScriptReads> {
+        self.is_tracked.then(|| self.script_reads.clone())
+    }
+
+    pub fn has_script_reads(&self) -> bool {
+        !self.suspended.is_empty() || !self.script_reads.is_empty()
+    }
+
+    /// Follows the reply of a script. Returns the job that tracks its reads, if any are left.
+    pub fn track_script_reads(&mut self, database: Namespace) -> Option<Job> {
+        let mut uses = self.script_reads.take();
+        for key in std::mem::take(&mut self.suspended) {
+            // The client still has its older copy, and may have missed a write.
+            if !uses.get(&key).is_some_and(|it| it.is_written) {
+                uses.remove(&key);
+                self.invalidator.invalidate(&key, self.id);
+            }
+        }
+        let mut reads = Verification {
+            keys: Vec::new(),
+            has_written: false,
+            database,
+            client: self.id,
+            invalidator: Rc::clone(&self.invalidator),
+        };
+        for (key, used) in uses.into_iter().filter(|(_, used)| used.is_read) {
+            let Ok(hash) = keys::stored(&database, &key).map(|it| KeyHash::of(&it)) else {
+                continue;
+            };
+            if self.invalidator.untrack(hash, &key, self.id) {
+                // It has been tracked since before the script.
+                self.invalidator.track(hash, &key, self.id);
+            } else if let Some(seen) = used.seen {
+                reads.has_written |= used.is_written;
+                reads.keys.push((key, seen));
+            } else if !(used.is_written && self.skips_own_writes) {
+                self.invalidator.invalidate(&key, self.id);
+            }
+        }
+        (!reads.keys.is_empty())
+            .then(|| Job::new(Operation::Get, 0, async move |steps| reads.run(steps).await))
+    }
+
     /// See [`Invalidator::catch_up`].
     pub fn catch_up(&self) {
         self.invalidator.catch_up();
+    }
+}
+
+/// Tracks the keys that a script has read, and invalidates those that have changed since.
+struct Verification {
+    keys: Vec<(Box<[u8]>, Fingerprint)>,
+    has_written: bool,
+    database: Namespace,
+    client: ClientId,
+    invalidator: Rc<Invalidator>,
+}
+
+impl Verification {
+    async fn run(&self, steps: &mut Steps<'_>) {
+        steps.operation = None;
+        if self.has_written {
+            steps.core.poll_changes().await;
+        }
+        for keys in self.keys.chunks(READS_AT_ONCE) {
+            let fanout = steps.fanout();
+            let asked = Vec::from_iter(keys.iter().map(|(key, _)| {
+                let stored = self.database.stored(key);
+                let read = Command::new(&stored, Action::Get, Consistency::Quorum);
+                self.invalidator.track(read.hash, key, self.client);
+                (read.hash, fanout.ask(read))
+            }));
+            steps.run(IfOverBudget::Fail).await;
+            for ((key, seen), (hash, asked)) in keys.iter().zip(asked) {
+                let is_same = match steps.outcome(asked) {
+                    Outcome::Found(found) => Fingerprint::of(Some(found.present())) == *seen,
+                    Outcome::Missing => Fingerprint::of(None) == *seen,
+                    _ => false,
+                };
+                if !is_same && self.invalidator.untrack(hash, key, self.client) {
+                    self.invalidator.invalidate(key, self.client);
+                }
+            }
+        }
     }
 }
 

@@ -16,6 +16,8 @@ use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
+use crate::clients::redis::messaging::script_reads::ScriptReads;
+use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::push_time;
@@ -131,6 +133,15 @@ pub struct Commands<'a, 'd> {
     entered: Vec<(usize, BeforeScript)>,
     /// In a slot: its longest reply that is an array, for [`read_ahead`].
     names: Vec<u8>,
+    /// For a tracking client: where its keys go, and how it has used each so far.
+    tracked: Option<(&'a ScriptReads, BTreeMap<Name, LastUse>)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LastUse {
+    Read,
+    Write,
+    WriteAfterRead,
 }
 
 enum Failure {
@@ -198,6 +209,45 @@ impl<'a, 'd> Commands<'a, 'd> {
             effects,
             entered: Vec::new(),
             names: Vec::new(),
+            tracked: None,
+        }
+    }
+
+    #[inline]
+    pub fn tracking(mut self, reads: &'a ScriptReads) -> Self {
+        self.tracked = reads.is_enabled().then(|| (reads, BTreeMap::new()));
+        self
+    }
+
+    fn note_use(&mut self, command: &Command, args: Args<'_>) {
+        let Some((_, uses)) = &mut self.tracked else {
+            return;
+        };
+        for key in command.concerns(args) {
+            let last = uses.entry(key.into()).or_insert(LastUse::Write);
+            *last = match *last {
+                _ if !command.writes() => LastUse::Read,
+                LastUse::Write => LastUse::Write,
+                LastUse::Read | LastUse::WriteAfterRead => LastUse::WriteAfterRead,
+            };
+        }
+    }
+
+    fn report_uses(&mut self) {
+        let Some((reads, uses)) = self.tracked.take() else {
+            return;
+        };
+        for (key, last) in uses {
+            let Some(draft) = self.position(&key).map(|at| &self.drafts[at]) else {
+                continue;
+            };
+            let is_current = last == LastUse::Read || !draft.is_changed();
+            let used = KeyUse {
+                is_read: last != LastUse::Write,
+                is_written: draft.is_changed(),
+                seen: is_current.then(|| Fingerprint::of(draft.present())),
+            };
+            reads.note(&key, used);
         }
     }
 
@@ -226,6 +276,7 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     /// Judges what the script has left in its keys. Call it once the script has succeeded.
     pub fn finish(&mut self) {
+        self.report_uses();
         if self.effects.first_written.is_none() {
             return;
         }
@@ -269,6 +320,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 .refused(Refusal::ForbiddenWrite),
             ));
         }
+        self.note_use(command, args);
         if only_deletes(command) && self.scripts() != Scripts::SingleKey {
             return self.delete(command, args, reply);
         }

@@ -14,6 +14,7 @@ use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Input, Script};
 use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
@@ -39,6 +40,7 @@ pub struct Request {
     pub table: &'static Table,
     pub resp: Resp,
     pub publisher: Publisher,
+    pub reads: ScriptReads,
     /// Every run of one request draws the same random numbers.
     pub seed: u64,
 }
@@ -155,7 +157,8 @@ impl Request {
         let publisher = &self.publisher;
         let commands = Commands::new(
             self.table, keys, reach, drafts, may_write, publisher, effects,
-        );
+        )
+        .tracking(&self.reads);
         Ok((input, commands))
     }
 }
@@ -222,6 +225,7 @@ impl Invocation {
             table,
             resp,
             publisher,
+            reads: ScriptReads::default(),
             seed,
         };
         Ok(Self::new(request, OwnedArgs::new(args.get()), moment, None).going_on_if(may_go_on))
@@ -349,6 +353,9 @@ impl Decide for Invocation {
     }
 
     fn adopt(&self, report: &[u8]) -> bool {
+        self.request
+            .reads
+            .note_delegated(self.request.command.key(self.args.get()));
         let ended = self.read_report(&mut Reader(report));
         let is_read = ended.is_ok();
         *self.ended.get() = ended.unwrap_or_else(|_| Ended::Failed(delegation::unreadable()));

@@ -265,6 +265,16 @@ impl Group {
         if let Some(mut slot) = self.slot.as_ref().map(|slot| slot.get()) {
             slot.restart = reader.u8()?.checked_sub(1).map(Restart::of_number);
             slot.times = read_times(reader)?;
+            // A transaction's declared keys are tracked already.
+            if slot.script.is_some() || slot.runs > 0 {
+                let read = slot
+                    .known
+                    .keys
+                    .iter()
+                    .skip(STAND_IN + 1)
+                    .filter(|key| key.is_read);
+                read.for_each(|key| self.common.reads.note_delegated(&key.name));
+            }
             match read_keys(reader)? {
                 guessed if guessed.is_empty() => {}
                 guessed => slot.widen(guessed),

@@ -18,6 +18,7 @@ use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
@@ -39,6 +40,7 @@ pub struct Exec {
     pub moment: Moment,
     /// Where its scripts may publish.
     pub publisher: Publisher,
+    pub reads: ScriptReads,
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
@@ -132,6 +134,7 @@ impl Exec {
                 ..moment
             },
             publisher: Publisher::default(),
+            reads: ScriptReads::default(),
             table,
             watched,
             slot: None,
@@ -414,13 +417,16 @@ impl Exec {
             return Ok(());
         }
         let requests = Arc::clone(&self.requests);
-        let common = Arc::new(Common::new(
-            requests,
-            self.table,
-            self.moment,
-            resp,
-            self.publisher.clone(),
-        ));
+        let common = Arc::new(Common {
+            reads: self.reads.clone(),
+            ..Common::new(
+                requests,
+                self.table,
+                self.moment,
+                resp,
+                self.publisher.clone(),
+            )
+        });
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.slot {
             Some(number) => {

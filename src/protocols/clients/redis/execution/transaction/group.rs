@@ -15,6 +15,7 @@ use crate::clients::redis::execution::script::{self, Source};
 use crate::clients::redis::execution::{Steps, Table};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::{self, Publisher};
+use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::reply::{Error, Resp, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
@@ -36,6 +37,7 @@ pub struct Common {
     /// For the random numbers of those scripts.
     pub seed: u64,
     pub publisher: Publisher,
+    pub reads: ScriptReads,
     /// How many bytes of replies the groups that run ahead of their turn may still produce.
     pub spare_bytes: AtomicUsize,
     /// The size of the replies that wait for their turn.
@@ -58,6 +60,7 @@ impl Common {
             scripts: Default::default(),
             seed: script::fresh_seed(),
             publisher,
+            reads: ScriptReads::default(),
             spare_bytes: 0.into(),
             waiting_bytes: 0.into(),
         }
@@ -300,6 +303,7 @@ impl Group {
             table,
             resp,
             publisher: self.common.publisher.clone(),
+            reads: self.common.reads.clone(),
             seed: self.common.seed.wrapping_add(request as u64),
         })
     }

@@ -496,6 +496,7 @@ pub async fn run_script(
     let (request, args) = (&invocation.request, invocation.args.get());
     let common = |requests| Common {
         seed: request.seed,
+        reads: request.reads.clone(),
         ..Common::new(
             requests,
             request.table,
