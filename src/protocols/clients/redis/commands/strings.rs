@@ -217,7 +217,8 @@ pub fn setnx<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 /// MSETNX
 pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     match args.len() {
-        3 => setnx(args, moment),
+        // Of one key's values, the last counts.
+        len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => setnx(args.without(len - 3), moment),
         _ => Err(hash_tag::refusal(
             "MSETNX supports only one key: multi-key writes are not atomic",
         )),
