@@ -33,6 +33,23 @@ so no Service of several pods may have it.
 {{- end }}
 
 {{/*
+The same, and the ports of cores that older pods may have: Services and policies change at once, but pods one by one. A port's
+name opens nothing in a pod that lacks it. With more than 20 cores each, two pods announce only their seeds.
+*/}}
+{{- define "hypercache.reachablePorts" -}}
+{{- $ports := include "hypercache.protocolPorts" . | fromYamlArray -}}
+{{- $taken := list -}}
+{{- range $ports }}{{ $taken = append $taken (int .port) }}{{ end -}}
+{{- range until (.Values.redisCluster.enabled | ternary 20 0) -}}
+{{- $port := int (add (include "hypercache.seedPort" $) 1 .) -}}
+{{- if and (le $port 65535) (not (has $port $taken)) -}}
+{{- $ports = append $ports (dict "name" (printf "redis-core-%d" .) "port" $port) -}}
+{{- end -}}
+{{- end -}}
+{{ toYaml $ports }}
+{{- end }}
+
+{{/*
 "yes" if each pod has a Service, whose name it announces. Certificates cannot list the IP addresses of future pods. A pod's
 own name would fit, but DNS caches keep its old address after a restart. The address of a Service never changes.
 */}}

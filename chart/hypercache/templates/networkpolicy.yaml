@@ -16,7 +16,7 @@ spec:
     # Clients.
     - ports:
         - port: api
-        {{- range include "hypercache.protocolPorts" . | fromYamlArray }}
+        {{- range include "hypercache.reachablePorts" . | fromYamlArray }}
         - port: {{ .name }}
         {{- end }}
       {{- with .Values.networkPolicy.clients }}

@@ -130,7 +130,7 @@ spec:
     {{- $selector | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
-    {{- range $ports }}
+    {{- range include "hypercache.reachablePorts" $ | fromYamlArray }}
     {{- if hasPrefix "redis" .name }}
     {{- include "hypercache.servicePort" . | nindent 4 }}
     {{- end }}

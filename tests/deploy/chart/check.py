@@ -616,7 +616,9 @@ class Chart(unittest.TestCase):
             ports = list(range(7000, 7001 + cores))
             self.assertEqual([8080, 7000], [numbers[it["targetPort"]] for it in client])
             self.assertEqual([8080, 8081, 7946, *ports], [numbers[it["targetPort"]] for it in headless])
-            self.assertEqual([8080, *ports], [numbers[it["port"]] for it in allowed])
+            self.assertEqual([8080, *ports], [numbers[it["port"]] for it in allowed if it["port"] in numbers])
+            # Pods from before a change of the CPUs may have more.
+            self.assertEqual([f"redis-core-{core}" for core in range(20)], [it["port"] for it in allowed[2:]])
             self.assertIn(f"on ports 7000 to {ports[-1]}", rendered.notes)
 
     def test_redis_clients_are_told_a_host_that_outlasts_dns_caches(self):
@@ -646,7 +648,7 @@ class Chart(unittest.TestCase):
             last = shards(rendered)[f"hyc-hypercache-{count - 1}-redis"]
             labels = pod_labels(rendered) | {"statefulset.kubernetes.io/pod-name": f"hyc-hypercache-{count - 1}"}
             self.assertEqual(labels, last["selector"])
-            self.assertEqual([6379, 6380, 6381, 6382], [it["port"] for it in last["ports"]])
+            self.assertEqual(list(range(6379, 6401)), [it["port"] for it in last["ports"]])
             self.assertTrue(last["publishNotReadyAddresses"])
 
     def test_notes_warn_of_maps_that_clients_cannot_use(self):
