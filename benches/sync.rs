@@ -127,6 +127,7 @@ fn node(me: u16) -> Option<Coordinator> {
             process: Default::default(),
             client_address: Arc::from("client:1"),
             cluster_port: None,
+            redis_address: None,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

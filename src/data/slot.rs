@@ -31,6 +31,12 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % SLOT_COUNT
 }
 
+/// The slot of all keys that match a pattern, if it has a hash tag before any wildcard.
+pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    hash_tag(literal).map(|_| slot_of(literal))
+}
+
 /// What stands between the first `{` and the next `}`, unless that is nothing.
 #[inline]
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
@@ -68,6 +74,14 @@ mod tests {
             assert_eq!(crc16(&bytes[..length]), crc, "{length} bytes");
             crc ^= u16::from(byte) << 8;
             (0..8).for_each(|_| crc = (crc << 1) ^ ((crc >> 15) * POLYNOMIAL));
+        }
+    }
+
+    #[test]
+    fn a_wildcard_may_hide_an_earlier_tag() {
+        assert_eq!(slot_of_pattern(b"a{foo}*"), Some(12182));
+        for pattern in ["*{foo}", "{fo?}", "{}{foo}", "{f\\oo}", "[{]foo}", "foo"] {
+            assert_eq!(slot_of_pattern(pattern.as_bytes()), None, "{pattern}");
         }
     }
 

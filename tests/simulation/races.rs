@@ -125,6 +125,7 @@ impl Race {
             process: ProcessId((node as u64) << 8 | u64::from(self.lives[node])),
             client_address: "".into(),
             cluster_port: None,
+            redis_address: None,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

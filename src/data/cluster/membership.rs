@@ -102,6 +102,7 @@ mod news;
 mod placing;
 mod probing;
 mod recovery;
+mod redis_address;
 mod returning;
 mod roster;
 mod tag_log_fields;
@@ -116,6 +117,7 @@ use placing::Placing;
 pub use placing::{PROTOCOL, Places, Stage, Standing, Terms};
 use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
+pub use redis_address::RedisAddress;
 pub use returning::Checkpoint;
 use returning::Remembered;
 pub use roster::{Absence, Replication, Roster, RosterId};
@@ -382,6 +384,7 @@ pub struct Counters {
 pub struct Membership {
     config: Config,
     me: Member,
+    redis_address: Option<RedisAddress>,
     others: BTreeMap<Arc<str>, Peer>,
     seeds: Vec<Seed>,
     /// The addresses of incompatible peers, and when each is forgotten.
@@ -467,6 +470,7 @@ struct Said {
     /// Its membership digest; 0 if it sends none.
     digest: u64,
     watch: Watch,
+    redis_address: Option<RedisAddress>,
 }
 
 /// A member probed in this round.
@@ -540,6 +544,7 @@ impl Membership {
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
+            redis_address: None,
             seeds,
             incompatible: BTreeMap::new(),
             now_ms,

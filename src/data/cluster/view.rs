@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::invalidation::Ledger;
+use super::membership::RedisAddress;
 use super::membership::{
     ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
@@ -72,6 +73,8 @@ pub struct Node {
     pub client_address: Arc<str>,
     /// Where clients of Redis Cluster reach it.
     pub cluster_port: Option<Arc<ClusterPort>>,
+    /// Where other Redis clients reach it.
+    pub redis_address: Option<RedisAddress>,
     /// See [`Membership::takes_clients`].
     pub takes_clients: bool,
     /// Its liveness.
@@ -100,6 +103,7 @@ impl Node {
             process: member.identity.process,
             client_address: Arc::clone(&member.identity.client_address),
             cluster_port: member.identity.cluster_port.clone(),
+            redis_address: membership.redis_address(member),
             takes_clients: membership.takes_clients(member),
             state: member.state,
             incarnation: member.incarnation,
@@ -400,6 +404,7 @@ impl View {
             process: ProcessId::default(),
             client_address: Arc::from(""),
             cluster_port: None,
+            redis_address: None,
             takes_clients: false,
             state: State::Alive,
             incarnation: 0,

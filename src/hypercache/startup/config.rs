@@ -103,6 +103,11 @@ pub(super) fn membership(
     let incarnation = runtime::wall_time().0 * 1000 + runtime::random() % 1000;
     let boot_ms = runtime::boot_ms();
     let mut membership = Membership::new(config, me, incarnation, settings.seeds.clone(), boot_ms);
+    let redis = settings.redis_addr.as_ref().zip(addresses.redis);
+    membership.set_redis_address(redis.map(|(listens, bound)| membership::RedisAddress {
+        host: settings.redis_host(listens).into(),
+        port: bound.port(),
+    }));
     membership.set_wall(boot_ms, runtime::wall_time());
     membership
 }

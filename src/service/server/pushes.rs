@@ -77,6 +77,7 @@ pub struct Pushes {
     written: Cell<u64>,
     is_sending: Cell<bool>,
     is_closed: Cell<bool>,
+    is_notified: Cell<bool>,
     socket: Aborter,
     waker: Cell<Option<Waker>>,
 }
@@ -95,6 +96,7 @@ impl Pushes {
             written: Cell::new(0),
             is_sending: Cell::new(false),
             is_closed: Cell::new(false),
+            is_notified: Cell::new(false),
             socket,
             waker: Cell::new(None),
         }
@@ -149,7 +151,20 @@ impl Pushes {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.queued.get() == self.taken.get()
+        self.queued.get() == self.taken.get() && !self.is_notified.get()
+    }
+
+    /// Gives the protocol a turn, as a push would.
+    pub fn notify(&self) {
+        self.is_notified.set(true);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Whether it was notified since the last call.
+    pub fn take_notice(&self) -> bool {
+        self.is_notified.take()
     }
 
     /// Moves what is queued behind the responses so far.

@@ -37,7 +37,9 @@ pub struct Map(BTreeMap<u16, String>);
 
 impl Map {
     fn of(node: &Node) -> Self {
-        let reply = seed(node).ask("CLUSTER SLOTS").replace(['[', ']'], "");
+        let mut client = seed(node);
+        assert_eq!(client.ask("CLIENT SETINFO LIB-NAME tests"), "OK");
+        let reply = client.ask("CLUSTER SLOTS").replace(['[', ']'], "");
         let words = Vec::from_iter(reply.split(' '));
         let (mut ranges, mut next) = (BTreeMap::new(), 0);
         for [first, last, host, port, id] in words.as_chunks().0 {
@@ -205,7 +207,7 @@ fn a_draining_node_redirects_during_a_rebalance() {
 }
 
 #[test]
-fn the_shards_list_each_key_once() {
+fn the_shards_count_each_key_once() {
     for (shards_max, count) in [("40", 6), ("3", 3)] {
         let cluster = start(3, &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", shards_max)]);
         let map = Map::with_shards(cluster.node(0), count);
@@ -215,10 +217,10 @@ fn the_shards_list_each_key_once() {
             let own = keys.iter().filter(|key| map.shard_of(key) == shard);
             let own = BTreeSet::from_iter(own.map(|key| &**key));
             let mut client = Client::at(shard);
-            // While another node is behind, this one lists some of its keys too.
+            // Once another node has been behind, this one lists some of its keys too.
             until("the shard lists its own keys", || {
                 let listed = client.ask("KEYS *").replace(['[', ']'], "");
-                BTreeSet::from_iter(listed.split(' ')) == own
+                BTreeSet::from_iter(listed.split(' ')).is_superset(&own)
                     && client.ask("DBSIZE") == own.len().to_string()
                     && own.contains(&*client.ask("RANDOMKEY"))
             });
@@ -228,7 +230,7 @@ fn the_shards_list_each_key_once() {
 }
 
 #[test]
-fn a_scan_by_a_stale_map_misses_no_key() {
+fn a_listing_by_a_stale_map_misses_no_key() {
     let scan = |client: &mut Client| {
         let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
         loop {
@@ -241,23 +243,35 @@ fn a_scan_by_a_stale_map_misses_no_key() {
             }
         }
     };
-    let cluster = start(3, &short_timers(&[]));
+    let mut cluster = start(3, &short_timers(&[]));
     let whole = Map::with_shards(cluster.node(0), 6);
     whole.expect(100, |key| format!("SET {key} v"), "OK");
     cluster.node(2).signal(libc::SIGSTOP);
     let stale = Map::with_shards(cluster.node(0), 4);
     Map::with_shards(cluster.node(1), 4);
-    let mut clients = Vec::from_iter(stale.shards().into_iter().map(Client::at));
-    clients
-        .iter_mut()
-        .for_each(|it| assert_eq!(it.ask("PING"), "PONG"));
     cluster.node(2).signal(libc::SIGCONT);
-    until("new connections scan each key once", || {
-        let shards = whole.shards().into_iter();
-        shards.flat_map(|it| scan(&mut Client::at(it))).count() == 100
-    });
-    let found = BTreeSet::from_iter(clients.iter_mut().flat_map(scan));
-    assert_eq!(found.len(), 100);
+    for restarts in [false, true] {
+        if restarts {
+            cluster.stop(0);
+            launch(&mut cluster, 0, &[]);
+            cluster.settle();
+        }
+        until("the shards count each key once", || {
+            let count = |it| Client::at(it).ask("DBSIZE").parse::<usize>().unwrap();
+            whole.shards().into_iter().map(count).sum::<usize>() == 100
+        });
+        let mut clients = Vec::from_iter(stale.shards().into_iter().map(Client::at));
+        assert_eq!(
+            BTreeSet::from_iter(clients.iter_mut().flat_map(scan)).len(),
+            100
+        );
+        let listed = String::from_iter(
+            clients
+                .iter_mut()
+                .map(|it| it.ask("KEYS *").replace(['[', ']'], " ")),
+        );
+        assert_eq!(BTreeSet::from_iter(listed.split_whitespace()).len(), 100);
+    }
 }
 
 #[test]
@@ -285,6 +299,10 @@ fn the_local_map_stays_in_its_zone() {
     assert_eq!(Vec::from_iter(map.shards()), near);
     map.expect(100, |key| format!("GET {key}"), "nil");
     assert_eq!(routed(&cluster, "direct"), 100);
+    assert_eq!(
+        seed(cluster.node(0)).ask("CLUSTER NODES").lines().count(),
+        2
+    );
 
     cluster.kill(1);
     let map = Map::with_shards(cluster.node(0), 1);
@@ -351,6 +369,10 @@ fn command_tells_where_keys_are() {
         (
             "INFO zdiff",
             "[[zdiff -3 [readonly movablekeys] 0 0 0 [] [] [] []]]",
+        ),
+        (
+            "INFO spublish",
+            "[[spublish 3 [write pubsub] 1 1 1 [] [] [] []]]",
         ),
         ("GETKEYS EVAL script 2 a b c", "[a b]"),
         ("GETKEYS ZUNIONSTORE a 2 b c WEIGHTS 1 2", "[a b c]"),
@@ -433,4 +455,156 @@ fn the_state_is_fail_without_a_majority() {
     until("it says so", || {
         client.ask("CLUSTER INFO").starts_with("cluster_state:fail")
     });
+}
+
+#[test]
+fn the_shards_of_a_steady_map_list_each_key_once() {
+    let node = Node::start(&[SLOTS, SEED]);
+    let map = Map::with_shards(&node, 2);
+    map.expect(100, |key| format!("SET {key} v"), "OK");
+    let count = |shard| Client::at(shard).ask("KEYS *").split(' ').count();
+    assert_eq!(map.shards().into_iter().map(count).sum::<usize>(), 100);
+}
+
+#[test]
+fn a_draining_node_redirects_pipelines() {
+    let cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
+    let map = Map::with_shards(cluster.node(0), 6);
+    let shard = cluster.address(0, 17001);
+    let pipeline = format!("GET {}\r\nPING", map.keys_at(&shard).next().unwrap());
+    let mut client = Client::at(&shard);
+    let mut ask = || [client.ask(&pipeline), client.reply()];
+    assert_eq!(ask(), ["nil", "PONG"]);
+    cluster.node(0).signal(libc::SIGTERM);
+    assert!(eventually(ask, |it| it[0] != "nil")[0].starts_with("-MOVED"));
+}
+
+#[test]
+fn a_sharded_subscription_ends_when_its_slot_moves() {
+    let cluster = start(3, &short_timers(&[]));
+    let home = cluster.address(2, 17001);
+    let channel = Map::with_shards(cluster.node(0), 6)
+        .keys_at(&home)
+        .next()
+        .unwrap();
+    cluster.node(2).signal(libc::SIGSTOP);
+    let [map, _] = [0, 1].map(|node| Map::with_shards(cluster.node(node), 4));
+    let mut client = Client::at(map.shard_of(&channel));
+    client.ask(&format!("SSUBSCRIBE {channel}"));
+    cluster.node(2).signal(libc::SIGCONT);
+    assert_eq!(client.reply(), format!("[sunsubscribe {channel} 0]"));
+    assert_eq!(client.ask(&format!("SPUBLISH {channel} hello")), "0");
+}
+
+#[test]
+fn subscribers_add_up_over_shards() {
+    let node = Node::start(&[SLOTS, SEED]);
+    let map = Map::with_shards(&node, 2);
+    let mut subscriber = seed(&node);
+    for (subscribe, count) in [("SUBSCRIBE", "NUMSUB"), ("SSUBSCRIBE", "SHARDNUMSUB")] {
+        subscriber.ask(&format!("{subscribe} room"));
+        let request = format!("PUBSUB {count} room");
+        let replies = BTreeSet::from_iter(
+            map.shards()
+                .into_iter()
+                .map(|it| Client::at(it).ask(&request)),
+        );
+        assert_eq!(Vec::from_iter(replies), ["[room 0]", "[room 1]"]);
+        assert_eq!(seed(&node).ask(&request), "[room 1]");
+    }
+}
+
+#[test]
+fn keys_are_found_by_slot() {
+    let folder = Folder::new();
+    let policy = folder.file("policy.yaml", "tokens: [{id: a, token: all, scopes: [read, write]}, {id: b, token: some, scopes: ['read:1']}]");
+    let node = Node::start(&[SLOTS, SEED, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let mut client = seed(&node);
+    client.ask("AUTH all");
+    let neighbour = (0..)
+        .map(|it| format!("k{it}"))
+        .find(|it| slot_of(it.as_bytes()) == 12183)
+        .unwrap();
+    assert_eq!(
+        client.ask(&format!("MSET {{foo}}a 1 {{foo}}b 1 {neighbour} 1")),
+        "OK"
+    );
+    assert_eq!(client.ask("CLUSTER COUNTKEYSINSLOT 12182"), "2");
+    assert_eq!(client.ask("CLUSTER GETKEYSINSLOT 12182 1"), "[{foo}a]");
+    assert_eq!(client.ask("SCAN 0 MATCH {foo}*"), "[0 [{foo}a {foo}b]]");
+    assert!(
+        client
+            .ask("CLUSTER COUNTKEYSINSLOT 16384")
+            .starts_with("-ERR Invalid slot")
+    );
+    assert_eq!(client.ask("AUTH some"), "OK");
+    assert!(
+        client
+            .ask("CLUSTER GETKEYSINSLOT 12182 1")
+            .starts_with("-NOPERM")
+    );
+}
+
+#[test]
+fn sentinels_agree_and_announce_a_switch() {
+    let mut cluster = Cluster::start(3, &[LISTENS]);
+    let mut sentinels = [0, 1, 2].map(|node| Client::of(cluster.node(node)));
+    let addresses = [0, 1, 2].map(|node| cluster.node(node).address("redis").replace(':', " "));
+    let primary = |sentinel: &mut Client| {
+        until("it knows the others", || {
+            sentinel
+                .ask("SENTINEL SENTINELS cache")
+                .matches("sentinel")
+                .count()
+                == 2
+        });
+        let named = sentinel.ask("SENTINEL GET-MASTER-ADDR-BY-NAME cache");
+        addresses
+            .iter()
+            .position(|it| named == format!("[{it}]"))
+            .unwrap()
+    };
+    let [old, others @ ..] = sentinels.each_mut().map(primary);
+    assert_eq!(others, [old; 2]);
+    let listener = &mut sentinels[(old + 1) % 3];
+    listener.ask("SUBSCRIBE +switch-master");
+    cluster.stop(old);
+    let new = Client::of(cluster.node((old + 2) % 3)).ask("SENTINEL GET-MASTER-ADDR-BY-NAME cache");
+    assert_eq!(
+        listener.reply(),
+        format!(
+            "[message +switch-master cache {} {}",
+            addresses[old],
+            &new[1..]
+        )
+    );
+}
+
+#[test]
+fn a_node_that_has_not_joined_is_no_primary() {
+    let mut cluster = Cluster::prepare(3, &[LISTENS]);
+    cluster.launch(0);
+    for request in ["PING", "SENTINEL GET-MASTER-ADDR-BY-NAME cache"] {
+        assert!(
+            Client::of(cluster.node(0))
+                .ask(request)
+                .starts_with("-LOADING")
+        );
+    }
+}
+
+#[test]
+fn replicas_are_announced_to_libraries_that_need_them() {
+    let node = Node::start(&[SLOTS, SEED]);
+    let mut client = seed(&node);
+    let replica = node.address("redis_cluster").replace(':', " ");
+    assert!(client.ask("CLUSTER SLOTS").contains(&replica));
+    assert!(!client.ask("CLUSTER NODES").contains("slave"));
+    client.ask("CLIENT SETINFO LIB-NAME Lettuce");
+    let id = client.ask("CLUSTER MYID");
+    let line = client
+        .ask(&format!("CLUSTER REPLICAS {id}"))
+        .replace(['[', ']'], "");
+    assert!(line.contains(&format!(" slave {id} ")), "{line}");
+    assert!(client.ask("CLUSTER NODES").contains(&line));
 }

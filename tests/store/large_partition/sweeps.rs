@@ -41,6 +41,7 @@ fn view(name: u32, me: u16, count: u16, replication: usize) -> Arc<View> {
         process: Default::default(),
         client_address: "".into(),
         cluster_port: None,
+        redis_address: None,
         takes_clients: false,
         state: State::Alive,
         incarnation: 1,

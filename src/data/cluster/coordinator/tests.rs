@@ -109,6 +109,7 @@ fn view_where(me: u16, count: u16, replication: u16, change: impl Fn(&mut Node))
             process: Default::default(),
             client_address: Arc::from("client:1"),
             cluster_port: None,
+            redis_address: None,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

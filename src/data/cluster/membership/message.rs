@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
+use super::RedisAddress;
 #[cfg(doc)]
 use super::placing::PROTOCOL;
 use super::placing::{MARKS, OLDEST_PROTOCOL, Places, Stage, Standing};
@@ -89,6 +90,8 @@ pub struct Message {
     pub marks: Vec<(Name, Mark)>,
     /// Only in a [`Checkpoint`](super::Checkpoint): how many of the last marks stand in for the tag log.
     pub stand_ins: u64,
+    /// Where the sender serves plain Redis clients.
+    pub redis_address: Option<RedisAddress>,
     /// How much of the tag log the sender has.
     pub positions: Vec<Position>,
     /// New batches of the tag log, or those that the receiver lacks.
@@ -259,6 +262,11 @@ impl Message {
                 put_cluster_port(out, index, port);
             }
         }
+        if let Some(RedisAddress { host, port }) = &self.redis_address {
+            let mut payload = port.to_le_bytes().to_vec();
+            put_text(&mut payload, host);
+            put_field(out, REDIS_ADDRESS, &payload);
+        }
         if self.wants_confirmation {
             out.extend([WANTS_CONFIRMATION, 0, 0]);
         }
@@ -336,6 +344,7 @@ impl Message {
             marks_digest: 0,
             marks: Vec::new(),
             stand_ins: 0,
+            redis_address: None,
             positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,
@@ -402,6 +411,12 @@ impl Message {
                         Some(index) => &mut updates.get_mut(index).ok_or(Malformed)?.identity,
                     };
                     identity.cluster_port = Some(Arc::new(field.cluster_port()?));
+                }
+                REDIS_ADDRESS => {
+                    message.redis_address = Some(RedisAddress {
+                        port: field.u16()?,
+                        host: field.id()?,
+                    });
                 }
                 POSITIONS => {
                     while !field.0.is_empty() {
@@ -474,6 +489,8 @@ const BASE_REPLICATION: u8 = 17;
 const TARGET_REPLICATION: u8 = 18;
 /// Field tag: a grant for the receiver's lease.
 const GRANT: u8 = 19;
+/// Field tag: the sender's address for plain Redis clients.
+const REDIS_ADDRESS: u8 = 20;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

@@ -201,6 +201,7 @@ impl Membership {
             marks_digest: 0,
             marks: Vec::new(),
             stand_ins: 0,
+            redis_address: self.redis_address(&self.me),
             positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,

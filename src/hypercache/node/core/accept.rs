@@ -73,6 +73,11 @@ impl Core {
                 return self.serve_over_limit(port, stream);
             }
             self.counters.connections_accepted.add(1);
+            // Where a node is one shard, the ports of its cores are replicas of it.
+            let port = match &self.slot_map {
+                Some(map) if port == ClientPort::OfCore && !map.is_per_core() => ClientPort::Seed,
+                _ => port,
+            };
             let is_chosen = port == ClientPort::OfCore || CHOSEN_PORTS.contains(&from.port());
             match self.node.balancer.place(self.id, is_chosen) {
                 core if core == self.id => self.open_connection(port, stream),

@@ -11,6 +11,7 @@
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
 //! | [`pubsub`] | takes published messages to subscribers |
+//! | `topology` | what clients of Redis Cluster and Sentinel are told |
 //! | [`tracking`] | polls all nodes for changes to keys that clients cache |
 //! | [`peer_service`] | serves other nodes |
 //! | [`admin`] | carries out requests of the management listener |
@@ -55,6 +56,7 @@ mod slices;
 mod spans;
 mod stalls;
 mod ticks;
+mod topology;
 mod tracking;
 
 pub use accept::{ClientPort, OVER_LIMIT_MAX};
@@ -441,10 +443,8 @@ impl Core {
             calls.follow(&view);
         }
         self.follow_subscribers(&view);
-        if let (Some(current), Some(own)) = (&self.slot_map, &self.node.cluster_port)
-            && !view.differs_only_in_marks(&old)
-        {
-            current.set(SlotMap::of(&view, own, &self.node.settings), self.now());
+        if !view.differs_only_in_marks(&old) {
+            self.follow_topology(&old, &view);
         }
         self.publish();
         self.meter.end(piece);

@@ -50,6 +50,14 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
         }
         messaging.pushes.take(&mut pipeline.responses);
+        if messaging.pushes.take_notice() {
+            let out = &mut pipeline.responses.bytes;
+            if let Some(routing) = &session.routing {
+                messaging.end_moved_subscriptions(routing, session.resp, out);
+            } else if let Some(primary) = &mut session.primary {
+                messaging.announce_switch(primary, session.resp, out);
+            }
+        }
     }
     session.messaging.take_if(|messaging| messaging.is_unused());
     None

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::clients::redis::lua::hash_of;
-use crate::cluster::membership::{ClusterPort, Stage, State};
+use crate::cluster::membership::{ClusterPort, ProcessId, Stage, State};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
@@ -35,22 +35,31 @@ pub struct Shard {
     pub node: NodeIx,
     /// `None` if it stands for all cores of its node.
     pub core: Option<CoreId>,
-    pub takes_clients: bool,
+    pub process: ProcessId,
+    /// A port of its node that is no shard, and serves and lists its keys too.
+    pub replica_port: u16,
+    /// Whether the map stays in a zone, and the shard is in another.
+    pub is_far: bool,
 }
 
 impl Shard {
-    fn new(node: NodeIx, core: Option<CoreId>, at: &ClusterPort, takes_clients: bool) -> Self {
+    fn new(node: NodeIx, core: Option<CoreId>, at: &ClusterPort, process: ProcessId) -> Self {
         let offset = core.map_or(0, |core| 1 + core.index() as u16);
         let port = at.seed.saturating_add(offset);
-        let id = hash_of(format!("{}:{port}", at.host).as_bytes());
         Self {
-            id: id.escape_ascii().to_string(),
+            id: id_of(&format!("{}:{port}", at.host)),
             host: Arc::clone(&at.host),
             port,
             node,
             core,
-            takes_clients,
+            process,
+            replica_port: at.seed.saturating_add(core.is_none().into()),
+            is_far: false,
         }
+    }
+
+    pub fn replica_id(&self) -> String {
+        id_of(&self.id)
     }
 
     /// Whether connections to this shard may arrive at that core.
@@ -58,6 +67,10 @@ impl Shard {
     pub fn has(&self, node: NodeIx, core: CoreId) -> bool {
         self.node == node && self.core.is_none_or(|own| own == core)
     }
+}
+
+fn id_of(name: &str) -> String {
+    hash_of(name.as_bytes()).escape_ascii().to_string()
 }
 
 /// What the map says of one partition.
@@ -69,9 +82,10 @@ pub struct Entry {
     pub is_stored: bool,
     /// Whether this node may send a client to the shard.
     pub may_redirect: bool,
-    /// Whether this node lists the partition's keys: the map names it, or would if all were well.
-    /// So a client that has not seen this node leave the map still finds every key.
-    pub is_listed: bool,
+    /// Whether the map names this node, or would if all were well.
+    pub is_own: bool,
+    /// Whether an earlier process of this node may have been named in place of another node.
+    pub was_stand_in: bool,
 }
 
 /// Which shard each slot is announced at.
@@ -98,10 +112,11 @@ impl SlotMap {
                 shard: 0,
                 is_stored: true,
                 may_redirect: false,
-                is_listed: true,
+                is_own: true,
+                was_stand_in: false,
             };
             return Self {
-                shards: vec![Shard::new(me, None, own, true)],
+                shards: vec![Shard::new(me, None, own, view.process())],
                 entries: PartitionId::all().map(|_| entry).collect(),
                 me,
                 routes: false,
@@ -115,7 +130,10 @@ impl SlotMap {
         let (mut shards, mut firsts) = (Vec::new(), Vec::new());
         for member in &members.list {
             firsts.push(shards.len());
-            let shard = |core| Shard::new(member.ix, core, member.port, member.node.takes_clients);
+            let shard = |core| Shard {
+                is_far: settings.redis_cluster_local_zone && !member.is_near,
+                ..Shard::new(member.ix, core, member.port, member.node.process)
+            };
             match is_per_core {
                 true => shards.extend(member.port.cores.cores().map(Some).map(shard)),
                 false => shards.push(shard(None)),
@@ -145,6 +163,21 @@ impl SlotMap {
     pub fn entry(&self, partition: PartitionId) -> (Entry, &Shard) {
         let entry = self.entries[partition.index()];
         (entry, &self.shards[entry.shard as usize])
+    }
+
+    pub fn is_per_core(&self) -> bool {
+        self.shards
+            .first()
+            .is_some_and(|shard| shard.core.is_some())
+    }
+
+    /// The first shard of the oldest process that has slots. Older maps have it too.
+    pub fn oldest_shard(&self) -> Option<&Shard> {
+        let named = self
+            .entries
+            .iter()
+            .map(|entry| &self.shards[entry.shard as usize]);
+        named.min_by_key(|shard| (shard.process, shard.port))
     }
 
     /// The longest ranges of slots that have one shard, in order, each with the index of that shard.
@@ -224,11 +257,14 @@ impl<'a> Members<'a> {
             true => stays(&named),
             false => is_better && takes_clients(&named) && view.stage() == Stage::Settled,
         };
+        let first = self.candidates(run).next();
         let entry = Entry {
             shard: 0,
             is_stored: view.owns(run),
             may_redirect,
-            is_listed: named == me || self.candidates(run).next() == Some(me),
+            is_own: named == me || first == Some(me),
+            was_stand_in: view.has_predecessor()
+                && self.candidates(run).find(|&it| Some(it) != first) == Some(me),
         };
         (named, entry)
     }

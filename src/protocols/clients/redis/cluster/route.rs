@@ -1,94 +1,25 @@
 //! Follows how one connection's requests agree with the slot map.
 //!
 //! A request that comes to the wrong shard is served. `MOVED` only makes a client refresh its map, and
-//! begins once a connection has been wrong for [`PATIENCE_HEARTBEATS`] under one map. By then
+//! begins once such requests have come to a core for its [patience](CurrentMap::patience) under one map. By then
 //!
 //! - a node that has stopped has left the map, so a client that found that out first is not sent back;
 //! - every node knows that this one takes no clients, so none sends the client here again.
 //!
-//! A client that pauses as long has probably refreshed, so its next mistake begins a new wait.
-//! A draining node cannot wait for a steady map, which a busy cluster may never have. Its later maps count as one.
-//!
-//! Then only a request that comes [alone](RequestContext::Alone) is redirected, because several clients hand
-//! a redirect within a pipeline or transaction to the application, as an error. But later requests for the
-//! same partition follow it in any case: if they were served, they would overtake it.
+//! Then a request that comes [alone](RequestContext::Alone) is redirected. Several clients hand a redirect within
+//! a pipeline to the application, as an error, so only a draining node redirects those, after twice the time. But
+//! later requests for the same partition follow a redirect in any case: if they were served, they would overtake it.
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::SlotMap;
 use super::map::Shard;
+use super::{CurrentMap, SlotMap};
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::reply::Error;
-use crate::clock::UnixMs;
-use crate::hash::{CoreCount, CoreId, PartitionId, Placement};
+use crate::hash::{PartitionId, Placement};
 use crate::slot::slot_of;
 use crate::telemetry::protocols::Route;
-
-/// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
-const PATIENCE_HEARTBEATS: u32 = 2;
-
-/// A client that is wrong again after so many pauses has not refreshed, and only sends little.
-const PAUSES_MAX: u8 = 3;
-
-/// For how long SCAN allows for a client that has not refreshed its map.
-const STALE_MAP_MS: u64 = 300_000;
-
-/// A core's slot map, which its connections share.
-#[derive(Debug)]
-pub struct CurrentMap {
-    core: CoreId,
-    cores: CoreCount,
-    patience: Duration,
-    /// With the number of times that it has changed.
-    map: RefCell<(SlotMap, u64)>,
-    /// The latest changes that took partitions from this node's listings, oldest first.
-    unlisted: RefCell<Vec<Unlisted>>,
-}
-
-/// The partitions that one change of the map took from this node's listings.
-#[derive(Debug)]
-struct Unlisted {
-    /// The number of changes before it.
-    changes: u64,
-    at: UnixMs,
-    partitions: PartitionSet,
-}
-
-impl Unlisted {
-    fn is_recent(&self, now: UnixMs) -> bool {
-        now.0.saturating_sub(self.at.0) < STALE_MAP_MS
-    }
-}
-
-impl CurrentMap {
-    pub fn new(core: CoreId, cores: CoreCount, heartbeat: Duration, map: SlotMap) -> Rc<Self> {
-        Rc::new(Self {
-            core,
-            cores,
-            patience: heartbeat * PATIENCE_HEARTBEATS,
-            map: RefCell::new((map, 0)),
-            unlisted: RefCell::default(),
-        })
-    }
-
-    pub fn set(&self, new: SlotMap, now: UnixMs) {
-        let (map, changes) = &mut *self.map.borrow_mut();
-        if *map == new {
-            return;
-        }
-        let is_lost = |&it: &PartitionId| map.entry(it).0.is_listed && !new.entry(it).0.is_listed;
-        let mut unlisted = self.unlisted.borrow_mut();
-        unlisted.push(Unlisted {
-            changes: *changes,
-            at: now,
-            partitions: PartitionId::all().filter(is_lost).collect(),
-        });
-        unlisted.retain(|it| it.is_recent(now) && it.partitions != PartitionSet::EMPTY);
-        (*map, *changes) = (new, *changes + 1);
-    }
-}
 
 /// The state of a connection to a cluster port.
 #[derive(Debug)]
@@ -96,22 +27,18 @@ pub struct Routing {
     current: Rc<CurrentMap>,
     /// Whether the client has connected to the port of one core, and not to the seed.
     is_of_core: bool,
-    /// How often the map had changed when the client connected.
-    changes_before: u64,
-    stale: Option<Box<Stale>>,
+    /// After READONLY. A client at the seed then takes it for a replica.
+    pub is_read_only: bool,
+    /// After CLUSTER NODES. A client at the seed then takes it for the shard that is marked `myself`.
+    pub knows_myself: bool,
+    moved: Option<Box<Moved>>,
 }
 
-/// What is known of a client whose requests come to the wrong shard.
+/// The partitions that a client was redirected for under one map.
 #[derive(Debug)]
-struct Stale {
-    /// The map that they disagree with, by its number of changes; `None` for any of a draining node.
-    changes: Option<u64>,
-    since: Duration,
-    /// When the latest of them came.
-    last: Duration,
-    pauses: u8,
-    /// The partitions that the client was redirected for.
-    moved: PartitionSet,
+struct Moved {
+    generation: u64,
+    partitions: PartitionSet,
 }
 
 /// What a request comes with.
@@ -126,52 +53,76 @@ pub enum RequestContext {
 
 impl Routing {
     pub fn new(current: Rc<CurrentMap>, is_of_core: bool) -> Self {
-        let changes_before = current.map.borrow().1;
         Self {
             current,
             is_of_core,
-            changes_before,
-            stale: None,
+            is_read_only: false,
+            knows_myself: false,
+            moved: None,
         }
     }
 
     /// Whether the client can be sent to other shards.
     pub fn redirects(&self) -> bool {
-        self.current.map.borrow().0.routes
+        self.current.map.borrow().routes
     }
 
     /// Calls `act` with the map, and the shard that this connection has arrived at.
     pub fn with_map<R>(&self, act: impl FnOnce(&SlotMap, Option<&Shard>) -> R) -> R {
-        let (map, _) = &*self.current.map.borrow();
+        let map = &*self.current.map.borrow();
         let mut shards = map.shards.iter();
         act(map, shards.find(|it| it.has(map.me, self.current.core)))
     }
 
-    /// The partitions that listings cover on this connection; `None` for all. Clients list every
-    /// shard, and would otherwise find each key once per shard.
+    /// The partitions that KEYS and SCAN cover; `None` for all. They may repeat another shard's keys,
+    /// but must miss none by any map that the client can have.
     pub fn listed(&self) -> Option<PartitionSet> {
-        self.listed_or(|_| false)
-    }
-
-    /// The partitions that SCAN covers. It may repeat keys but must miss none, and the client may still
-    /// have any map since it connected. So the partitions that this shard has lately lost count too.
-    pub fn scanned(&self, now: UnixMs) -> Option<PartitionSet> {
-        let unlisted = self.current.unlisted.borrow();
-        let matters = |it: &&Unlisted| it.changes >= self.changes_before && it.is_recent(now);
-        let lost = Vec::from_iter(unlisted.iter().filter(matters));
-        self.listed_or(|partition| lost.iter().any(|it| it.partitions.contains(partition)))
-    }
-
-    fn listed_or(&self, is_added: impl Fn(PartitionId) -> bool) -> Option<PartitionSet> {
-        let CurrentMap { core, cores, .. } = *self.current;
-        self.with_map(|map, own| {
-            let is_shard = self.is_of_core || own.is_some_and(|shard| shard.core.is_none());
-            let is_listed = |&partition: &PartitionId| {
-                (map.entry(partition).0.is_listed || is_added(partition))
-                    && (!self.is_of_core || partition.core(cores) == core)
-            };
-            (map.routes && is_shard).then(|| PartitionId::all().filter(is_listed).collect())
+        let map = self.current.map.borrow();
+        let formerly_own = self.current.formerly_own.borrow();
+        self.scope(self.is_of_core, |partition| {
+            let (entry, _) = map.entry(partition);
+            entry.is_own || entry.was_stand_in || formerly_own.contains(partition)
         })
+    }
+
+    /// The partitions whose keys are counted; `None` for all. Clients add up the shards.
+    pub fn counted(&self) -> Option<PartitionSet> {
+        let map = self.current.map.borrow();
+        let is_of_core = self.is_of_core || self.knows_myself && map.is_per_core();
+        self.scope(is_of_core, |partition| map.entry(partition).0.is_own)
+    }
+
+    fn scope(
+        &self,
+        is_of_core: bool,
+        is_of_node: impl Fn(PartitionId) -> bool,
+    ) -> Option<PartitionSet> {
+        let CurrentMap { core, cores, .. } = *self.current;
+        let is_shard = self.redirects() && (is_of_core || !self.current.is_per_core());
+        let is_covered =
+            |&it: &PartitionId| is_of_node(it) && (!is_of_core || it.core(cores) == core);
+        is_shard.then(|| PartitionId::all().filter(is_covered).collect())
+    }
+
+    /// Whether this is the one shard that reports the subscribers of a sharded channel, or of all others.
+    pub fn counts_subscribers(&self, sharded_channel: Option<&[u8]>) -> bool {
+        self.with_map(|map, own| match sharded_channel {
+            _ if map.is_per_core() && !self.is_of_core => !self.is_read_only,
+            Some(channel) => own == Some(map.entry(PartitionId::of_slot(slot_of(channel))).1),
+            None => own == map.oldest_shard(),
+        })
+    }
+
+    /// Whether a channel's slot has left this shard, and not only while the node is behind.
+    pub fn has_lost(&self, channel: &[u8]) -> bool {
+        let CurrentMap { core, cores, .. } = *self.current;
+        let map = self.current.map.borrow();
+        let partition = PartitionId::of_slot(slot_of(channel));
+        let (entry, shard) = map.entry(partition);
+        shard.node != map.me
+            && (map.is_draining || !entry.is_own)
+            && self.current.formerly_own.borrow().contains(partition)
+            && (!map.is_per_core() || self.is_of_core && partition.core(cores) == core)
     }
 
     /// Tells how far a request is from its key; `None` if slots do not say.
@@ -186,27 +137,42 @@ impl Routing {
         context: RequestContext,
         now: impl FnOnce() -> Duration,
     ) -> Result<Option<Route>, Error> {
-        let CurrentMap { core, cores, .. } = *self.current;
-        let (map, changes) = &*self.current.map.borrow();
+        let CurrentMap {
+            core,
+            cores,
+            patience,
+            ..
+        } = *self.current;
+        let map = &*self.current.map.borrow();
         if !map.routes {
             return Ok(None);
         }
         let slot = slot_of(key);
         let partition = PartitionId::of_slot(slot);
         let (entry, shard) = map.entry(partition);
-        if !shard.has(map.me, core) && entry.may_redirect {
-            let now = now();
-            let changes = (!map.is_draining).then_some(*changes);
-            self.stale.take_if(|stale| stale.changes != changes);
-            let stale = self.stale.get_or_insert_with(|| Stale::new(changes, now));
-            let has_waited = stale.has_waited(now, self.current.patience);
+        let is_at_replica = || shard.node == map.me && self.is_read_only && !self.is_of_core;
+        if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
+            let waited = self.current.note_misrouted(now());
+            let generation = self.current.generation();
+            self.moved.take_if(|it| it.generation != generation);
+            let follows = self
+                .moved
+                .as_ref()
+                .is_some_and(|it| it.partitions.contains(partition));
             let is_due = match context {
-                RequestContext::Alone => has_waited,
-                RequestContext::Pipeline => stale.moved.contains(partition),
+                RequestContext::Alone => waited >= patience,
+                RequestContext::Pipeline => follows || map.is_draining && waited >= 2 * patience,
                 RequestContext::Transaction => false,
             };
             if is_due {
-                stale.moved.insert(partition);
+                let partitions = PartitionSet::EMPTY;
+                let known = self.moved.get_or_insert_with(|| {
+                    Box::new(Moved {
+                        generation,
+                        partitions,
+                    })
+                });
+                known.partitions.insert(partition);
                 return Err(moved(slot, shard));
             }
         }
@@ -215,29 +181,6 @@ impl Routing {
             true => Route::OtherCore,
             false => Route::OtherNode,
         }))
-    }
-}
-
-impl Stale {
-    #[cold]
-    fn new(changes: Option<u64>, since: Duration) -> Box<Self> {
-        Box::new(Self {
-            changes,
-            since,
-            last: since,
-            pauses: 0,
-            moved: PartitionSet::EMPTY,
-        })
-    }
-
-    /// Records one more request at the wrong shard, and tells whether the wait is over.
-    fn has_waited(&mut self, now: Duration, patience: Duration) -> bool {
-        if now.saturating_sub(self.last) >= patience && self.pauses < PAUSES_MAX {
-            (self.since, self.moved) = (now, PartitionSet::EMPTY);
-            self.pauses += 1;
-        }
-        self.last = now;
-        self.pauses == PAUSES_MAX || now.saturating_sub(self.since) >= patience
     }
 }
 
@@ -250,6 +193,7 @@ fn moved(slot: u16, shard: &Shard) -> Error {
 mod tests {
     use super::super::map::tests::map_of;
     use super::*;
+    use crate::hash::{CoreCount, CoreId};
 
     /// The second of the first redirect by node 0, while nodes 1 and 2 are behind in turn.
     fn redirected_at(drains_from: u16) -> Option<u16> {
@@ -263,22 +207,22 @@ mod tests {
         let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map_at(0));
         let mut routing = Routing::new(Rc::clone(&current), true);
         (0..10).find(|&second| {
-            current.set(map_at(second), UnixMs(0));
+            current.set(map_at(second), true);
             let now = || heartbeat * u32::from(second);
             routing.route(b"key", RequestContext::Alone, now).is_err()
         })
     }
 
-    /// Which of the requests that come to the wrong shard at these seconds are redirected.
+    /// Which of the requests that come to the wrong shard at these seconds are redirected. Each has a new connection.
     fn redirected(seconds: &[u64]) -> Vec<u64> {
         let map = map_of(0, |index, node| {
             (node.draining, node.takes_clients) = (false, index == 1);
         });
         let heartbeat = Duration::from_secs(1);
         let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
-        let mut routing = Routing::new(current, true);
         let is_redirected = |&second: &u64| {
             let now = || Duration::from_secs(second);
+            let mut routing = Routing::new(Rc::clone(&current), true);
             routing.route(b"key", RequestContext::Alone, now).is_err()
         };
         seconds.iter().copied().filter(is_redirected).collect()
@@ -291,7 +235,10 @@ mod tests {
 
     #[test]
     fn a_client_that_sends_little_is_redirected_too() {
-        assert_eq!(redirected(&[0, 60, 120, 180, 240]), [180, 240]);
+        assert_eq!(
+            redirected(&[0, 60, 120, 180, 240, 300, 360, 420]),
+            [180, 420]
+        );
     }
 
     #[test]

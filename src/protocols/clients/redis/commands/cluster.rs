@@ -2,36 +2,60 @@
 
 use std::ops::RangeInclusive;
 
+use crate::auth::Scope;
+use crate::clients::redis::cluster::Library;
+use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::SlotMap;
 use crate::clients::redis::cluster::map::Shard;
+use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE};
 use crate::clients::redis::execution::{Call, Called};
+use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_pair,
 };
 use crate::slot::{SLOT_COUNT, slot_of};
+use crate::store::Position;
 
 /// CLUSTER
 pub fn cluster(call: Call<'_, '_>) -> Called {
     // Some clients try this command first. They go on without cluster mode if they read these words.
-    let Some(routing) = &call.session.routing else {
+    let Some(routing) = &mut call.session.routing else {
         return Err(Error::new(
             "unknown command 'cluster': cluster support disabled on this port, which serves all keys; \
              see HYPERCACHE_REDIS_CLUSTER_ADDR, or GET /cluster/members on the management port",
         ));
     };
     let (args, resp, view) = (call.args, call.session.resp, call.context.view);
-    let responses = &mut call.pipeline.responses;
     let name = args.get(1).to_ascii_uppercase();
     // A node that has not joined would name itself for every slot.
     if !view.joined() && matches!(&*name, b"SLOTS" | b"SHARDS" | b"NODES") {
         return Err(Error::joining());
     }
-    let out = &mut responses.bytes;
+    if matches!(
+        (&*name, args.len()),
+        (b"COUNTKEYSINSLOT", 3) | (b"GETKEYSINSLOT", 4)
+    ) {
+        return keys_in_slot(&call);
+    }
+    routing.knows_myself |= name == b"NODES";
+    // Only clients that fail without replicas are told of any. Others would read there, across a
+    // core, or count their keys again.
+    let library = Library::of(&call.session.profile);
+    let is_lettuce = library == Library::Lettuce && routing.redirects();
+    let out = &mut call.pipeline.responses.bytes;
     routing.with_map(|map, own| {
         match (&*name, args.len()) {
-            (b"SLOTS", 2) => push_slots(out, map),
+            (b"SLOTS", 2) => push_slots(out, map, map.routes && library == Library::Unnamed),
             (b"SHARDS", 2) => push_shards(out, map, resp),
-            (b"NODES", 2) => push_bulk(out, nodes(map, own, view.epoch()).as_bytes()),
+            (b"NODES", 2) => push_bulk(out, nodes(map, own, is_lettuce, view.epoch()).as_bytes()),
+            (b"REPLICAS" | b"SLAVES", 3) => {
+                let shard = map.shards.iter().find(|it| it.id.as_bytes() == args.get(2));
+                let shard = shard.ok_or_else(|| Error::new("Unknown node"))?;
+                push_array(out, map.routes.into());
+                if map.routes {
+                    push_bulk(out, replica_line(shard, view.epoch()).as_bytes());
+                }
+            }
             (b"INFO", 2) => push_bulk(
                 out,
                 info(map, view.joined() && !view.majority_lost(), view.epoch()).as_bytes(),
@@ -40,7 +64,8 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
             (b"KEYSLOT", 3) => push_integer(out, slot_of(args.get(2)).into()),
             _ => {
                 return Err(Error::new(
-                    "CLUSTER supports SLOTS, SHARDS, NODES, INFO, MYID, MYSHARDID and KEYSLOT key; \
+                    "CLUSTER supports SLOTS, SHARDS, NODES, INFO, MYID, MYSHARDID, REPLICAS id, KEYSLOT key, \
+                     COUNTKEYSINSLOT slot and GETKEYSINSLOT slot count; \
                      nodes assign slots on their own",
                 ));
             }
@@ -49,19 +74,57 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
     })
 }
 
-/// It has no replicas: the slots of one shard have different ones.
-fn push_slots(out: &mut Vec<u8>, map: &SlotMap) {
+/// COUNTKEYSINSLOT and GETKEYSINSLOT
+fn keys_in_slot(call: &Call<'_, '_>) -> Called {
+    let database = &call.session.database;
+    if call
+        .context
+        .caller
+        .is_some_and(|it| !it.may(Scope::Read, database, b""))
+    {
+        return Err(Error::coded(
+            "NOPERM",
+            "this identity may not list the whole database",
+        ));
+    }
+    let invalid = || Error::new("Invalid slot or number of keys");
+    let slot = u16::try_from(integer(call.args.get(2))?).ok();
+    let slot = slot.filter(|&it| it < SLOT_COUNT).ok_or_else(invalid)?;
+    let wanted = call
+        .args
+        .from(3)
+        .next()
+        .map(|it| usize::try_from(integer(it)?).map_err(|_| invalid()))
+        .transpose()?;
+    listing::start(
+        call,
+        Routing::counted,
+        b"*",
+        Position::START,
+        KEYS_AT_ONCE,
+        async move |it, steps| it.in_slot(slot, wanted, steps).await,
+    )
+}
+
+fn push_slots(out: &mut Vec<u8>, map: &SlotMap, with_replicas: bool) {
     let ranges = map.ranges();
     push_array(out, ranges.len());
     for (slots, shard) in ranges {
         let shard = &map.shards[shard];
-        push_array(out, 3);
+        push_array(out, 3 + usize::from(with_replicas));
         push_range(out, &slots);
-        push_array(out, 3);
-        push_bulk(out, shard.host.as_bytes());
-        push_integer(out, shard.port.into());
-        push_bulk(out, shard.id.as_bytes());
+        push_endpoint(out, &shard.host, shard.port, &shard.id);
+        if with_replicas {
+            push_endpoint(out, &shard.host, shard.replica_port, &shard.replica_id());
+        }
     }
+}
+
+fn push_endpoint(out: &mut Vec<u8>, host: &str, port: u16, id: &str) {
+    push_array(out, 3);
+    push_bulk(out, host.as_bytes());
+    push_integer(out, port.into());
+    push_bulk(out, id.as_bytes());
 }
 
 fn push_range(out: &mut Vec<u8>, slots: &RangeInclusive<u16>) {
@@ -102,28 +165,43 @@ fn push_shards(out: &mut Vec<u8>, map: &SlotMap, resp: Resp) {
     }
 }
 
-/// A shard without slots appears as a replica, like a primary of Redis after a failover. Clients then
-/// follow a redirect to it when it is back, and do not wait for it in commands to all primaries.
-fn nodes(map: &SlotMap, own: Option<&Shard>, epoch: u64) -> String {
-    let shards = by_shard(map);
-    let primary = shards.iter().find(|(_, ranges)| !ranges.is_empty());
-    let primary = primary.map_or("-", |(shard, _)| &shard.id);
-    let line = |(shard, ranges): &(&Shard, Vec<RangeInclusive<u16>>)| {
+/// A shard without slots appears as a failed replica of nobody. Clients then follow a redirect to it
+/// when it is back, and meanwhile ask it for nothing. One of another zone is left out, or they would adopt its map.
+fn nodes(map: &SlotMap, own: Option<&Shard>, with_replicas: bool, epoch: u64) -> String {
+    let mut lines = String::new();
+    for (shard, ranges) in by_shard(map) {
         let Shard { id, host, port, .. } = shard;
         let is_own = own == Some(shard);
-        let myself = if is_own { "myself," } else { "" };
-        let (role, primary, link) = match ranges.is_empty() {
-            false => ("master", "-", "connected"),
-            true if is_own || shard.takes_clients => ("slave", primary, "connected"),
-            true => ("slave,fail", primary, "disconnected"),
+        let (role, link) = match ranges.is_empty() {
+            false => ("master", "connected"),
+            true if shard.is_far && !is_own => continue,
+            true => ("slave,fail", "disconnected"),
         };
-        let ranges = ranges
-            .iter()
-            .map(|it| format!(" {}-{}", it.start(), it.end()));
-        let ranges = String::from_iter(ranges);
-        format!("{id} {host}:{port}@{port} {myself}{role} {primary} 0 0 {epoch} {link}{ranges}\n")
-    };
-    shards.iter().map(line).collect()
+        let myself = if is_own { "myself," } else { "" };
+        let slots = String::from_iter(
+            ranges
+                .iter()
+                .map(|it| format!(" {}-{}", it.start(), it.end())),
+        );
+        lines += &format!("{id} {host}:{port}@{port} {myself}{role} - 0 0 {epoch} {link}{slots}\n");
+        if with_replicas && !ranges.is_empty() {
+            lines += &(replica_line(shard, epoch) + "\n");
+        }
+    }
+    lines
+}
+
+fn replica_line(shard: &Shard, epoch: u64) -> String {
+    let Shard {
+        id,
+        host,
+        replica_port: port,
+        ..
+    } = shard;
+    format!(
+        "{} {host}:{port}@{port} slave {id} 0 0 {epoch} connected",
+        shard.replica_id()
+    )
 }
 
 fn info(map: &SlotMap, has_majority: bool, epoch: u64) -> String {

@@ -9,9 +9,16 @@ use crate::clients::redis::reply::{
 };
 use crate::namespace::Namespace;
 
-/// AUTH, whose credentials have already been verified. Also READONLY and READWRITE: every node
-/// serves reads and writes, and valkey-cli sends READONLY before it scans the keys.
+/// AUTH, whose credentials have already been verified.
 pub fn ok(call: Call<'_, '_>) -> Called {
+    call.ok()
+}
+
+/// READONLY and READWRITE. Every port serves reads and writes in any case.
+pub fn read_only(call: Call<'_, '_>) -> Called {
+    if let Some(routing) = &mut call.session.routing {
+        routing.is_read_only = call.command.name == "readonly";
+    }
     call.ok()
 }
 
@@ -57,8 +64,11 @@ pub fn database(text: &[u8]) -> Result<Namespace, Error> {
     Ok(Namespace::of_database(number))
 }
 
-/// PING
+/// PING. Proxies check a server's health with it.
 pub fn ping(call: Call<'_, '_>) -> Called {
+    if !call.context.view.joined() {
+        return Err(Error::joining());
+    }
     let out = &mut call.pipeline.responses.bytes;
     match call.args.len() {
         1 => push_word(out, "PONG"),

@@ -3,6 +3,7 @@
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
 use crate::clients::keyspace::scan::position_of;
+use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::execution::effect::read;
 use crate::clients::redis::execution::listing::{
     self, KEYS_AT_ONCE, Listing, ScanOptions, push_page,
@@ -67,12 +68,26 @@ pub fn memory<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 /// KEYS
 pub fn keys(call: Call<'_, '_>) -> Called {
     let pattern = call.args.get(1);
-    listing::start(&call, pattern, Position::START, KEYS_AT_ONCE, Listing::all)
+    listing::start(
+        &call,
+        Routing::listed,
+        pattern,
+        Position::START,
+        KEYS_AT_ONCE,
+        Listing::all,
+    )
 }
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    listing::start(&call, b"*", Position::START, KEYS_AT_ONCE, Listing::count)
+    listing::start(
+        &call,
+        Routing::counted,
+        b"*",
+        Position::START,
+        KEYS_AT_ONCE,
+        Listing::count,
+    )
 }
 
 /// RANDOMKEY
@@ -80,9 +95,14 @@ pub fn randomkey(call: Call<'_, '_>) -> Called {
     let random = splitmix64(call.context.now.0 ^ call.cluster.local().shard().len() as u64);
     let start = Position::of_partition(random as usize % PARTITION_COUNT);
     let resp = call.session.resp;
-    listing::start(&call, b"*", start, SCANNED_MIN, async move |it, steps| {
-        it.any(random, resp, steps).await
-    })
+    listing::start(
+        &call,
+        Routing::counted,
+        b"*",
+        start,
+        SCANNED_MIN,
+        async move |it, steps| it.any(random, resp, steps).await,
+    )
 }
 
 /// SCAN
@@ -97,11 +117,14 @@ pub fn scan(call: Call<'_, '_>) -> Called {
         push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
         return Ok(None);
     }
-    let routing = call.session.routing.as_ref();
-    let scope = routing.and_then(|it| it.scanned(call.context.now));
-    listing::start(&call, pattern, next, count, async move |it, steps| {
-        it.page(scope, only, steps).await
-    })
+    listing::start(
+        &call,
+        Routing::listed,
+        pattern,
+        next,
+        count,
+        async move |it, steps| it.page(only, steps).await,
+    )
 }
 
 /// Parses a request for SCAN.

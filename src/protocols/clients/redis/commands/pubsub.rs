@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use super::sentinel::find_primary;
+use crate::clients::redis::cluster::sentinels::DEFAULT_NAME;
 use crate::clients::redis::execution::{Call, Called, Job, job};
 use crate::clients::redis::messaging::channels;
-use crate::clients::redis::reply::{
-    Error, Resp, push_array, push_bulk, push_integer, push_length, push_null,
-};
+use crate::clients::redis::messaging::push_confirmation;
+use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::server::ApiError;
 use crate::telemetry::latency::Operation;
@@ -79,7 +80,14 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
         messaging.subscribe(topic, name, resp, uptime);
         let count = messaging.count(topic);
         let out = &mut call.pipeline.responses.bytes;
-        confirm(out, command, Some(name), count, resp);
+        push_confirmation(out, command, Some(name), count, resp);
+    }
+    if call.messaging().switch_head().is_some() {
+        // The primary may have changed since the client asked for it.
+        call.messaging().pushes.notify();
+        if call.session.primary.is_none() {
+            call.session.primary = find_primary(&call, DEFAULT_NAME).map(Box::new);
+        }
     }
     Ok(None)
 }
@@ -95,27 +103,16 @@ pub fn unsubscribe(mut call: Call<'_, '_>) -> Called {
     if args.len() == 1 && all.is_empty() {
         let count = call.messaging().count(topic);
         let out = &mut call.pipeline.responses.bytes;
-        confirm(out, command, None, count, resp);
+        push_confirmation(out, command, None, count, resp);
     }
     for name in args.from(1).chain(all.iter().map(|name| &**name)) {
         let messaging = call.messaging();
         messaging.unsubscribe(topic, name);
         let count = messaging.count(topic);
         let out = &mut call.pipeline.responses.bytes;
-        confirm(out, command, Some(name), count, resp);
+        push_confirmation(out, command, Some(name), count, resp);
     }
     Ok(None)
-}
-
-/// `count` is the number of subscriptions that the connection then has.
-fn confirm(out: &mut Vec<u8>, command: &str, name: Option<&[u8]>, count: usize, resp: Resp) {
-    push_length(out, resp.push_marker(), 3);
-    push_bulk(out, command.as_bytes());
-    match name {
-        Some(name) => push_bulk(out, name),
-        None => push_null(out, resp),
-    }
-    push_integer(out, count as i64);
 }
 
 /// PUBSUB
@@ -142,21 +139,41 @@ pub fn pubsub(call: Call<'_, '_>) -> Called {
             ));
         }
     };
+    // Clients add up the shards.
+    let routing = call.session.routing.as_ref();
+    let counts_unsharded = routing.is_none_or(|it| it.counts_subscribers(None));
+    let is_counted = Vec::from_iter(call.args.from(2).map(|name| match topic {
+        Topic::ShardChannel => routing.is_none_or(|it| it.counts_subscribers(Some(name))),
+        _ => counts_unsharded,
+    }));
     let question = Arc::new(Question { topic, selection });
     job(Operation::List, 0, async move |steps| {
         let census = steps.core.census(Arc::clone(&question)).await.0;
         let out = &mut steps.pipeline.responses.bytes;
         match &question.selection {
-            _ if topic == Topic::Pattern => push_integer(out, census.len() as i64),
+            _ if topic == Topic::Pattern => push_integer(
+                out,
+                if counts_unsharded {
+                    census.len() as i64
+                } else {
+                    0
+                },
+            ),
             Selection::Matching(_) => {
                 push_array(out, census.len());
                 census.keys().for_each(|name| push_bulk(out, name));
             }
             Selection::Named(names) => {
                 push_array(out, 2 * names.len());
-                for name in names {
+                for (name, is_counted) in names.iter().zip(is_counted) {
                     push_bulk(out, name);
-                    push_integer(out, census.get(name).map_or(0, |&count| count.into()));
+                    push_integer(
+                        out,
+                        census
+                            .get(name)
+                            .filter(|_| is_counted)
+                            .map_or(0, |&count| count.into()),
+                    );
                 }
             }
         }

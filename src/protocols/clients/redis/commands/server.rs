@@ -172,6 +172,12 @@ pub fn command(call: Call<'_, '_>) -> Called {
 fn push_command(out: &mut Vec<u8>, command: &Command, is_cluster: bool) {
     let lists = if is_cluster { 4 } else { 0 };
     let (arity, keys) = command.described();
+    // Clients route sharded channels like keys.
+    let keys = match command.name {
+        "spublish" => [1, 1, 1],
+        "ssubscribe" | "sunsubscribe" => [1, -1, 1],
+        _ => keys,
+    };
     push_array(out, 6 + lists);
     push_bulk(out, command.name.as_bytes());
     push_integer(out, arity);

@@ -218,7 +218,9 @@ pub fn setnx<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
     match args.len() {
         // Of one key's values, the last counts.
-        len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => setnx(args.without(len - 3), moment),
+        len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => {
+            setnx(args.without(len - 3), moment)
+        }
         _ => Err(hash_tag::refusal(
             "MSETNX supports only one key: multi-key writes are not atomic",
         )),

@@ -7,15 +7,18 @@
 
 use std::sync::Arc;
 
+use super::hash_tag;
 use super::{Call, Called, Steps, job};
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, is_in};
+use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
 use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
+use crate::slot::{slot_of, slot_of_pattern};
 use crate::store::Position;
 use crate::telemetry::latency::Operation;
 
@@ -101,6 +104,7 @@ pub fn push_page(out: &mut Vec<u8>, next: Position, keys: &[Box<[u8]>]) {
 /// Begins a listing at `next`, with about `keys` keys in each round. `function` takes the rounds.
 pub fn start(
     call: &Call<'_, '_>,
+    scope: fn(&Routing) -> Option<PartitionSet>,
     pattern: &[u8],
     next: Position,
     keys: usize,
@@ -127,12 +131,13 @@ pub fn start(
     let listing = Listing {
         database: call.session.database,
         pattern,
-        scope: routing.and_then(|it| it.listed()).map(Arc::new),
+        scope: routing.and_then(|it| scope(it)).map(Arc::new),
         goal,
         next,
         partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
         type_name: None,
-    };
+    }
+    .within_hash_tag();
     let weight = keys * KEY_BYTES_GUESS * places;
     job(Operation::List, weight, async |steps| {
         function(listing, steps).await
@@ -158,7 +163,25 @@ impl Listing {
             next: options.next,
             partitions,
             type_name: options.only,
-        })
+        }
+        .within_hash_tag())
+    }
+
+    /// Looks only at one slot, if the pattern has a hash tag.
+    fn within_hash_tag(self) -> Self {
+        match slot_of_pattern(&self.pattern) {
+            Some(slot) => self.within_slot(slot),
+            None => self,
+        }
+    }
+
+    /// Looks only at a slot's partition, if it has one.
+    fn within_slot(mut self, slot: u16) -> Self {
+        if hash_tag::is_enabled() {
+            let partition = Some(PartitionId::of_slot(slot)).filter(|&it| is_in(&self.scope, it));
+            self.scope = Some(Arc::new(partition.into_iter().collect()));
+        }
+        self
     }
 
     /// Where the next round begins.
@@ -177,23 +200,55 @@ impl Listing {
         }
     }
 
-    /// SCAN: one page and the next cursor, perhaps only of one type. It has a `scope` of its own.
+    /// SCAN: one page and the next cursor, perhaps only of one type.
     pub async fn page(
         mut self,
-        scope: Option<PartitionSet>,
         only: Option<&'static str>,
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
-        (self.scope, self.type_name) = (scope.map(Arc::new), only);
+        self.type_name = only;
         let round = self.advance(steps).await?;
         push_page(&mut steps.pipeline.responses.bytes, self.next, &round.keys);
         Ok(())
     }
 
     /// KEYS
-    pub async fn all(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let (mut replies, mut count, mut memory) = (Vec::new(), 0, steps.memory());
+    pub async fn all(self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        self.some(usize::MAX, |_| true, steps).await
+    }
+
+    /// Replies with so many keys of a slot, or else with their number.
+    pub async fn in_slot(
+        mut self,
+        slot: u16,
+        wanted: Option<usize>,
+        steps: &mut Steps<'_>,
+    ) -> Result<(), Error> {
+        self = self.within_slot(slot);
+        let is_in_slot = |key: &[u8]| slot_of(key) == slot;
+        if let Some(wanted) = wanted {
+            return self.some(wanted, is_in_slot, steps).await;
+        }
+        let mut count = 0;
         while let Some(keys) = self.next_keys(steps).await? {
+            count += keys.iter().filter(|key| is_in_slot(key)).count();
+        }
+        push_integer(&mut steps.pipeline.responses.bytes, count as i64);
+        Ok(())
+    }
+
+    async fn some(
+        mut self,
+        wanted: usize,
+        is_meant: impl Fn(&[u8]) -> bool,
+        steps: &mut Steps<'_>,
+    ) -> Result<(), Error> {
+        let (mut replies, mut count, mut memory) = (Vec::new(), 0, steps.memory());
+        while count < wanted
+            && let Some(mut keys) = self.next_keys(steps).await?
+        {
+            keys.retain(|key| is_meant(key));
+            keys.truncate(wanted - count);
             count += keys.len();
             keys.iter().for_each(|key| push_bulk(&mut replies, key));
             // The budget counts these bytes already, but they are copied into the response.

@@ -11,6 +11,7 @@ use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::cluster::sentinels::KnownPrimary;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::messaging::{Messaging, Tracking};
 use crate::clients::redis::render::RedisFormat;
@@ -50,6 +51,8 @@ pub struct Session {
     pub watched: Vec<Watched>,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
+    /// Only for a client of Sentinel.
+    pub primary: Option<Box<KnownPrimary>>,
     /// Only on a cluster port.
     pub routing: Option<Box<Routing>>,
 }

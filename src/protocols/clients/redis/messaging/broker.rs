@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::patterns::visit_candidates;
 use crate::budget::{Budget, CoreBudget, SMALL_BYTES_MAX};
 use crate::clients::keyspace::glob::matches_redis;
+use crate::clients::redis::cluster::sentinels::{SWITCH_CHANNEL, Sentinels};
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_length};
 use crate::cluster::pubsub::{Census, Message, Question, Selection, Topic};
 use crate::server::pushes::{NotQueued, Pushes, SharedPayload};
@@ -66,6 +67,7 @@ pub struct Broker {
     tables: RefCell<[Table; 3]>,
     /// The frame that is being delivered, without its marker.
     frame: RefCell<Vec<u8>>,
+    pub(super) sentinels: RefCell<Sentinels>,
     budget: Rc<CoreBudget>,
     counters: Arc<CoreCounters>,
 }
@@ -75,6 +77,7 @@ impl Broker {
         Self {
             tables: RefCell::default(),
             frame: RefCell::default(),
+            sentinels: RefCell::default(),
             budget: Rc::clone(budget),
             counters: Arc::clone(counters),
         }
@@ -223,6 +226,24 @@ impl Broker {
         let all = tables.iter().flat_map(Table::values).flatten();
         let closed = all.filter(|it| it.since <= subscribed_by && it.pushes.close());
         self.counters.subscriber_gaps.add(closed.count() as u64);
+    }
+
+    /// Has the clients of Sentinel check their primaries.
+    pub fn set_sentinels(&self, sentinels: Sentinels) {
+        self.sentinels.replace(sentinels);
+        let [channels, patterns, _] = &*self.tables.borrow();
+        let lists = [channels.get(SWITCH_CHANNEL), patterns.get(&b"*"[..])];
+        lists
+            .into_iter()
+            .flatten()
+            .flatten()
+            .for_each(|it| it.pushes.notify());
+    }
+
+    /// Has the subscribers of sharded channels check their slots.
+    pub fn notify_sharded(&self) {
+        let [.., sharded] = &*self.tables.borrow();
+        sharded.values().flatten().for_each(|it| it.pushes.notify());
     }
 
     pub fn census(&self, question: &Question) -> Census {

@@ -6,6 +6,7 @@
 //! | [`broker`] | the subscriptions of one core, and delivery to them |
 //! | [`channels`] | who may use which channel |
 //! | [`patterns`] | which patterns a message has to try |
+//! | [`topology`] | news of slots and primaries |
 //! | [`tracking`] | which keys a connection caches |
 //! | [`script_reads`] | which keys its scripts have read |
 //! | [`invalidator`] | the tracking clients of one core |
@@ -18,6 +19,7 @@ pub mod channels;
 mod invalidator;
 mod patterns;
 pub mod script_reads;
+mod topology;
 mod tracking;
 
 pub use broker::{Broker, Delivery};
@@ -29,7 +31,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::reply::{Error, Resp};
+use super::reply::{Error, Resp, push_bulk, push_integer, push_length, push_null};
 use crate::auth::{Identity, PartialScope, Scope};
 use crate::budget::ConnectionBudget;
 use crate::clients::connected::Profile;
@@ -51,6 +53,23 @@ pub struct Endpoint {
     pub socket: Aborter,
     /// Whether the client has yet to log in.
     pub is_anonymous: bool,
+}
+
+/// `count` is the number of subscriptions that the connection then has.
+pub fn push_confirmation(
+    out: &mut Vec<u8>,
+    command: &str,
+    name: Option<&[u8]>,
+    count: usize,
+    resp: Resp,
+) {
+    push_length(out, resp.push_marker(), 3);
+    push_bulk(out, command.as_bytes());
+    match name {
+        Some(name) => push_bulk(out, name),
+        None => push_null(out, resp),
+    }
+    push_integer(out, count as i64);
 }
 
 /// The subscriptions and the tracking of one connection. Dropping it ends them.

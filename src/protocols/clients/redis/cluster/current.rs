@@ -1,0 +1,97 @@
+//! A core's slot map, and what it remembers of earlier ones.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::SlotMap;
+use crate::clients::keyspace::partition_set::PartitionSet;
+use crate::hash::{CoreCount, CoreId, PartitionId};
+
+/// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
+const PATIENCE_HEARTBEATS: u32 = 2;
+
+/// A client that is wrong again after so many pauses has not refreshed, and only sends little.
+const PAUSES_MAX: u8 = 3;
+
+/// Shared by the connections of one core.
+#[derive(Debug)]
+pub struct CurrentMap {
+    pub(super) core: CoreId,
+    pub(super) cores: CoreCount,
+    /// After this time, all nodes have followed a change of the map.
+    pub patience: Duration,
+    pub(super) map: RefCell<SlotMap>,
+    generation: Cell<u64>,
+    /// The partitions for which an earlier map named this node. A client may keep a map for ever.
+    pub(super) formerly_own: RefCell<PartitionSet>,
+    misrouted: Cell<Option<Misrouted>>,
+}
+
+/// A series of requests that have come to the wrong shard under one map.
+#[derive(Clone, Copy, Debug)]
+struct Misrouted {
+    since: Duration,
+    last: Duration,
+    pauses: u8,
+}
+
+impl CurrentMap {
+    pub fn new(core: CoreId, cores: CoreCount, heartbeat: Duration, map: SlotMap) -> Rc<Self> {
+        Rc::new(Self {
+            core,
+            cores,
+            patience: heartbeat * PATIENCE_HEARTBEATS,
+            map: RefCell::new(map),
+            generation: Cell::new(0),
+            formerly_own: RefCell::new(PartitionSet::EMPTY),
+            misrouted: Cell::new(None),
+        })
+    }
+
+    /// Replaces the map, which is remembered if it `was_in_use`. Returns whether a generation has begun.
+    pub fn set(&self, new: SlotMap, was_in_use: bool) -> bool {
+        let old = self.map.replace(new);
+        if old == *self.map.borrow() {
+            return false;
+        }
+        let own = PartitionId::all().filter(|&it| was_in_use && old.entry(it).0.is_own);
+        own.for_each(|it| self.formerly_own.borrow_mut().insert(it));
+        if !old.is_draining {
+            self.generation.set(self.generation.get() + 1);
+            self.misrouted.set(None);
+        }
+        !old.is_draining
+    }
+
+    /// Counts the changes of the map. A draining node cannot wait for a steady map, which a busy
+    /// cluster may never have, so its maps count as one.
+    pub fn generation(&self) -> u64 {
+        self.generation.get()
+    }
+
+    pub fn is_per_core(&self) -> bool {
+        self.map.borrow().is_per_core()
+    }
+
+    /// Records a request at the wrong shard, and returns for how long they have been coming. After a
+    /// pause the client has probably refreshed its map, so the time begins anew.
+    pub(super) fn note_misrouted(&self, now: Duration) -> Duration {
+        let mut series = self.misrouted.get().unwrap_or(Misrouted {
+            since: now,
+            last: now,
+            pauses: 0,
+        });
+        if now.saturating_sub(series.last) >= self.patience {
+            series.since = now;
+            series.pauses += 1;
+        }
+        series.last = now;
+        self.misrouted
+            .set(Some(series).filter(|it| it.pauses < PAUSES_MAX));
+        match series.pauses {
+            PAUSES_MAX => Duration::MAX,
+            _ => now.saturating_sub(series.since),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! What client libraries need of a cluster, where their needs conflict.
+
+use crate::clients::connected::Profile;
+
+/// A client's library, by the name that it has given with CLIENT SETINFO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Library {
+    /// As phpredis, which crashes at a redirect from a primary without replicas.
+    Unnamed,
+    /// With `ReadFrom.REPLICA`, it fails every read from a primary without replicas.
+    Lettuce,
+    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves.
+    KeepsSubscriptions,
+    Other,
+}
+
+impl Library {
+    pub fn of(profile: &Profile) -> Self {
+        let labels = profile.labels.borrow();
+        let is = |name: &&str| labels.library.starts_with(name.as_bytes());
+        if is(&"Lettuce") || labels.name.starts_with(b"lettuce#") {
+            Self::Lettuce
+        } else if ["go-redis", "jedis", "redis-py"].iter().any(is) {
+            Self::KeepsSubscriptions
+        } else if labels.library.is_empty() {
+            Self::Unnamed
+        } else {
+            Self::Other
+        }
+    }
+
+    /// Whether a sharded subscription should end when its slot moves. Otherwise it keeps working.
+    pub fn resubscribes(self) -> bool {
+        matches!(self, Self::Unnamed | Self::Other)
+    }
+}

@@ -1,0 +1,62 @@
+//! The nodes as Sentinels. Every node takes writes, so each client has a primary of its own.
+//!
+//! Clients ask several Sentinels and expect one answer. So the primary follows from the client's IP
+//! address, by rendezvous hashing: when a node stops, only its own clients move.
+
+use std::net::IpAddr;
+
+use crate::cluster::View;
+use crate::cluster::membership::{RedisAddress, State};
+use crate::hash::{KeyHash, splitmix64};
+
+/// The name that MASTERS lists, which is the usual one. The other subcommands accept any.
+pub const DEFAULT_NAME: &[u8] = b"mymaster";
+
+/// The channel on which Sentinels announce a new primary.
+pub const SWITCH_CHANNEL: &[u8] = b"+switch-master";
+
+/// The distinct addresses of the nodes that serve clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sentinels(pub Vec<RedisAddress>);
+
+impl Sentinels {
+    pub fn of(view: &View) -> Self {
+        let serving = view
+            .nodes()
+            .filter(|(_, node)| node.state == State::Alive && !node.draining);
+        let mut addresses =
+            Vec::from_iter(serving.filter_map(|(_, node)| node.redis_address.clone()));
+        addresses.sort();
+        addresses.dedup();
+        Self(addresses)
+    }
+
+    pub fn primary_of(&self, client: Option<IpAddr>) -> Option<&RedisAddress> {
+        let client = client
+            .map(|ip| ip.to_canonical().to_string())
+            .unwrap_or_default();
+        self.0.iter().max_by_key(|RedisAddress { host, port }| {
+            splitmix64(KeyHash::of(format!("{client} {host} {port}").as_bytes()).0)
+        })
+    }
+}
+
+/// The primary that a connection knows of.
+#[derive(Debug)]
+pub struct KnownPrimary {
+    pub name: Box<[u8]>,
+    pub address: RedisAddress,
+    pub client: Option<IpAddr>,
+}
+
+impl KnownPrimary {
+    /// Follows the cluster. Returns the message for [`SWITCH_CHANNEL`], if the primary has changed.
+    pub fn switch(&mut self, sentinels: &Sentinels) -> Option<Vec<u8>> {
+        let new = sentinels
+            .primary_of(self.client)
+            .filter(|&new| *new != self.address)?;
+        let old = std::mem::replace(&mut self.address, new.clone());
+        let addresses = format!(" {} {} {} {}", old.host, old.port, new.host, new.port);
+        Some([&self.name, addresses.as_bytes()].concat())
+    }
+}

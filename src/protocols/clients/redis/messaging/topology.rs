@@ -1,0 +1,51 @@
+//! Tells subscribers that a slot has moved, or that their primary has changed.
+
+use super::{Messaging, push_confirmation};
+use crate::clients::redis::cluster::sentinels::{KnownPrimary, SWITCH_CHANNEL};
+use crate::clients::redis::cluster::{Library, Routing};
+use crate::clients::redis::reply::{Resp, push_bulk, push_length};
+use crate::cluster::pubsub::Topic;
+
+impl Messaging {
+    /// Ends the subscriptions whose slots have left the shard, as Redis does. The client subscribes at
+    /// the new shard, and would otherwise get each message twice.
+    pub fn end_moved_subscriptions(&mut self, routing: &Routing, resp: Resp, out: &mut Vec<u8>) {
+        if !Library::of(&self.profile).resubscribes() {
+            return;
+        }
+        for name in self.names(Topic::ShardChannel) {
+            if routing.has_lost(&name) {
+                self.unsubscribe(Topic::ShardChannel, &name);
+                push_confirmation(
+                    out,
+                    "sunsubscribe",
+                    Some(&name),
+                    self.count(Topic::ShardChannel),
+                    resp,
+                );
+            }
+        }
+    }
+
+    /// The beginning of the push that announces a new primary, if the client has subscribed to that.
+    pub fn switch_head(&self) -> Option<&'static [&'static [u8]]> {
+        let [channels, patterns, _] = &self.names;
+        if channels.contains(SWITCH_CHANNEL) {
+            return Some(&[b"message", SWITCH_CHANNEL]);
+        }
+        // Any other subscriber of all channels is an application, which expects only its own messages.
+        let is_meant =
+            patterns.contains(&b"*"[..]) && Library::of(&self.profile) == Library::Lettuce;
+        is_meant.then_some(&[b"pmessage", b"*", SWITCH_CHANNEL])
+    }
+
+    pub fn announce_switch(&self, primary: &mut KnownPrimary, resp: Resp, out: &mut Vec<u8>) {
+        if let Some(head) = self.switch_head()
+            && let Some(message) = primary.switch(&self.broker.sentinels.borrow())
+        {
+            push_length(out, resp.push_marker(), head.len() + 1);
+            head.iter().for_each(|word| push_bulk(out, word));
+            push_bulk(out, &message);
+        }
+    }
+}
